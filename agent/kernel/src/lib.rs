@@ -18,5 +18,6 @@ pub mod sched;
 pub mod script;
 pub mod slew;
 pub mod socket;
+pub mod time_scale;
 pub mod watchdog;
 pub mod xdp;

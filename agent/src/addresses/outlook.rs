@@ -7,6 +7,7 @@ use std::time::Duration;
 use agent_core::{Failure, Instant};
 use agent_kernel::clock;
 use agent_kernel::net::address::LOOPBACK;
+use agent_kernel::time_scale::scaled;
 use nix::net::if_::if_indextoname;
 
 use crate::addresses::Takeover;
@@ -20,7 +21,7 @@ const LOOK_EVERY: Duration = Duration::from_secs(10);
 impl Takeover {
     /// Tells `rt` and people where it has changed.
     pub(super) fn look_ahead(&mut self, now: Instant) {
-        self.outlook_at = now.after(LOOK_EVERY);
+        self.outlook_at = now.after(scaled(LOOK_EVERY));
         let (mut with_ipv6, mut news) = (BTreeMap::new(), Vec::new());
         for address in &mut self.addresses {
             let is_ipv6 = address.settings.address.is_ipv6();

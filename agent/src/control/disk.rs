@@ -8,6 +8,7 @@ use std::time::Duration;
 use agent_config::files;
 use agent_core::Instant;
 use agent_kernel::clock;
+use agent_kernel::time_scale::scaled;
 
 const EVERY: Duration = Duration::from_secs(30);
 /// A disk that has not answered for so long hangs.
@@ -57,7 +58,7 @@ impl Trials {
             if self.watch(|| files::try_out(&self.directory)).is_ok() {
                 self.verdict.note(Work::default());
             }
-            self.next = clock::now().after(EVERY);
+            self.next = clock::now().after(scaled(EVERY));
         }
         self.next.since(clock::now())
     }

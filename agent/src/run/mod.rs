@@ -28,7 +28,7 @@ use agent_kernel::net::packet::PacketSocket;
 use agent_kernel::netlink::Netlink;
 use agent_kernel::watchdog::{Watchdog, WatchdogError};
 use agent_kernel::xdp::gate::GateLifecycle;
-use agent_kernel::{clock, sched};
+use agent_kernel::{clock, sched, time_scale};
 use tracing::{info, warn};
 
 use crate::addresses::{Takeover, leftovers};
@@ -206,6 +206,7 @@ fn run_session(settings: &Arc<Settings>, start: SessionStart) -> Result<SessionE
         watchdog: open_watchdog(settings)?,
         stats: Arc::clone(&stats),
     };
+    time_scale::init();
     lock_memory(settings, &stats);
     let me = settings.node_name(settings.me);
     info!("node {me} joins cluster {} with incarnation {incarnation}", settings.cluster);

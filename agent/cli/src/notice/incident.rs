@@ -19,6 +19,7 @@ use agent_api::notices::{Alarm, AlarmKind};
 use agent_api::words::Word::Known;
 use agent_common::Cause;
 use agent_common::wire::text_hash;
+use agent_kernel::time_scale::scaled;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -131,12 +132,12 @@ pub(super) enum What {
 }
 
 impl Sight {
-    const fn settle(self) -> Duration {
-        match self {
+    fn settle(self) -> Duration {
+        scaled(match self {
             Self::Clear => SETTLE,
             Self::Doubtful => SETTLE_IN_DOUBT,
             Self::CutOff => SETTLE_CUT_OFF,
-        }
+        })
     }
 }
 
@@ -152,7 +153,7 @@ impl Incident {
         self.follow(seen);
         let (what, overdue) = self.due(seen)?;
         let is_mine = self.sender(seen) == seen.me;
-        if !is_mine && overdue < HANDOVER {
+        if !is_mine && overdue < scaled(HANDOVER) {
             return None;
         }
         if std::mem::take(&mut self.is_back) {
@@ -207,7 +208,7 @@ impl Incident {
         let is_there = |name: &str| seen.nodes.iter().any(|node| node.name == name && node.is_up);
         self.moves(seen).iter().any(|moved| {
             let went_to_another = moved.to.as_deref().is_some_and(|to| to != seen.me && is_there(to));
-            went_to_another && passed(moved.at, seen.began) > TOLD_BY
+            went_to_another && passed(moved.at, seen.began) > scaled(TOLD_BY)
         })
     }
 
@@ -267,7 +268,7 @@ impl Incident {
     }
 
     fn pause(&self) -> Duration {
-        PAUSE_FIRST.saturating_mul(2_u32.saturating_pow(self.notices)).min(PAUSE_MAX)
+        scaled(PAUSE_FIRST).saturating_mul(2_u32.saturating_pow(self.notices)).min(PAUSE_MAX)
     }
 
     /// People know it from now on, whoever tells them.

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use agent_api::notices::Notices;
 use agent_config::services::NoticeSettings;
+use agent_kernel::time_scale::scaled;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -75,7 +76,8 @@ impl Outbox {
                 *queue = Queue { letters: std::mem::take(&mut queue.letters), ..Queue::default() };
             }
             Err(failure) => {
-                let pause = PAUSE_FIRST.saturating_mul(2_u32.saturating_pow(queue.failures)).min(PAUSE_MAX);
+                let pause =
+                    scaled(PAUSE_FIRST).saturating_mul(2_u32.saturating_pow(queue.failures)).min(PAUSE_MAX);
                 queue.failures = queue.failures.saturating_add(1);
                 queue.failing_since.get_or_insert(now);
                 queue.failure = Some(failure.chars().take(FAILURE_MAX).collect());

@@ -5,6 +5,7 @@ use std::future::Future;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use agent_kernel::time_scale::scaled;
 use reqwest::header::CONTENT_TYPE;
 
 use crate::tools::obstacle::Obstacle;
@@ -69,10 +70,11 @@ pub fn post(url: &str, json: String) -> Result<(), String> {
 fn within_limit<T>(work: impl Future<Output = Result<T, String>>) -> Result<T, String> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| words::of_error(&error))?;
-    let done = runtime.block_on(async { tokio::time::timeout(LIMIT, work).await });
+    let limit = scaled(LIMIT);
+    let done = runtime.block_on(async { tokio::time::timeout(limit, work).await });
     // A query to a name server may still be running.
     runtime.shutdown_background();
-    done.unwrap_or_else(|_| Err(format!("no answer within {} s", LIMIT.as_secs())))
+    done.unwrap_or_else(|_| Err(format!("no answer within {} s", limit.as_secs())))
 }
 
 #[cfg(test)]

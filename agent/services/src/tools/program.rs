@@ -82,6 +82,8 @@ pub(crate) fn command_of_people(path: &Path, arguments: &[String]) -> Command {
     let mut command = command(path, arguments.iter().map(String::as_str));
     // Without a user it runs as root.
     command.env("HOME", "/root").env("USER", "root").env("LOGNAME", "root").env("SHELL", "/bin/sh");
+    // `xbeat notice` is one of these programs.
+    command.envs(agent_kernel::time_scale::variable());
     command
 }
 

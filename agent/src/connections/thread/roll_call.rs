@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use agent_api::words::ClientState;
-use agent_config::value;
 use agent_core::Instant;
 use agent_kernel::net::interface::own_addresses;
+use agent_kernel::time_scale::scaled;
 use tracing::warn;
 
 use crate::channels::clients::{ClientView, ClientsView};
@@ -16,12 +16,8 @@ use crate::connections::roll::Minute;
 use crate::connections::rounds::Telling;
 use crate::connections::thread::{Clients, Group, ROUND_EVERY};
 
-/// For tests: a time, such as `4s`, that stands for a minute.
-const MINUTE_VARIABLE: &str = "XBEAT_CLIENTS_MINUTE";
-
 pub(super) fn minute() -> Minute {
-    let written = std::env::var(MINUTE_VARIABLE).ok().and_then(|text| value::duration(&text).ok());
-    Minute(written.unwrap_or(Duration::MAX).min(Duration::from_secs(60)))
+    Minute(scaled(Duration::from_mins(1)))
 }
 
 impl Clients {

@@ -10,6 +10,7 @@ use agent_config::ports;
 use agent_config::settings::{AddressSettings, Cast, GroupSettings, Settings};
 use agent_core::{GroupState, GroupView, Snapshot};
 use agent_kernel::clock;
+use agent_kernel::time_scale::scaled;
 use tokio::time::Instant;
 use tracing::debug;
 
@@ -50,7 +51,7 @@ impl Hub {
         let settings = Arc::clone(&self.side.agent.settings);
         let snapshot = self.side.queues.snapshots.read();
         let has_moved = snapshot.groups.iter().any(|group| group.owner.is_some() && !is_settled(group));
-        self.look_at = Instant::now() + if has_moved { LOOK_AGAIN } else { LOOK_EVERY };
+        self.look_at = Instant::now() + scaled(if has_moved { LOOK_AGAIN } else { LOOK_EVERY });
         let (questions, holders) = (questions(snapshot, &settings), holders(snapshot));
         self.ask_network(questions, holders, None);
     }
@@ -102,7 +103,7 @@ impl Hub {
         let outside = &mut self.side.agent.outside;
         outside.note(sights);
         if outside.is_in_doubt() {
-            self.look_at = Instant::now() + LOOK_AGAIN;
+            self.look_at = Instant::now() + scaled(LOOK_AGAIN);
         }
         self.tell_remarks();
     }
@@ -125,7 +126,7 @@ fn questions(snapshot: &Snapshot, settings: &Settings) -> Vec<Question> {
 }
 
 fn is_settled(view: &GroupView) -> bool {
-    clock::now().since(view.progress_since) >= SETTLED
+    clock::now().since(view.progress_since) >= scaled(SETTLED)
 }
 
 fn of_group(id: GroupId, group: &GroupSettings, view: &GroupView, settings: &Settings) -> Vec<Question> {
