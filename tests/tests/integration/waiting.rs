@@ -47,7 +47,7 @@ interface = "eth0"
 type = "systemd"
 unit = "nginx"
 "#;
-const MANUAL: &str = include_str!("../../docs/services.md");
+const MANUAL: &str = include_str!("../../../docs/services.md");
 const TYPO: &str = "/etc/nginx/conf.d/typo.conf";
 const OTHER_PORT: &str = "sed -i 's/80 default/8081 default/' /etc/nginx/sites-available/default";
 const USUAL_PORT: &str = "sed -i 's/8081 default/80 default/' /etc/nginx/sites-available/default";

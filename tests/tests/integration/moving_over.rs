@@ -14,7 +14,7 @@ use agent_tests::privileged;
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 
-const PAGE: &str = include_str!("../../docs/moving-over.md");
+const PAGE: &str = include_str!("../../../docs/moving-over.md");
 const NODES: [&str; 2] = ["alpha", "beta"];
 const ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 100);
 /// What the page promises.

@@ -21,7 +21,7 @@ const LIMIT: Duration = Duration::from_secs(60);
 const HESITATION: Duration = Duration::from_secs(15);
 /// A command that waits looks more often.
 const WITHOUT_AGENT: Duration = Duration::from_secs(5);
-const UPDATES: &str = include_str!("../../docs/places/updates.md");
+const UPDATES: &str = include_str!("../../../docs/places/updates.md");
 /// Stands for Debian's, which would ask for packages.
 const UPDATER: &str = "[Service]\nType=oneshot\nExecStart=/bin/true\nKillMode=process\n";
 const CONFIG: &str = r#"

@@ -14,7 +14,7 @@ use serde_json::Value;
 const LIMIT: Duration = Duration::from_secs(20);
 /// `systemd-analyze security` rates exposure from 0 to 10; this is 4.0.
 const EXPOSURE_MAX: &str = "--threshold=40";
-const CONFIGURATION: &str = include_str!("../../docs/configuration.md");
+const CONFIGURATION: &str = include_str!("../../../docs/configuration.md");
 /// What the second agent of a machine has for itself, but for a `state_dir`.
 const SECOND: &str = r#"
 [control]

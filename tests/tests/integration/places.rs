@@ -10,7 +10,7 @@ use agent_tests::lab::systemd::Systemd;
 use agent_tests::privileged;
 use anyhow::{Context as _, Result, ensure};
 
-const FIREWALL: &str = include_str!("../../docs/places/firewall.md");
+const FIREWALL: &str = include_str!("../../../docs/places/firewall.md");
 const LIMIT: Duration = Duration::from_secs(20);
 /// Addresses of the page, and those of the laboratory.
 const NETWORKS: [(&str, &str); 2] = [("10.0.0.", "10.77.0."), ("198.51.100.", "10.77.1.")];
