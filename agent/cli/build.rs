@@ -7,7 +7,7 @@ use std::process::Command;
 use std::{env, fs};
 
 /// Crates and modules that the daemon does not run between its start and its end. What is not named here stays locked.
-/// `tests/tests/netns_memory.rs` notices if it does run one.
+/// `tests/tests/integration/memory.rs` notices if it does run one.
 ///
 /// Name no module of a crate that realtime threads use: the optimizer merges equal functions of a crate, under the name of any of them.
 /// With LTO it does so across crates, unless that is switched off as in `xtask/src/dist.rs`.

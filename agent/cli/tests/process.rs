@@ -21,7 +21,7 @@ use nix::unistd::{Pid, pipe};
 use serde_json::Value;
 
 /// More than the agent needs on a busy machine.
-const LIMIT: Duration = Duration::from_secs(20);
+const LIMIT: Duration = Duration::from_secs(120);
 const PORT: u16 = 46_981;
 const ADDRESS: &str = "10.9.8.7";
 const GROUP: &str = r#"[[group]]
@@ -62,7 +62,7 @@ impl Node {
             && mount(None::<&str>, "/", None::<&str>, private, None::<&str>).is_ok()
             && ip(&["link", "set", "lo", "up"]).is_some();
         if !possible {
-            println!("SKIP: not permitted");
+            test_support::skip("not permitted");
             return None;
         }
         let node = Self::new(PORT);

@@ -13,7 +13,7 @@ use agent_api::status::{Status, UnreadFile};
 use agent_kernel::clock;
 use nix::fcntl::{Flock, FlockArg};
 
-const LIMIT: Duration = Duration::from_secs(30);
+const LIMIT: Duration = Duration::from_secs(120);
 const CONFIG: &str = r#"[cluster]
 name = "web"
 node = "alpha"

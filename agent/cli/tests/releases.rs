@@ -34,6 +34,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use sha2::Digest as _;
+use test_support::lost_field;
 
 /// The clusters of two nodes, by their tie-break.
 const PAIRS: [&str; 4] = ["always", "ping", "fence", "etcd"];
@@ -45,9 +46,12 @@ struct Release {
     folder: PathBuf,
 }
 
-/// The releases that know databases.
-fn with_databases() -> impl Iterator<Item = Release> {
-    releases().into_iter().filter(|release| release.folder.join("databases.toml").exists())
+/// Returns the releases that have a sample of this name.
+fn releases_with(sample: &str) -> Vec<Release> {
+    let mut releases = releases();
+    releases.retain(|release| release.folder.join(sample).exists());
+    assert!(!releases.is_empty(), "no release has {sample}");
+    releases
 }
 
 fn releases() -> Vec<Release> {
@@ -89,7 +93,7 @@ impl Release {
             panic!("{of} is refused ({error}): give a new field a default, and keep the old names: {text}")
         });
         let (was, is) = (serde_json::from_str(text).unwrap(), serde_json::to_value(&parsed).unwrap());
-        if let Some(lost) = lost("", &was, &is) {
+        if let Some(lost) = lost_field(&was, &is) {
             panic!(
                 "{of}: {lost} has another name or meaning now. Keep the old one, and add a field beside it"
             );
@@ -130,33 +134,12 @@ impl Release {
     }
 }
 
-/// The first place at which `is` lacks something that `was` has.
-fn lost(at: &str, was: &Value, is: &Value) -> Option<String> {
-    match (was, is) {
-        (Value::Object(was), Value::Object(is)) => was.iter().find_map(|(key, was)| {
-            let at = format!("{at}.{key}");
-            match is.get(key) {
-                Some(is) => lost(&at, was, is),
-                // What says nothing may be left out.
-                None => (!was.is_null()).then_some(at),
-            }
-        }),
-        (Value::Array(was), Value::Array(is)) if was.len() == is.len() => was
-            .iter()
-            .zip(is)
-            .enumerate()
-            .find_map(|(place, (was, is))| lost(&format!("{at}[{place}]"), was, is)),
-        (Value::Number(was), Value::Number(is)) if was.as_f64() == is.as_f64() => None,
-        (was, is) => (was != is).then(|| format!("{at} ({was}, now {is})")),
-    }
-}
-
 #[test]
 fn a_lost_field_is_found() {
     let was = serde_json::json!({ "a": [{ "b": 1, "c": null }], "d": "x" });
-    assert_eq!(lost("", &was, &serde_json::json!({ "a": [{ "b": 1.0, "new": 2 }], "d": "x" })), None);
-    assert_eq!(lost("", &was, &serde_json::json!({ "a": [{}], "d": "x" })).as_deref(), Some(".a[0].b"));
-    assert!(lost("", &was, &serde_json::json!({ "a": [{ "b": 1 }], "d": "y" })).is_some());
+    assert_eq!(lost_field(&was, &serde_json::json!({ "a": [{ "b": 1.0, "new": 2 }], "d": "x" })), None);
+    assert_eq!(lost_field(&was, &serde_json::json!({ "a": [{}], "d": "x" })).as_deref(), Some(".a[0].b"));
+    assert!(lost_field(&was, &serde_json::json!({ "a": [{ "b": 1 }], "d": "y" })).is_some());
 }
 
 /// `releases/COMMIT.sha256` is what `sha256sum *` says in the folder.
@@ -213,7 +196,7 @@ fn a_key_file_and_a_token_open() {
     }
 }
 
-/// That this build's heartbeats are read by that release is for `netns_release` to show.
+/// That this build's heartbeats are read by that release is for `tests/tests/integration/release.rs` to show.
 #[test]
 fn heartbeats_are_authentic_and_mean_the_same() {
     for release in releases() {
@@ -355,7 +338,7 @@ fn agent_and_executor_of_different_releases_understand_each_other() {
         let text = release.read("executor-requests.jsonl");
         let was = serde_json::from_str(text.lines().next().unwrap()).unwrap();
         let is = serde_json::to_value(Request::Configure(Box::new(expected.clone()))).unwrap();
-        assert_eq!(lost("", &was, &is), None, "an executor of release {} lacks it", release.commit);
+        assert_eq!(lost_field(&was, &is), None, "an executor of release {} lacks it", release.commit);
         assert!(asked.iter().any(|it| matches!(it, Request::Order { .. })));
         let known: BTreeMap<String, GroupServices> =
             release.parse("executor.services", &release.read("executor.services"));
@@ -399,7 +382,7 @@ fn programs_find_in_status_and_events_what_they_found_before() {
 /// A PostgreSQL and a Redis that replicate.
 #[test]
 fn nodes_with_databases_go_on() {
-    for release in with_databases() {
+    for release in releases_with("databases.toml") {
         let settings = release.settings("databases.toml");
         let kinds = settings.groups.iter().map(|group| &group.services.services[0].kind);
         assert!(
@@ -430,8 +413,30 @@ fn nodes_with_databases_go_on() {
 }
 
 #[test]
+fn nodes_with_mariadb_go_on() {
+    for release in releases_with("mariadb.toml") {
+        let settings = release.settings("mariadb.toml");
+        let services = &settings.groups[0].services;
+        assert!(matches!(services.services[0].kind, ServiceKind::Mariadb(_)), "{services:?}");
+        let was: Handover =
+            release.parse("mariadb.carried", release.read("mariadb.carried").split_once('\n').unwrap().1);
+        assert_eq!(refused(&was.basis, &Basis::of(&settings), |_| true), Vec::<String>::new());
+
+        let known: BTreeMap<String, GroupServices> =
+            release.parse("mariadb.services", &release.read("mariadb.services"));
+        assert_eq!(&known["db"], services);
+        let requests: Vec<Request> = release.parse_lines("mariadb-executor-requests.jsonl");
+        assert!(requests.iter().any(|request| matches!(request, Request::Order { .. })), "{requests:?}");
+        let reports: Vec<Report> = release.parse_lines("mariadb-executor-reports.jsonl");
+        assert!(reports.iter().any(|report| matches!(report, Report::Group(_))), "{reports:?}");
+        let status: Status = release.parse("mariadb-status.json", &release.read("mariadb-status.json"));
+        assert_eq!(status.groups[0].databases[0].nodes.len(), 2);
+    }
+}
+
+#[test]
 fn nodes_hear_who_has_all_data_and_which_clients_are_connected() {
-    for release in with_databases() {
+    for release in releases_with("databases.toml") {
         let names = Names::new("shop", ["db", "cache"]);
         let beats = release.frames("databases.hex").into_iter().map(|frame| heard(&frame, &names));
         let claims: Vec<_> = beats.flat_map(|beat| beat.claims).collect();

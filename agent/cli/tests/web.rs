@@ -31,7 +31,7 @@ fn nobody_reads(process: &str) -> bool {
 #[test]
 fn other_processes_of_its_user_cannot_look_into_it() {
     if !geteuid().is_root() {
-        return println!("SKIP: only root starts it as another user");
+        return test_support::skip("only root starts it as another user");
     }
     let free = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
     let mut command = Command::new(env!("CARGO_BIN_EXE_xbeat"));

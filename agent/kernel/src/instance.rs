@@ -149,7 +149,7 @@ time.sleep(1000)";
     #[test]
     fn a_stranger_with_the_name_does_not_hold_the_agent_up() {
         if !geteuid().is_root() {
-            return println!("SKIP: only root can become another user");
+            return test_support::skip("only root can become another user");
         }
         let text = include_str!("../../../configs/three-node-witness.toml");
         let text = text.replacen("name = \"web\"", "name = \"claimed\"", 1);

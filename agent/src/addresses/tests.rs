@@ -114,7 +114,7 @@ fn lifetimes() -> Vec<u64> {
 
 #[test]
 fn clients_are_reached_with_and_without_an_address_of_the_node_in_their_network() {
-    let Some(mut bed) = Bed::new() else { return println!("SKIP: no network namespace") };
+    let Some(mut bed) = Bed::new() else { return test_support::skip("no network namespace") };
     let reaches =
         |client: &str| ip(&format!("route get {client}")).is_some_and(|route| route.contains("dev svc0"));
     bed.work(Task::Acquire { attempt: 1 });
@@ -142,7 +142,7 @@ fn clients_are_reached_with_and_without_an_address_of_the_node_in_their_network(
 
 #[test]
 fn the_nodes_own_connections_keep_their_address_in_a_larger_network() {
-    let Some(mut bed) = Bed::new() else { return println!("SKIP: no network namespace") };
+    let Some(mut bed) = Bed::new() else { return test_support::skip("no network namespace") };
     ip("addr add 10.9.1.1/16 dev svc0").expect("its own address");
     bed.takeover.compare();
     bed.work(Task::Acquire { attempt: 1 });
@@ -152,7 +152,7 @@ fn the_nodes_own_connections_keep_their_address_in_a_larger_network() {
 
 #[test]
 fn the_kernel_removes_an_address_that_is_not_renewed() {
-    let Some(mut bed) = Bed::new() else { return println!("SKIP: no network namespace") };
+    let Some(mut bed) = Bed::new() else { return test_support::skip("no network namespace") };
     let is_near = |wanted: u64| {
         let lifetimes = lifetimes();
         lifetimes.len() == 3 && lifetimes.iter().all(|valid| (wanted - 2..=wanted).contains(valid))
@@ -199,7 +199,7 @@ fn routes() -> String {
 fn connections_come_from_a_source_while_its_gate_is_open() {
     let config = CONFIG.replace(".100/24\"\n", ".100/24\"\nsource = true\n");
     let config = config.replace("::100/64\"\n", "::100/64\"\nsource = true\n");
-    let Some(mut bed) = Bed::with(&config) else { return println!("SKIP: no network namespace") };
+    let Some(mut bed) = Bed::with(&config) else { return test_support::skip("no network namespace") };
     for line in [
         "addr add 10.9.0.1/24 dev svc0",
         "route add default via 10.9.0.254",
@@ -250,7 +250,7 @@ fn connections_come_from_a_source_while_its_gate_is_open() {
 
 #[test]
 fn a_route_to_which_others_gave_the_address_outlives_it() {
-    let Some(mut bed) = Bed::new() else { return println!("SKIP: no network namespace") };
+    let Some(mut bed) = Bed::new() else { return test_support::skip("no network namespace") };
     ip("addr add 10.9.0.1/24 dev svc0").expect("its own address");
     ip("route add default via 10.9.0.254 metric 7").expect("its default route");
     bed.work(Task::Acquire { attempt: 1 });

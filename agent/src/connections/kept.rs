@@ -101,17 +101,35 @@ mod tests {
     }
 
     #[test]
-    fn what_a_process_of_the_last_release_left_is_taken() {
-        let sample = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/releases/ed1d2a3/connections.hex");
-        let sample = fs::read_to_string(sample).unwrap();
-        let sample = sample.trim();
-        let byte = |at: usize| u8::from_str_radix(&sample[at..at + 2], 16).unwrap();
-        let content: Vec<u8> = (0..sample.len()).step_by(2).map(byte).collect();
-        let place = tempfile::tempdir().unwrap();
-        fs::write(place.path().join(FILE), &content).unwrap();
-        let messages = take(place.path());
-        let length: usize = messages.iter().map(|message| 2 + message.len()).sum();
-        assert!(!messages.is_empty() && length == content.len(), "{messages:?}");
-        assert!(messages.iter().all(|message| message.starts_with(&MESSAGE_MAGIC)), "{messages:?}");
+    fn connections_of_earlier_releases_are_taken() {
+        for (release, sample) in test_support::release_samples("connections.hex") {
+            let sample = sample.trim();
+            let byte = |at: usize| u8::from_str_radix(&sample[at..at + 2], 16).unwrap();
+            let content: Vec<u8> = (0..sample.len()).step_by(2).map(byte).collect();
+            let place = tempfile::tempdir().unwrap();
+            fs::write(place.path().join(FILE), &content).unwrap();
+            let messages = take(place.path());
+            let length: usize = messages.iter().map(|message| 2 + message.len()).sum();
+            assert!(!messages.is_empty() && length == content.len(), "{release}: {messages:?}");
+            assert!(
+                messages.iter().all(|message| message.starts_with(&MESSAGE_MAGIC)),
+                "{release}: {messages:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn client_tables_of_earlier_releases_are_taken_whole() {
+        for (release, sample) in test_support::release_samples(ROLLS) {
+            let place = tempfile::tempdir().unwrap();
+            fs::write(place.path().join(ROLLS), &sample).unwrap();
+            let taken = serde_json::to_value(take_rolls(place.path())).unwrap();
+            assert_eq!(
+                test_support::lost_field(&serde_json::from_str(&sample).unwrap(), &taken),
+                None,
+                "{release}"
+            );
+            assert!(taken["db"]["clients"]["10.77.0.4"].is_object(), "{release}: {taken}");
+        }
     }
 }

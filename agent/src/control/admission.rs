@@ -191,7 +191,9 @@ mod tests {
             assert_eq!(thread.join().unwrap(), expected, "{standing:?}");
         }
         if admission.takeover != Standing::Admitted {
-            println!("SKIP: SCHED_DEADLINE is not permitted, or others have too much of it: {admission:?}");
+            test_support::skip(format_args!(
+                "SCHED_DEADLINE is not permitted, or others have too much of it: {admission:?}"
+            ));
         }
     }
 

@@ -53,7 +53,7 @@ mod tests {
     #[test]
     fn whoever_can_change_a_program_is_named() {
         if !Uid::effective().is_root() {
-            return eprintln!("SKIP: only root can give files to others");
+            return test_support::skip("only root can give files to others");
         }
         let directory = tempfile::tempdir().unwrap();
         let program = directory.path().join("check");

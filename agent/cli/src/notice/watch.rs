@@ -19,6 +19,7 @@ use agent_config::services::NoticeSettings;
 use agent_config::settings::Settings;
 use agent_core::Instant;
 use agent_kernel::clock;
+use agent_kernel::time_scale::scaled;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -129,7 +130,7 @@ impl Watch {
         self.deliver(now);
         self.save();
         self.report(now);
-        park_timeout(EVERY);
+        park_timeout(scaled(EVERY));
     }
 
     fn ask(&mut self) -> Result<Box<Status>, Failure> {
@@ -239,7 +240,7 @@ impl Watch {
 /// What is wrong while somebody works on the cluster, or while the agent starts, is no news. Nor is it well again.
 fn is_worth_a_look(status: &Status) -> bool {
     let age = clock::now().since(Instant(status.process.started_ns));
-    let is_new = status.process.begun != CARRIED && age < START;
+    let is_new = status.process.begun != CARRIED && age < scaled(START);
     !is_new && !status.maintenance && !status.leaving
 }
 
@@ -287,14 +288,14 @@ mod tests {
     }
 
     #[test]
-    fn a_notice_that_waits_since_the_last_release_is_delivered() {
+    fn a_notice_that_waits_since_an_earlier_release_is_delivered() {
         const RECEIVER: &str = "http://10.77.0.2:9";
-        let sample = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/releases/ed1d2a3/notices.json");
-        let text = &fs::read_to_string(sample).unwrap();
-        let again_at =
-            serde_json::from_str::<serde_json::Value>(text).unwrap()["outbox"][RECEIVER]["again_at"].take();
-        let mut kept: Kept = serde_json::from_str(text).unwrap();
-        let letter = kept.outbox.next(RECEIVER, serde_json::from_value(again_at).unwrap()).unwrap();
-        assert!(letter.problems[0].starts_with("beta is dead"), "{letter:?}");
+        for (release, text) in test_support::release_samples("notices.json") {
+            let mut json: serde_json::Value = serde_json::from_str(&text).unwrap();
+            let again_at = serde_json::from_value(json["outbox"][RECEIVER]["again_at"].take()).unwrap();
+            let mut kept: Kept = serde_json::from_str(&text).unwrap();
+            let letter = kept.outbox.next(RECEIVER, again_at).unwrap();
+            assert!(letter.problems[0].starts_with("beta is dead"), "{release}: {letter:?}");
+        }
     }
 }

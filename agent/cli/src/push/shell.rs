@@ -176,7 +176,7 @@ mod tests {
 
     fn shell() -> Option<Shell> {
         if !geteuid().is_root() {
-            println!("SKIP: not root");
+            test_support::skip("not root");
             return None;
         }
         let login = Login { ssh: "false".to_owned(), user: None };

@@ -160,7 +160,7 @@ time.sleep(1000)";
     #[test]
     fn only_a_process_of_roots_waits_for_a_reboot() {
         if !geteuid().is_root() {
-            return println!("SKIP: only root can become another user");
+            return test_support::skip("only root can become another user");
         }
         let place = tempfile::tempdir().unwrap();
         fs::set_permissions(place.path(), Permissions::from_mode(0o755)).unwrap();

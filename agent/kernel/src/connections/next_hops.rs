@@ -113,7 +113,7 @@ mod tests {
         let ip = |args: &str| Command::new("ip").args(args.split(' ')).output();
         let done = |args: &str| ip(args).is_ok_and(|output| output.status.success());
         if unshare(CloneFlags::CLONE_NEWNET).is_err() || !done("link add far type veth peer name near") {
-            println!("SKIP: not permitted, or no veth");
+            test_support::skip("not permitted, or no veth");
             return;
         }
         assert!(done("link set lo up") && done("link set far up") && done("link set near up"));

@@ -36,7 +36,7 @@ fn enter_namespace() -> bool {
         && address(&format!("{SERVICE}/32"))
         && address(&format!("{SERVICE_V6}/128"));
     if !entered {
-        println!("SKIP: not permitted, or no IPv6");
+        test_support::skip("not permitted, or no IPv6");
     }
     entered
 }
@@ -44,7 +44,7 @@ fn enter_namespace() -> bool {
 /// Watches both service addresses; `None` where the kernel cannot tell of connections.
 fn watch() -> Option<Watch> {
     if OBJECT.is_empty() || Cgroup::named("/").is_err() {
-        println!("SKIP: no cgroup2, or built without the eBPF object");
+        test_support::skip("no cgroup2, or built without the eBPF object");
         return None;
     }
     let addresses = [SERVICE, SERVICE_V6].map(address);
@@ -121,7 +121,7 @@ fn connections_are_told_as_they_open_and_close() {
 #[test]
 fn the_same_address_in_another_namespace_does_not_count() {
     if namespace().is_none() {
-        println!("SKIP: this kernel does not tell namespaces apart");
+        test_support::skip("this kernel does not tell namespaces apart");
         return;
     }
     if !enter_namespace() {
@@ -203,7 +203,7 @@ fn the_connections_of_an_address_are_ended_and_no_others() {
     let mut servers = clients.each_ref().map(|_| everywhere.accept().unwrap().0);
     match destroy(&[address(SERVICE), address(SERVICE_V6)]) {
         Err(error) if error.raw_os_error() == Some(libc::EOPNOTSUPP) => {
-            println!("SKIP: this kernel ends no connections");
+            test_support::skip("this kernel ends no connections");
             return;
         }
         ended => assert_eq!(ended.unwrap(), 2),

@@ -128,7 +128,7 @@ mod tests {
     #[test]
     fn lost_notifications_count_like_one_that_came() {
         if unshare(CloneFlags::CLONE_NEWNET).is_err() {
-            println!("SKIP: not permitted");
+            test_support::skip("not permitted");
             return;
         }
         let mut changes = Changes::of_addresses().expect("a route socket");
@@ -144,14 +144,14 @@ mod tests {
     #[test]
     fn an_interface_that_comes_and_goes_is_heard_of_by_its_name() {
         if unshare(CloneFlags::CLONE_NEWNET).is_err() {
-            println!("SKIP: not permitted");
+            test_support::skip("not permitted");
             return;
         }
         let mut changes = Changes::of_interfaces_and_addresses().expect("a route socket");
         assert!(!changes.drain(|_| true), "nothing has changed");
         let ours = |change: Change<'_>| matches!(change, Change::Interface { name: "watched0", .. });
         if !ip(&["link", "add", "other0", "type", "veth", "peer", "name", "other1"]) {
-            println!("SKIP: no veth");
+            test_support::skip("no veth");
             return;
         }
         assert!(!changes.drain(ours), "another interface came");

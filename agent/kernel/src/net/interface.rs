@@ -118,7 +118,7 @@ mod tests {
     fn a_tunnel_has_no_ethernet_headers() {
         let make = || Command::new("ip").args(["tuntap", "add", "dev", "tun0", "mode", "tun"]).status();
         if unshare(CloneFlags::CLONE_NEWNET).is_err() || !make().is_ok_and(|done| done.success()) {
-            println!("SKIP: not permitted, or no tunnels");
+            test_support::skip("not permitted, or no tunnels");
             return;
         }
         let has_ethernet = |name| look_up(name).expect("interfaces").map(|found| found.has_ethernet);

@@ -109,7 +109,7 @@ mod tests {
     fn a_port_is_open_while_somebody_listens_and_nobody_notices_the_question() {
         let up = || Command::new("ip").args(["link", "set", "lo", "up"]).status();
         if unshare(CloneFlags::CLONE_NEWNET).is_err() || !up().is_ok_and(|done| done.success()) {
-            println!("SKIP: not permitted");
+            test_support::skip("not permitted");
             return;
         }
         for address in ["127.0.0.1:0", "[::1]:0"] {

@@ -160,7 +160,7 @@ mod tests {
         let ip =
             |line: &str| Command::new("ip").args(line.split(' ')).status().is_ok_and(|done| done.success());
         if unshare(CloneFlags::CLONE_NEWNET).is_err() || !ip("link add br0 type bridge") {
-            println!("SKIP: not permitted, or no bridges");
+            test_support::skip("not permitted, or no bridges");
             return;
         }
         assert!(ip("link add port0 type veth peer name eth0") && ip("link set port0 master br0"));

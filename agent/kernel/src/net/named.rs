@@ -55,7 +55,7 @@ mod tests {
             assert!(Command::new("ip").args(line.split(' ')).status().is_ok_and(|it| it.success()), "{line}");
         };
         if unshare(CloneFlags::CLONE_NEWNET).is_err() {
-            println!("SKIP: not permitted");
+            test_support::skip("not permitted");
             return;
         }
         ip("link add near type veth peer name far");

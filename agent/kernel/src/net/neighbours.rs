@@ -226,7 +226,7 @@ mod tests {
             Command::new("ip").args(args.split(' ')).status().is_ok_and(|status| status.success())
         };
         if unshare(CloneFlags::CLONE_NEWNET).is_err() || !ip("link add far type veth peer name near") {
-            println!("SKIP: not permitted, or no veth");
+            test_support::skip("not permitted, or no veth");
             return;
         }
         assert!(ip("link set far up") && ip("link set near up") && ip("addr add 10.9.0.1/24 dev near"));

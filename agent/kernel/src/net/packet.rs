@@ -68,7 +68,7 @@ mod tests {
     #[test]
     fn the_hardware_address_is_that_of_the_list() {
         let Ok(socket) = PacketSocket::open() else {
-            eprintln!("SKIP: a packet socket needs CAP_NET_RAW");
+            test_support::skip("a packet socket needs CAP_NET_RAW");
             return;
         };
         assert_eq!(socket.mac("lo"), None);

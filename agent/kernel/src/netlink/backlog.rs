@@ -134,7 +134,7 @@ mod tests {
         // The last one also takes clients of IPv4.
         for (listens, asked) in [("127.0.0.1:0", "127.0.0.1"), ("[::1]:0", "::1"), ("[::]:0", "127.0.0.1")] {
             let Ok(listener) = TcpListener::bind(listens) else {
-                println!("SKIP: {listens}: this machine has no IPv6");
+                test_support::skip(format_args!("{listens}: this machine has no IPv6"));
                 continue;
             };
             let address = listener.local_addr().unwrap();

@@ -146,7 +146,7 @@ mod tests {
     #[test]
     fn filters_outlive_the_object_are_replaced_and_are_removed() {
         if unshare(CloneFlags::CLONE_NEWNET).is_err() || OBJECT.is_empty() {
-            println!("SKIP: not permitted, or built without the eBPF object");
+            test_support::skip("not permitted, or built without the eBPF object");
             return;
         }
         let device = Device { name: "lo".to_owned(), index: 1 };

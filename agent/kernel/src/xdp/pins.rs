@@ -463,7 +463,7 @@ mod tests {
             && mount(None::<&str>, "/", None::<&str>, private, None::<&str>).is_ok()
             && EbpfLoader::new().load(OBJECT).is_ok();
         if !possible {
-            println!("SKIP: not permitted, or built without the eBPF object");
+            test_support::skip("not permitted, or built without the eBPF object");
         }
         possible.then(|| tempfile::tempdir().expect("a directory"))
     }
@@ -538,7 +538,7 @@ mod tests {
     fn a_program_whose_pin_cannot_be_restored_stays_attached_until_it_can() {
         let Some(directory) = directory() else { return };
         if let Err(errno) = unshare(CloneFlags::CLONE_NEWNET) {
-            println!("SKIP: no network namespace: {errno}");
+            test_support::skip(format_args!("no network namespace: {errno}"));
             return;
         }
         let path = directory.path().join("bpf/xbeat");

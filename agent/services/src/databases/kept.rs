@@ -67,6 +67,27 @@ mod tests {
         assert_eq!((read.successors, read.run, read.is_newer), (kept.successors, kept.run, true));
     }
 
+    #[test]
+    fn state_files_of_earlier_releases_are_read() {
+        let read = |text: &str| {
+            let directory = tempfile::tempdir().unwrap();
+            std::fs::write(file(directory.path()), text).unwrap();
+            Kept::read(&Owner::me(), directory.path()).unwrap().unwrap()
+        };
+        for name in ["redis.kept", "mariadb-primary.kept", "mariadb-replica.kept"] {
+            for (release, text) in test_support::release_samples(name) {
+                let (kept, lines) = (read(&text), text.lines().collect::<Vec<_>>());
+                let numbers: Vec<u32> = lines[1].split(' ').map_while(|word| word.parse().ok()).collect();
+                assert_eq!(
+                    (kept.successors.edition, kept.run.as_str()),
+                    (numbers[0], lines[2]),
+                    "{name} of {release}"
+                );
+                assert!(kept.last_number > numbers[1] && !kept.is_newer, "{name} of {release}: {kept:?}");
+            }
+        }
+    }
+
     /// The directory is what `redis.conf` says, which belongs to the server's user.
     #[test]
     fn no_note_is_written_where_the_servers_user_may_not() {

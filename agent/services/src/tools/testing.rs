@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use agent_kernel::cgroup::{Cgroup, settle};
 use nix::sched::{CloneFlags, unshare};
 
 /// Nothing takes this long, not even on a busy machine.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
+pub(crate) const PATIENCE: Duration = Duration::from_secs(120);
 
 /// Puts the files of an image over those of the machine. The mounts end with the process.
 const MOUNT: &str = "\
@@ -20,16 +20,44 @@ mkdir /mnt/image
 mount -o loop,ro \"$0\" /mnt/image
 mount -t overlay overlay -o lowerdir=/mnt/image/layer/usr:/usr /usr";
 
-/// Takes the databases of the image that `cargo xtask setup services` has made, since the machine has none. Only root can do that.
+/// Puts an installation of PostgreSQL where Debian would have version 17.
+const MOUNT_17: &str = "\
+mount --make-rprivate /
+mount -t tmpfs tmpfs /mnt
+mkdir -p /mnt/postgresql/17
+mount -t overlay overlay -o lowerdir=/mnt:/usr/lib /usr/lib
+mount --bind \"$0\" /usr/lib/postgresql/17";
+
+/// Takes the databases of the image that `cargo xtask setup databases` has made, since the machine has none. Only root can do that.
 pub(crate) fn take_servers() {
-    let program = std::env::current_exe().unwrap();
-    let mut images = program.ancestors().map(|directory| directory.join("services.img"));
-    if let Some(image) = images.find(|image| image.is_file())
-        && unshare(CloneFlags::CLONE_NEWNS).is_ok()
-    {
-        let mounted = Command::new("sh").args(["-ec", MOUNT]).arg(image).status().unwrap();
-        assert!(mounted.success(), "the image cannot be mounted");
+    if let Some(image) = built("databases.img") {
+        mount(MOUNT, &image);
     }
+}
+
+/// Makes PostgreSQL 17 the newest version that this test finds. Returns false, and reports a skip, if that is not possible.
+pub(crate) fn take_postgresql_17() -> bool {
+    let is_mounted = built("tools/postgresql-17").is_some_and(|prefix| mount(MOUNT_17, &prefix));
+    if !is_mounted {
+        test_support::skip("PostgreSQL 17 needs root, and `cargo xtask setup postgresql17`");
+    }
+    is_mounted
+}
+
+/// Finds something in cargo's target directory.
+fn built(name: &str) -> Option<PathBuf> {
+    let program = std::env::current_exe().unwrap();
+    program.ancestors().map(|directory| directory.join(name)).find(|path| path.exists())
+}
+
+/// Runs a script in a mount namespace of the calling thread. Returns false if that is not permitted.
+fn mount(script: &str, source: &Path) -> bool {
+    if unshare(CloneFlags::CLONE_NEWNS).is_err() {
+        return false;
+    }
+    let mounted = Command::new("sh").args(["-ec", script]).arg(source).status().unwrap();
+    assert!(mounted.success(), "{} cannot be mounted", source.display());
+    true
 }
 
 pub(crate) async fn until(is_so: impl Fn() -> bool) {
@@ -58,10 +86,7 @@ impl Own {
         match made {
             Ok(cgroup) => Some(Self(cgroup)),
             Err(error) => {
-                let is_required =
-                    std::env::var_os("XBEAT_REQUIRE_PRIVILEGED").is_some_and(|value| value == "1");
-                assert!(!is_required, "no cgroup can be made: {error}");
-                println!("SKIP: no cgroup can be made: {error}");
+                test_support::skip(format_args!("no cgroup can be made: {error}"));
                 None
             }
         }

@@ -162,6 +162,22 @@ mod tests {
     }
 
     #[test]
+    fn files_of_earlier_releases_are_read_whole() {
+        for (release, sample) in test_support::release_samples(FILE) {
+            let place = tempfile::tempdir().unwrap();
+            let path = place.path().join(FILE);
+            fs::write(&path, &sample).unwrap();
+            let found = serde_json::to_value(read(&path).unwrap()).unwrap();
+            assert_eq!(
+                test_support::lost_field(&serde_json::from_str(&sample).unwrap(), &found),
+                None,
+                "{release}"
+            );
+            assert_eq!(found["late"][0]["node"], "beta", "{release}");
+        }
+    }
+
+    #[test]
     fn a_damaged_file_is_named_and_replaced_and_a_failed_write_keeps_nobody_waiting() {
         let place = tempfile::tempdir().unwrap();
         let path = place.path().join(FILE);

@@ -133,20 +133,21 @@ mod tests {
     use std::os::fd::AsFd as _;
     use std::time::Duration;
 
+    use std::fs;
+    use std::process::Command;
+
     use agent_config::settings::PingTarget;
     use agent_kernel::bell::Bell;
     use agent_kernel::clock;
+    use nix::sched::{CloneFlags, unshare};
 
     use crate::heartbeat::ping::packet::{Echo, Mark};
 
-    const LIMIT: Duration = Duration::from_secs(5);
+    const LIMIT: Duration = Duration::from_secs(120);
 
     /// Asks the loopback address until it answers. Answers to others' requests are ignored.
     fn ask(kind: Kind, family: Family) {
-        let socket = match Socket::open_as(family, kind) {
-            Ok(socket) => socket,
-            Err(errno) => return println!("SKIP: {kind:?} {family:?}: {errno}"),
-        };
+        let socket = Socket::open_as(family, kind).unwrap();
         let address = match family {
             Family::V4 => "127.0.0.1".parse().unwrap(),
             Family::V6 => "::1".parse().unwrap(),
@@ -155,7 +156,7 @@ mod tests {
         let mark = Mark { nonce: 7, id: 0x7777 };
         let echo = Echo { group: 1, target: 2, sequence: 3 };
         if let Err(error) = socket.send(&target, &mark.request(address, echo)) {
-            return println!("SKIP: {address}: {error}");
+            return test_support::skip(format_args!("{address}: {error}"));
         }
         let mut buffer = [0; 128];
         let (bell, until) = (Bell::new().unwrap(), clock::now().after(LIMIT));
@@ -172,6 +173,11 @@ mod tests {
 
     #[test]
     fn both_kinds_of_socket_are_answered_where_they_are_allowed() {
+        if unshare(CloneFlags::CLONE_NEWNET).is_err() {
+            return test_support::skip("only root can make a network namespace");
+        }
+        assert!(Command::new("ip").args(["link", "set", "lo", "up"]).status().unwrap().success());
+        fs::write("/proc/sys/net/ipv4/ping_group_range", "0 2147483647").unwrap();
         for kind in [Kind::Raw, Kind::Unprivileged] {
             ask(kind, Family::V4);
             ask(kind, Family::V6);

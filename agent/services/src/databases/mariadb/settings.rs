@@ -82,9 +82,12 @@ impl Settings {
 
     /// `None` if xbeat has never looked after the server.
     pub(super) fn read(place: &Place) -> io::Result<Option<Self>> {
-        let Some(text) = place.owner.text(&place.settings)? else { return Ok(None) };
+        Ok(place.owner.text(&place.settings)?.map(|text| Self::parse(&text, place.dialect)))
+    }
+
+    fn parse(text: &str, dialect: Dialect) -> Self {
         let has = |line: &str| text.lines().any(|it| it == line);
-        Ok(Some(Self { leads: has(LEADS), waits: has(&waiting(place.dialect, true)) }))
+        Self { leads: has(LEADS), waits: has(&waiting(dialect, true)) }
     }
 
     /// Writes the settings, if they have changed. `me`: the name of this node.
@@ -142,4 +145,20 @@ fn waiting(dialect: Dialect, waits: bool) -> String {
 fn number_of(node: &str) -> u32 {
     let [first, second, third, fourth, ..]: [u8; 32] = Sha256::digest(node).into();
     u32::from_le_bytes([first, second, third, fourth]) >> 2 | 1 << 30
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Dialect, Settings};
+
+    #[test]
+    fn option_files_of_earlier_releases_keep_their_role() {
+        let primary = Settings { leads: true, waits: true };
+        for (name, expected) in [("mariadb-primary.cnf", primary), ("mariadb-replica.cnf", Settings::REPLICA)]
+        {
+            for (release, text) in test_support::release_samples(name) {
+                assert_eq!(Settings::parse(&text, Dialect::Mariadb), expected, "{name} of {release}");
+            }
+        }
+    }
 }

@@ -77,7 +77,7 @@ impl Owner {
     #[cfg(test)]
     pub(super) fn other(name: &str) -> Option<Self> {
         if !Uid::effective().is_root() {
-            println!("SKIP: only root can become another user");
+            test_support::skip("only root can become another user");
             return None;
         }
         Some(Self::new(User::from_name(name).unwrap().unwrap(), Vec::new()))

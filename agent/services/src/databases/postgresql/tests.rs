@@ -18,7 +18,7 @@ use crate::databases::owner::Owner;
 use crate::databases::{Database, Life, Status};
 use crate::protocol::{Commits, ReplicationRole, Surroundings};
 use crate::sequence::Action;
-use crate::tools::testing::{Own, take_servers, until};
+use crate::tools::testing::{Own, take_postgresql_17, take_servers, until};
 
 mod answers;
 mod commits;
@@ -187,12 +187,16 @@ impl Node {
 
 /// Where the programs of PostgreSQL are.
 fn installed() -> Option<PathBuf> {
+    // `cargo xtask test --long` repeats these tests with the newer server.
+    if std::env::var_os("XBEAT_POSTGRESQL_17").is_some() && !take_postgresql_17() {
+        return None;
+    }
     let programs = place::find_programs(None).or_else(|| {
         take_servers();
         place::find_programs(None)
     });
     if programs.is_none() {
-        println!("SKIP: PostgreSQL is not installed");
+        test_support::skip("PostgreSQL is not installed");
     }
     programs
 }

@@ -118,7 +118,9 @@ mod tests {
                 take_servers();
                 start()
             });
-            let Ok(_server) = started.map(Server) else { return println!("SKIP: Redis is not installed") };
+            let Ok(_server) = started.map(Server) else {
+                return test_support::skip("Redis is not installed");
+            };
             let conf = Conf::read_as(Owner::me(), &file).unwrap();
             assert_eq!(u32::from(conf.port), port);
             assert!(conf.client().contains(" --tls --cacert "), "{}", conf.client());

@@ -169,7 +169,7 @@ async fn a_replica_returns_although_its_primary_warns_each_client() {
         if alpha.sql("SELECT current_setting('server_version_num')::int / 10000 AS found").await.as_deref()
             < Some("15")
         {
-            return println!("SKIP: PostgreSQL warns of changed collations from version 15 on");
+            return test_support::skip("PostgreSQL warns of changed collations from version 15 on");
         }
         beta.database.order(ServicesOrder::Leave);
         assert_eq!(beta.database.carry_out(Action::Kill).await, Outcome::Done);

@@ -254,7 +254,7 @@ impl<'a> Disk<'a> {
         let mounted =
             Command::new("mount").args(["-t", "tmpfs", "-o", &size, "none"]).arg(directory).status();
         if !mounted.is_ok_and(|status| status.success()) {
-            println!("SKIP: only root can mount a file system");
+            test_support::skip("only root can mount a file system");
             return None;
         }
         Some(Self(directory))

@@ -5,26 +5,17 @@ use super::*;
 /// The changes that the subscriber has not confirmed yet: two rows are counted.
 const CHANGES: &str = "SELECT count(*) AS found FROM pg_logical_slot_get_changes('debezium', NULL, NULL) WHERE data ~ ':100[12]$'";
 
-/// Whether the installed server copies the slots of subscribers to replicas.
-async fn copies_slots(node: &Node) -> bool {
-    let version = node.sql("SELECT current_setting('server_version_num')::int / 10000 AS found").await;
-    let copies = version.and_then(|version| version.parse().ok()).is_some_and(|version: u32| version >= 17);
-    if !copies {
-        println!("SKIP: slots of subscribers survive a takeover from PostgreSQL 17 on");
-    }
-    copies
-}
-
+/// PostgreSQL copies the slots of subscribers to replicas from version 17 on.
 #[tokio::test]
 async fn a_subscriber_continues_at_the_next_primary_without_a_lost_change() {
     let work = async {
+        if !take_postgresql_17() {
+            return;
+        }
         let Some(pair) = Nodes::<2>::new("debezium", false) else { return };
         append(&pair.nodes[0].settings.directory.join("postgresql.conf"), "wal_level = logical\n");
         let mut pair = follow(pair).await;
         let [alpha, beta] = &pair.nodes;
-        if !copies_slots(alpha).await {
-            return;
-        }
         alpha
             .run("SELECT pg_create_logical_replication_slot('debezium', 'test_decoding', false, false, true)")
             .await;

@@ -1,0 +1,58 @@
+//! What the tests of all packages share.
+
+use std::fmt::Display;
+use std::fs;
+use std::path::Path;
+
+use serde_json::Value;
+
+/// Starts the line that `cargo xtask test` looks for in the output of each test that passed.
+pub const SKIP_MARKER: &str = "SKIP: ";
+
+/// Reports that the calling test cannot run on this machine. The caller then returns.
+///
+/// `cargo xtask test` counts the test as skipped, and `cargo xtask ci` fails unless `tests/allowed-skips.txt` lists it.
+pub fn skip(reason: impl Display) {
+    // The test harness may have left a line open.
+    println!("\n{SKIP_MARKER}{reason}");
+}
+
+/// Returns the sample of this name from each release that has one, with the release's commit.
+///
+/// # Panics
+/// If no release has it.
+pub fn release_samples(name: &str) -> Vec<(String, String)> {
+    let releases = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../agent/tests/releases");
+    let sample = |release: fs::DirEntry| {
+        let text = fs::read_to_string(release.path().join(name)).ok()?;
+        Some((release.file_name().to_string_lossy().into_owned(), text))
+    };
+    let samples: Vec<_> = fs::read_dir(releases).into_iter().flatten().flatten().filter_map(sample).collect();
+    assert!(!samples.is_empty(), "no release has a sample {name}");
+    samples
+}
+
+/// Returns the path of the first field of `was` that `is` lacks or has changed. New fields are allowed: formats only grow.
+pub fn lost_field(was: &Value, is: &Value) -> Option<String> {
+    lost("", was, is)
+}
+
+fn lost(at: &str, was: &Value, is: &Value) -> Option<String> {
+    match (was, is) {
+        (Value::Object(was), Value::Object(is)) => was.iter().find_map(|(key, was)| {
+            let at = format!("{at}.{key}");
+            match is.get(key) {
+                Some(is) => lost(&at, was, is),
+                // What says nothing may be left out.
+                None => (!was.is_null()).then_some(at),
+            }
+        }),
+        (Value::Array(was), Value::Array(is)) if was.len() == is.len() => was
+            .iter()
+            .zip(is)
+            .enumerate()
+            .find_map(|(place, (was, is))| lost(&format!("{at}[{place}]"), was, is)),
+        (Value::Number(was), Value::Number(is)) if was.as_f64() == is.as_f64() => None,
+        (was, is) => (was != is).then(|| format!("{at} ({was}, now {is})")),
+    }
+}
