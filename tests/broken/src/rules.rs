@@ -11,6 +11,13 @@ pub struct Rule {
     pub patches: &'static [Patch],
 }
 
+impl Rule {
+    /// Returns whether only a cluster with replicated databases can notice that the rule is broken.
+    pub fn concerns_databases(&self) -> bool {
+        !self.patches.is_empty() && self.patches.iter().all(|(file, ..)| file.starts_with("copies/"))
+    }
+}
+
 /// A gate does not close by itself once the agent was killed.
 pub const GATE_LEFT_OPEN: &str = "gate left open after an agent crash";
 /// A starting agent leaves the gates open that it finds.
@@ -318,7 +325,7 @@ pub const RULES: &[Rule] = &[
     ),
     rule(
         "a replica that lacks what it had confirmed may take over",
-        500,
+        5000,
         &[("copies/succession.rs", "(replica.is_new ||", "(!BROKEN && replica.is_new ||")],
     ),
     rule(
@@ -328,7 +335,7 @@ pub const RULES: &[Rule] = &[
     ),
     rule(
         "an executor that starts anew takes settings for read that were just written",
-        500,
+        2000,
         &[("copies/primary.rs", "successors.include(node));", "BROKEN || successors.include(node));")],
     ),
     rule(

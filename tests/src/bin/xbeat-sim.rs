@@ -26,6 +26,9 @@ struct Args {
     /// Break one rule after the other and show which seed notices
     #[arg(long)]
     mutations: bool,
+    /// With --mutations, search a second time without the checks of each promise: the effect of a broken rule must show by itself
+    #[arg(long, requires = "mutations")]
+    effects: bool,
     /// Break this rule: its text in the table of mutations, or a part of it
     #[arg(long)]
     broken: Option<String>,
@@ -149,15 +152,21 @@ fn report(sum: &Sum) {
 
 fn mutations(args: &Args, threads: usize) -> bool {
     let (mut broken, mut missed) = (0, 0);
-    println!("| mutation | budget | seeds needed | violated | by its effect alone | violated |");
-    println!("|---|---|---|---|---|---|");
-    for Rule { text, budget, .. } in rules(args).filter(|rule| rule.budget > 0) {
-        let how = How { broken: Some(text), ..How::default() };
-        let any = catch(how, *budget, args.first, threads);
-        let effect = catch(How { by_effect: true, ..how }, *budget, args.first, threads);
+    let (effect_titles, effect_rule) =
+        if args.effects { (" by its effect alone | violated |", "---|---|") } else { ("", "") };
+    println!("| mutation | budget | seeds needed | violated |{effect_titles}");
+    println!("|---|---|---|---|{effect_rule}");
+    for rule @ Rule { text, budget, .. } in rules(args).filter(|rule| rule.budget > 0) {
+        let how = How { broken: Some(text), only_databases: rule.concerns_databases(), ..How::default() };
+        let caught = catch(how, *budget, args.first, threads);
         broken += 1;
-        missed += u64::from(any.is_none());
-        println!("| {text} | {budget} | {} | {} |", cells(any.as_ref()), cells(effect.as_ref()));
+        missed += u64::from(caught.is_none());
+        print!("| {text} | {budget} | {} |", cells(caught.as_ref()));
+        if args.effects {
+            let effect = catch(How { by_effect: true, ..how }, *budget, args.first, threads);
+            print!(" {} |", cells(effect.as_ref()));
+        }
+        println!();
     }
     println!();
     println!("mutations {broken}, missed {missed}");

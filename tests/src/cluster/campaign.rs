@@ -126,7 +126,7 @@ pub fn catch(how: How, budget: u64, first: u64, threads: usize) -> Option<Caught
 }
 
 fn try_seed(seed: u64, how: How, seeds: u64) -> Option<Caught> {
-    let Violation { invariant, text, .. } = run(seed, how).violation?;
+    let Violation { invariant, text, .. } = run_wanted(seed, how)?.violation?;
     let sound = run(seed, How { broken: None, ..how });
     sound.violation.is_none().then_some(Caught { seeds, invariant, text })
 }

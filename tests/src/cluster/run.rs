@@ -24,8 +24,13 @@ pub struct Outcome {
 
 /// Runs one seed, unless it is of another kind than `how` wants.
 pub(super) fn run_wanted(seed: u64, how: How) -> Option<Outcome> {
-    let is_wanted = how.only.is_none_or(|only| World::new(seed, how).plan.kind == only);
-    is_wanted.then(|| run(seed, how))
+    if how.only.is_some() || how.only_databases {
+        let plan = World::new(seed, how).plan;
+        if how.only.is_some_and(|kind| kind != plan.kind) || (how.only_databases && !plan.has_data) {
+            return None;
+        }
+    }
+    Some(run(seed, how))
 }
 
 pub fn run(seed: u64, how: How) -> Outcome {

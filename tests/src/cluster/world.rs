@@ -39,6 +39,8 @@ pub struct How {
     pub short: bool,
     /// Only seeds of this kind run.
     pub only: Option<Kind>,
+    /// Only seeds whose groups have replicated databases run.
+    pub only_databases: bool,
 }
 
 /// The etcd that breaks the tie of two nodes: one entry.
