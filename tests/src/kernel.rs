@@ -46,17 +46,14 @@ pub enum Outcome {
     Copy,
 }
 
-/// The path of an object that `cargo xtask build-ebpf` made: the product's is in the tree, others are in cargo's target directory.
-/// `XBEAT_EBPF_OBJECT` names another one of the product, with the others beside it.
+/// Returns the path of an object that `cargo xtask build-ebpf` keeps in the tree. `XBEAT_EBPF_OBJECT` names another copy of the product's,
+/// with the others beside it.
 pub fn object(file: &str) -> PathBuf {
-    let root = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/.."));
     if let Some(product) = env::var_os("XBEAT_EBPF_OBJECT") {
         return PathBuf::from(product).with_file_name(file);
     }
-    if file == PRODUCT {
-        return root.join("agent/kernel/ebpf").join(file);
-    }
-    env::var_os("CARGO_TARGET_DIR").map_or_else(|| root.join("target"), PathBuf::from).join(file)
+    let directory = if file == PRODUCT { "../agent/kernel/ebpf" } else { "ebpf" };
+    Path::new(env!("CARGO_MANIFEST_DIR")).join(directory).join(file)
 }
 
 pub const PRODUCT: &str = "xbeat.bpf.o";

@@ -1,38 +1,30 @@
-//! The rule for skipping: a test that needs the kernel's permission says `SKIP:` and why, and passes, unless
-//! `XBEAT_REQUIRE_PRIVILEGED=1` demands that it runs.
+//! Whether this process may create namespaces and load XDP programs.
 
 use std::sync::OnceLock;
 
 use aya::{programs::ProgramType, sys::is_program_supported};
 
-/// Set to 1 where skipping must not happen.
+/// Turns the skip into a failure if set to 1. For virtual machines, where `cargo xtask test` is not there to count skips.
 pub const REQUIRE: &str = "XBEAT_REQUIRE_PRIVILEGED";
 
-/// Whether this process may make namespaces and load XDP programs. If not, says so once for the test `name`.
+/// Returns whether the calling test lacks the privileges that it needs, and reports the skip if so.
 ///
 /// # Panics
-/// When it may not, and [`REQUIRE`] is set.
-pub fn privileged(name: &str) -> bool {
-    static REASON: OnceLock<Option<String>> = OnceLock::new();
-    match REASON.get_or_init(missing) {
-        None => true,
-        Some(reason) => {
-            assert!(std::env::var_os(REQUIRE).is_none_or(|value| value != "1"), "{name} must run: {reason}");
-            println!("SKIP: {name}: {reason}");
-            false
-        }
-    }
-}
-
-/// The other way round, for the test that runs in this thread.
-///
-/// # Panics
-/// As [`privileged`].
+/// If it lacks them and [`REQUIRE`] is set.
 pub fn skip() -> bool {
-    !privileged(std::thread::current().name().unwrap_or("this test"))
+    let Some(reason) = missing() else { return false };
+    assert!(std::env::var_os(REQUIRE).is_none_or(|value| value != "1"), "this test must run: {reason}");
+    test_support::skip(reason);
+    true
 }
 
-fn missing() -> Option<String> {
+/// Returns why this process cannot load XDP programs, or `None` if it can.
+pub fn missing() -> Option<&'static str> {
+    static REASON: OnceLock<Option<String>> = OnceLock::new();
+    REASON.get_or_init(probe).as_deref()
+}
+
+fn probe() -> Option<String> {
     if !nix::unistd::geteuid().is_root() {
         return Some("not root".to_owned());
     }

@@ -223,7 +223,7 @@ impl Database {
     fn writers(self, machines: &Machines) -> Result<Writers> {
         let protocol =
             self.server().map_or(postgresql::Database::Postgresql, |_| postgresql::Database::Mariadb);
-        Writers::start_with(protocol, machines.client()?, ADDRESS, 1)
+        Writers::start_with(protocol, machines.client()?, ADDRESS, 1).map(Writers::always_fast)
     }
 
     /// The numbers of all rows that a machine has.

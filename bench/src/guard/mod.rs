@@ -170,7 +170,7 @@ fn tables(report: &mut Report, findings: &[Finding]) {
 fn measure(args: &Args, budgets: &Budgets, here: &Home) -> Result<Measured> {
     let mut measured = Measured::default();
     let mut progress = Progress::new("guard", 3);
-    if privileged::privileged("programs and ratios") {
+    if privileged::missing().is_none() {
         progress.at("programs");
         load_programs(&mut measured)?;
         progress.step();

@@ -14,10 +14,11 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
 use std::time::Duration;
 
+use agent_tests::lab::TIMEOUT;
 use agent_tests::lab::capture::Direction;
 use agent_tests::lab::client::OFTEN;
 use agent_tests::lab::clock;
-use agent_tests::lab::cluster::{Cluster, STOP};
+use agent_tests::lab::cluster::Cluster;
 use agent_tests::lab::config::{GROUP, Policy, Spec};
 use agent_tests::lab::events::Events;
 use agent_tests::lab::network::Port;
@@ -232,7 +233,7 @@ impl Rig {
             (Some(pair), _) => pair.mend(fault, node, &self.cluster),
             (None, Fault::Kill) => {
                 self.events[node] = None;
-                self.cluster.agent_mut(node)?.reap(STOP)?;
+                self.cluster.agent_mut(node)?.reap(TIMEOUT)?;
                 self.cluster.start_agent(node)
             }
             (None, Fault::Cut | Fault::Freeze | Fault::Move) => Ok(()),

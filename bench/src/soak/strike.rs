@@ -3,7 +3,8 @@
 use std::process::Command;
 use std::time::Duration;
 
-use agent_tests::lab::cluster::{Cluster, STOP};
+use agent_tests::lab::TIMEOUT;
+use agent_tests::lab::cluster::Cluster;
 use agent_tests::lab::config::GROUP;
 use agent_tests::lab::loss::{Channel, Lossy};
 use agent_tests::lab::network::Port;
@@ -77,7 +78,7 @@ pub(super) fn end(cluster: &mut Cluster, fault: &Fault, held: Held) -> Result<()
     }
     match fault.kind {
         Kind::Kill => {
-            cluster.agent_mut(fault.node)?.reap(STOP)?;
+            cluster.agent_mut(fault.node)?.reap(TIMEOUT)?;
             cluster.start_agent(fault.node)
         }
         Kind::Pause => cluster.agent(fault.node)?.signal(Signal::SIGCONT),

@@ -15,9 +15,9 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
 
-use super::clock;
 use super::events::Events;
 use super::netns::Netns;
+use super::{clock, control};
 
 /// How many lines of an agent's log are kept.
 const LOG_LINES_MAX: usize = 10_000;
@@ -60,6 +60,10 @@ impl Agent {
 
     pub fn directory(&self) -> &Path {
         &self.directory
+    }
+
+    pub fn socket(&self) -> PathBuf {
+        self.directory.join("xbeat.sock")
     }
 
     pub fn config_path(&self) -> PathBuf {
@@ -151,14 +155,17 @@ impl Agent {
     }
 
     pub fn status(&self) -> Result<Value> {
-        let text = self.ask(&["status", "--json"])?;
-        serde_json::from_str(&text).with_context(|| format!("status --json is not JSON: {text}"))
+        control::status(&self.socket()).with_context(|| format!("status of {}", self.name))
     }
 
+    /// Follows the events. Returns once the stream is connected, so that it has every later event.
     pub fn events(&self, netns: &Netns) -> Result<Events> {
         let mut command = netns.command(xbeat_binary()?);
         command.args(["events", "--follow", "--json", "--config"]).arg(self.config_path());
-        Events::follow(command, &self.name)
+        let events = Events::follow(command, &self.name)?;
+        // The stream begins with past events, of which the agent's start is one.
+        events.wait(0, &[], clock::TIMEOUT)?;
+        Ok(events)
     }
 
     /// Everything that the agent has logged since its first start.
@@ -178,6 +185,8 @@ impl Drop for Agent {
             let _ = child.kill();
             let _ = child.wait();
         }
+        // Only for the logs of a failed test.
+        let _ = fs::write(self.directory.join("agent.log"), self.log().join("\n"));
     }
 }
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use nix::sys::socket::{MsgFlags, SockaddrStorage, sendto};
 
 use super::clock;
@@ -18,8 +18,10 @@ use super::worker::{Stop, Workers};
 
 /// The pace for measurements.
 pub const OFTEN: Duration = Duration::from_millis(1);
-/// The pace for everything else: it leaves the processors to what is tested.
+/// The pace for tests that count lost probes.
 pub const NOW_AND_THEN: Duration = Duration::from_millis(4);
+/// The pace for everything else: it leaves the processors to what is tested.
+pub const RARELY: Duration = Duration::from_millis(20);
 /// How many probes are remembered: those of ten minutes or more. Older ones are forgotten, so that a client can run for hours.
 const PROBES_MAX: usize = 600_000;
 /// How many of the oldest probes are not read, because their places are written again next.
@@ -108,6 +110,22 @@ impl Client {
         let probes = self.shared.probes_since(from_ns);
         let asked = probes.take_while(|probe| probe.sent_ns.load(Ordering::Relaxed) < to_ns);
         asked.fold((0, 0), |(sent, lost), probe| (sent + 1, lost + usize::from(probe.answer().is_none())))
+    }
+
+    /// Waits for an answer to a probe that is sent from now on. By then, all earlier probes are answered or lost.
+    pub fn wait_answer(&self) -> Result<Answer> {
+        let from_ns = clock::now_ns();
+        clock::wait_for("an answer to the client", clock::TIMEOUT, || {
+            Ok(self.answers_since(from_ns).first().copied())
+        })
+    }
+
+    /// Checks that every probe since `from_ns` was answered.
+    pub fn expect_no_loss(&self, from_ns: u64) -> Result<()> {
+        let (sent, lost) = self.lost(from_ns, self.wait_answer()?.sent_ns);
+        ensure!(sent > 0 && lost == 0, "{lost} of {sent} probes were lost");
+        println!("{sent} probes, none lost");
+        Ok(())
     }
 
     /// All probes sent in this time, in order: when each was sent, and who answered.

@@ -16,8 +16,13 @@ static INTERRUPTED: AtomicBool = AtomicBool::new(false);
 const APART_NS: u64 = 5_000;
 /// How often the readings are repeated until that is so.
 const READINGS_MAX: u32 = 20;
-/// The pause between two checks of a condition.
+/// The limit of every wait. It only ends a hang, and is never the assertion.
+pub const TIMEOUT: Duration = Duration::from_secs(120);
+/// The shortest and the longest interval at which [`wait_for`] polls.
 const POLL: Duration = Duration::from_millis(5);
+const POLL_MAX: Duration = Duration::from_millis(250);
+/// Between these, [`wait_for`] sleeps this many times as long as a poll took.
+const SLEEP_PER_POLL: u32 = 10;
 
 /// Nanoseconds of CLOCK_MONOTONIC.
 pub fn now_ns() -> u64 {
@@ -80,14 +85,29 @@ pub fn pause(duration: Duration) -> Result<()> {
     check_interrupt()
 }
 
-/// Checks `condition` every few milliseconds until it returns a value.
+/// Polls `condition` until it returns a value. A costly condition, such as one that starts a process, is polled less often.
 pub fn wait_for<T>(what: &str, limit: Duration, condition: impl FnMut() -> Result<Option<T>>) -> Result<T> {
-    wait_every(POLL, what, limit, condition)
+    poll(|cost| (cost * SLEEP_PER_POLL).clamp(POLL, POLL_MAX), what, limit, condition)
 }
 
-/// Like [`wait_for`], with another pause between two checks, for conditions that take time to check.
+/// Waits until `condition` is true, for at most [`TIMEOUT`].
+pub fn wait_until(what: &str, mut condition: impl FnMut() -> Result<bool>) -> Result<()> {
+    wait_for(what, TIMEOUT, || Ok(condition()?.then_some(())))
+}
+
+/// Like [`wait_for`], at a fixed interval.
 pub fn wait_every<T>(
-    every: Duration,
+    interval: Duration,
+    what: &str,
+    limit: Duration,
+    condition: impl FnMut() -> Result<Option<T>>,
+) -> Result<T> {
+    poll(|_| interval, what, limit, condition)
+}
+
+/// `interval` maps the duration of a poll to the sleep after it.
+fn poll<T>(
+    interval: impl Fn(Duration) -> Duration,
     what: &str,
     limit: Duration,
     mut condition: impl FnMut() -> Result<Option<T>>,
@@ -95,13 +115,15 @@ pub fn wait_every<T>(
     let end = now_ns() + ns(limit);
     loop {
         check_interrupt()?;
+        let start = now_ns();
         if let Some(value) = condition()? {
             return Ok(value);
         }
-        if now_ns() >= end {
-            bail!("waited {} ms in vain for {what}", limit.as_millis());
+        let now = now_ns();
+        if now >= end {
+            bail!("timed out after {} ms waiting for {what}", limit.as_millis());
         }
-        sleep_until(now_ns() + ns(every));
+        sleep_until(now + ns(interval(Duration::from_nanos(now - start))));
     }
 }
 

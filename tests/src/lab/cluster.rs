@@ -1,5 +1,5 @@
 //! A whole cluster: network, agents, the service on every node, and a client that uses it.
-//! Tests get one with [`scenario`]. If the machine cannot run it, that prints `SKIP: reason`; if the test fails, it prints the logs.
+//! Tests get one with [`scenario`]. If the machine cannot run it, the test is skipped; if the test fails, it prints the logs.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -12,8 +12,8 @@ use serde_json::Value;
 use super::agent::{Agent, new_keys};
 use super::capture::{Capture, Captured, Direction};
 use super::client::Client;
-use super::clock;
-use super::config::{GROUP, Spec};
+use super::clock::{self, TIMEOUT};
+use super::config::{GROUP, Spec, TIME_SCALE};
 use super::echo::Echo;
 use super::events::Events;
 use super::metrics::Metrics;
@@ -22,13 +22,6 @@ use super::network::{Network, Port};
 use super::observer::Observer;
 use super::scratch::Scratch;
 use super::serial::Cable;
-
-/// How long a cluster may take until it is whole, at its start or after a fault. The limit is generous, since the machine may be busy.
-pub const SETTLE: Duration = Duration::from_secs(40);
-/// The pause between two checks whether a cluster is whole.
-const LOOK: Duration = Duration::from_millis(50);
-/// How long an agent may take to end in order.
-pub const STOP: Duration = Duration::from_secs(10);
 
 /// A cluster in a network. The fields are dropped in this order: agents, service, client, network, files.
 #[derive(Debug)]
@@ -86,7 +79,9 @@ impl Cluster {
             let directory = scratch.root().join(name);
             let bpffs = scratch.bpffs().unwrap_or(scratch.root()).join(name);
             std::fs::create_dir_all(&bpffs).context("cannot make the bpffs directory")?;
-            agents.push(Agent::new(name, &directory, &spec.toml(node, &directory, &bpffs), &keys)?);
+            let mut agent = Agent::new(name, &directory, &spec.toml(node, &directory, &bpffs), &keys)?;
+            agent.set_variable(TIME_SCALE, &spec.time_scale()?.to_string());
+            agents.push(agent);
             if !spec.watched {
                 continue;
             }
@@ -105,6 +100,30 @@ impl Cluster {
         self.wait_whole()
     }
 
+    /// Like [`Cluster::start`], with all groups on `node`. Whichever agent is ready first may take a new group.
+    pub fn start_on(&mut self, node: usize) -> Result<()> {
+        self.start()?;
+        self.move_all_to(node)?;
+        let holder = self.wait_whole()?;
+        ensure!(holder == node, "the group has left {} again", self.name(node));
+        Ok(())
+    }
+
+    /// Waits until `node` serves all groups, and has it take over those that another node got.
+    pub fn move_all_to(&self, node: usize) -> Result<()> {
+        let (agent, name) = (self.agent(node)?, self.name(node));
+        clock::wait_until(&format!("all groups on {name}"), || {
+            // The agent may not answer yet.
+            let Ok(status) = agent.status() else { return Ok(false) };
+            let groups = status["groups"].as_array().context("status lists no groups")?;
+            if groups.iter().any(|group| group["owner"].is_string() && group["owner"] != name) {
+                // This is refused while a group is on its way.
+                let _ = agent.ask(&["takeover", "--all"]);
+            }
+            Ok(groups.iter().all(|group| group["state"] == "serving"))
+        })
+    }
+
     pub fn start_agent(&mut self, node: usize) -> Result<()> {
         let netns = self.network.host(node)?;
         self.agents.get_mut(node).ok_or_else(|| anyhow!("there is no node {node}"))?.start(netns)
@@ -112,14 +131,13 @@ impl Cluster {
 
     pub fn kill_agent(&mut self, node: usize) -> Result<()> {
         self.agent(node)?.kill()?;
-        self.agent_mut(node)?.reap(STOP).map(drop)
+        self.agent_mut(node)?.reap(TIMEOUT).map(drop)
     }
 
     /// Waits until every agent sees every peer up, and all name the same owner, which answers the client. Returns that node.
     pub fn wait_whole(&mut self) -> Result<usize> {
         let mut why = None;
-        // Each check starts processes, which take time from the agents. So it must not be too frequent.
-        let whole = clock::wait_every(LOOK, "the cluster to be whole", SETTLE, || {
+        let whole = clock::wait_for("the cluster to be whole", TIMEOUT, || {
             for agent in &mut self.agents {
                 if let Some(status) = agent.has_ended()? {
                     bail!("the agent of {} ended with {status}", agent.name());
@@ -189,7 +207,7 @@ impl Cluster {
         for (observer, node) in [(one, other), (other, one)] {
             let what =
                 format!("link {place} to {} to be {state} to {}", self.name(node), self.name(observer));
-            clock::wait_for(&what, SETTLE, || {
+            clock::wait_for(&what, TIMEOUT, || {
                 Ok((self.link(observer, node, place)?["state"] == state).then_some(()))
             })?;
         }
@@ -219,10 +237,7 @@ impl Cluster {
     }
 
     pub fn events(&self, node: usize) -> Result<Events> {
-        let events = self.agent(node)?.events(self.network.host(node)?)?;
-        // The follower must be connected before the events that it should see.
-        clock::pause(Duration::from_millis(200))?;
-        Ok(events)
+        self.agent(node)?.events(self.network.host(node)?)
     }
 
     pub fn metrics(&self, node: usize) -> Result<Metrics> {

@@ -7,6 +7,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use agent_common::ids::MAX_NODES;
+use anyhow::{Context as _, Result};
 
 use super::client;
 use super::network::Port;
@@ -21,6 +22,8 @@ pub const NODE_NAMES: [&str; MAX_NODES] = [
 pub const METRICS: &str = "127.0.0.1:9694";
 /// The group that every cluster of the laboratory has.
 pub const GROUP: &str = "web";
+/// The variable that divides the product's own long waits: see `agent/kernel/src/time_scale.rs`.
+pub const TIME_SCALE: &str = "XBEAT_TIME_SCALE";
 
 #[derive(Clone, Debug)]
 pub struct Spec {
@@ -53,6 +56,8 @@ pub struct Spec {
     /// Whether the service and the network are watched. If not, there are no echo servers and no captures, and the cluster counts as
     /// whole if its agents say so.
     pub watched: bool,
+    /// How many times as fast probes and notifications run. Read it with [`Spec::time_scale`].
+    pub time_scale: u32,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -107,11 +112,11 @@ impl Default for Spec {
             nodes: 2,
             witnesses: 0,
             keepalive: Duration::from_millis(50),
-            deadtime: Duration::from_millis(400),
+            deadtime: Duration::from_secs(1),
             initdead: Duration::from_secs(5),
             links: vec![LinkSpec::default()],
             addresses: vec![Ipv4Addr::new(10, 77, 0, 100).into()],
-            pace: client::NOW_AND_THEN,
+            pace: client::RARELY,
             xdp: Xdp::Auto,
             realtime: true,
             serial: None,
@@ -121,6 +126,7 @@ impl Default for Spec {
             group: String::new(),
             runtime: String::new(),
             watched: true,
+            time_scale: 1,
         }
     }
 }
@@ -129,6 +135,12 @@ impl Spec {
     /// Two nodes that may serve, and a witness.
     pub fn with_witness() -> Self {
         Self { nodes: 3, witnesses: 1, policy: Policy::Majority, ..Self::default() }
+    }
+
+    /// Returns the time scale of the agents. `XBEAT_TIME_SCALE=1` overrides it, so that a test takes the true times.
+    pub fn time_scale(&self) -> Result<u32> {
+        let Ok(text) = std::env::var(TIME_SCALE) else { return Ok(self.time_scale) };
+        text.parse().with_context(|| format!("{TIME_SCALE} is {text:?}, and not a number"))
     }
 }
 

@@ -5,7 +5,6 @@ use std::fs;
 use std::io::{BufRead as _, BufReader, ErrorKind, Write as _};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use nix::unistd::Pid;
@@ -13,10 +12,7 @@ use serde_json::{Value, json};
 
 use super::agent::{Agent, xbeat_binary};
 use super::netns::Netns;
-use super::{cgroups, clock};
-
-/// The limit for a report. A busy machine starts databases slowly.
-const LIMIT: Duration = Duration::from_secs(60);
+use super::{TIMEOUT, cgroups, clock};
 
 pub struct Executor {
     stream: BufReader<UnixStream>,
@@ -28,9 +24,8 @@ pub struct Executor {
 impl Executor {
     /// Connects, and configures these groups. Each is a list of services.
     pub fn connect(socket: &Path, groups: &Value) -> Result<Self> {
-        let stream = clock::wait_for("the executor's socket", Duration::from_secs(20), || {
-            Ok(UnixStream::connect(socket).ok())
-        })?;
+        let stream =
+            clock::wait_for("the executor's socket", TIMEOUT, || Ok(UnixStream::connect(socket).ok()))?;
         let mut executor = Self { stream: BufReader::new(stream), reports: BTreeMap::new(), number: 0 };
         executor.configure(groups)?;
         Ok(executor)
@@ -76,7 +71,7 @@ impl Executor {
 
     /// Waits until the executor ends the connection: another daemon has replaced this one.
     pub fn wait_end(mut self) -> Result<()> {
-        self.stream.get_ref().set_read_timeout(Some(LIMIT))?;
+        self.stream.get_ref().set_read_timeout(Some(TIMEOUT))?;
         std::io::copy(&mut self.stream, &mut std::io::sink()).context("the connection does not end")?;
         Ok(())
     }
@@ -92,8 +87,8 @@ impl Executor {
 
     /// Reads reports of any kind until one fits.
     pub fn hear(&mut self, what: &str, fits: impl Fn(&Value) -> bool) -> Result<Value> {
-        let end = clock::now_ns() + clock::ns(LIMIT);
-        self.stream.get_ref().set_read_timeout(Some(LIMIT))?;
+        let end = clock::now_ns() + clock::ns(TIMEOUT);
+        self.stream.get_ref().set_read_timeout(Some(TIMEOUT))?;
         while clock::now_ns() < end {
             let mut line = String::new();
             match self.stream.read_line(&mut line) {
@@ -142,9 +137,7 @@ impl Background {
             .arg(&control);
         ensure!(command.status().context("cannot run xbeat")?.success(), "the executor does not start");
         let executor = Self::at(control.with_extension("executor"))?;
-        clock::wait_for("the executor's socket", Duration::from_secs(20), || {
-            Ok(executor.socket.exists().then_some(()))
-        })?;
+        clock::wait_for("the executor's socket", TIMEOUT, || Ok(executor.socket.exists().then_some(())))?;
         Ok(executor)
     }
 

@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 
+use super::TIMEOUT;
 use super::client::Gap;
 use super::clock;
-use super::cluster::{Cluster, STOP};
+use super::cluster::Cluster;
 use super::events::Events;
 use super::network::Port;
 
@@ -86,7 +87,7 @@ pub fn mend(cluster: &mut Cluster, node: usize, kill: Kill) -> Result<()> {
     match kill {
         Kill::Link => Ok(()),
         Kill::Agent | Kill::Both => {
-            cluster.agent_mut(node)?.reap(STOP)?;
+            cluster.agent_mut(node)?.reap(TIMEOUT)?;
             cluster.start_agent(node)
         }
     }

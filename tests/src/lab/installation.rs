@@ -3,12 +3,12 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
-use anyhow::{Context as _, Result};
+use anyhow::Result;
 use serde_json::Value;
 
 use super::agent::xbeat_binary;
+use super::artifacts::built;
 use super::clock;
 use super::systemd::Systemd;
 
@@ -59,7 +59,6 @@ id = 1
 secret = "dGhlIGtleSBvZiB0aGUgbGFib3JhdG9yeSBpcyB0aGk="
 "#;
 
-const LIMIT: Duration = Duration::from_secs(40);
 const UNITS: [&str; 3] = ["xbeat-services.target", "xbeat-executor.service", "xbeat.service"];
 
 /// Installs what a package installs, and writes the configuration.
@@ -77,7 +76,7 @@ pub fn configure(machine: &Systemd, config: &str) -> Result<()> {
 
 /// Installs the program and its units, without a configuration.
 pub fn install_package(machine: &Systemd) -> Result<()> {
-    machine.copy(&binary()?, "/usr/sbin/xbeat")?;
+    machine.copy(&xbeat_binary()?, "/usr/sbin/xbeat")?;
     let configs = Path::new(env!("CARGO_MANIFEST_DIR")).join("../configs");
     for unit in UNITS {
         machine.copy(&configs.join(unit), &format!("/etc/systemd/system/{unit}"))?;
@@ -90,10 +89,9 @@ pub fn install_package(machine: &Systemd) -> Result<()> {
 
 /// Waits until `is_there` is true for the first group. Returns the status.
 pub fn wait_for_group(machine: &Systemd, what: &str, is_there: impl Fn(&Value) -> bool) -> Result<Value> {
-    clock::wait_for(what, LIMIT, || {
-        let output = machine.run(&["xbeat", "status", "--json"])?;
-        let Ok(status) = serde_json::from_slice::<Value>(&output.stdout) else { return Ok(None) };
-        Ok(is_there(&status["groups"][0]).then_some(status))
+    clock::wait_for(what, clock::TIMEOUT, || {
+        let status = machine.status();
+        Ok((status.is_object() && is_there(&status["groups"][0])).then_some(status))
     })
 }
 
@@ -108,34 +106,27 @@ pub fn write_sleeper(machine: &Systemd) -> Result<()> {
 }
 
 /// Installs the Debian package, or upgrades to it. Returns the output.
-pub fn install_deb(machine: &Systemd) -> Result<String> {
-    machine.copy(&package()?, "/srv/xbeat.deb")?;
+pub fn install_deb(machine: &Systemd, package: &Path) -> Result<String> {
+    machine.copy(package, "/srv/xbeat.deb")?;
     machine.ask(&["dpkg", "--install", "/srv/xbeat.deb"])
 }
 
-/// The binary that machines get: that of the package, which is linked as that of users. A newer one beside this program is preferred, so
-/// that a change can be tried without a new package.
-pub fn binary() -> Result<PathBuf> {
-    let latest = xbeat_binary()?;
-    let packed = package_directory().map(|directory| directory.join("xbeat"));
-    let changed_at = |path: &Path| path.metadata().and_then(|it| it.modified()).ok();
-    let is_current = |packed: &PathBuf| {
-        std::env::var_os("XBEAT_BINARY").is_none() && changed_at(packed) >= changed_at(&latest)
-    };
-    Ok(packed.filter(is_current).unwrap_or(latest))
-}
-
-/// Where `cargo xtask test` puts what it packs.
-fn package_directory() -> Option<PathBuf> {
-    let program = std::env::current_exe().ok()?;
-    program.ancestors().map(|directory| directory.join("dist")).find(|directory| directory.is_dir())
-}
-
-/// The package that `cargo xtask test` has built.
+/// Returns the Debian package that `cargo xtask test` has made of the unoptimized binary.
 pub fn package() -> Result<PathBuf> {
-    let files = package_directory().context("there is no package: run `cargo xtask test`")?.read_dir()?;
-    let mut paths = files.flatten().map(|file| file.path());
-    paths
-        .find(|path| path.extension().is_some_and(|extension| extension == "deb"))
-        .context("there is no package")
+    built(&format!("debug/dist/{}", deb_name()), "cargo xtask test")
+}
+
+/// Returns the Debian package that users get.
+pub fn released_package() -> Result<PathBuf> {
+    built(&format!("dist/{}", deb_name()), "cargo xtask dist")
+}
+
+/// Returns the binary in [`released_package`]: optimized, and linked with musl.
+pub fn released_binary() -> Result<PathBuf> {
+    built(&format!("{}-unknown-linux-musl/static/xbeat", std::env::consts::ARCH), "cargo xtask dist")
+}
+
+fn deb_name() -> String {
+    let architecture = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
+    format!("xbeat_{}_{architecture}.deb", env!("CARGO_PKG_VERSION"))
 }

@@ -8,12 +8,9 @@ use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 
 use super::postgresql::page;
-use super::postgresql::{
-    ADDRESS, Database, GROUP, Machines, NODES, PATIENCE, SERVERS, Settings, TABLE, USER, Writers,
-};
-use super::systemd::{self, Systemd};
-use super::{clock, installation};
-use crate::privileged;
+use super::postgresql::{ADDRESS, Database, GROUP, Machines, NODES, SERVERS, Settings, TABLE, USER, Writers};
+use super::systemd::Systemd;
+use super::{TIMEOUT, clock, installation};
 
 /// Moves the data from the image to the disk of the machine, where a directory can be renamed.
 const MOVE: &str = "cd /var/lib; mv mysql moved; mv moved mysql";
@@ -35,16 +32,6 @@ pub enum Server {
 }
 
 impl Server {
-    /// Whether a test cannot run with this server here. It says so then.
-    pub fn skip(self) -> bool {
-        if privileged::skip() {
-            return true;
-        }
-        // `cargo xtask setup` makes the image wherever it can.
-        let missing = systemd::image(self.image()).err().filter(|_| self != Self::Mariadb);
-        missing.inspect(|error| println!("SKIP: {error}")).is_some()
-    }
-
     /// Its `type`, and its unit.
     pub const fn word(self) -> &'static str {
         match self {
@@ -60,7 +47,7 @@ impl Server {
 
     const fn image(self) -> &'static str {
         match self {
-            Self::Mariadb => "services",
+            Self::Mariadb => "databases",
             Self::Mysql(_) => "mysql",
         }
     }
@@ -197,7 +184,7 @@ synchronous = {synchronous}
         self.machines.get(node)?.ask(&["sh", "-c", script, name, sql]).map(drop)
     }
 
-    /// A client that writes already, each row with a new connection.
+    /// A client that writes already, each row with a new connection. It is idle until [`Writers::speed_up`].
     pub fn writers(&self) -> Result<Writers> {
         self.writers_at(ADDRESS, 0)
     }
@@ -205,14 +192,12 @@ synchronous = {synchronous}
     /// `fast`: how many more clients keep their connection. They keep a processor busy.
     pub fn writers_at(&self, address: Ipv4Addr, fast: usize) -> Result<Writers> {
         let writers = Writers::start_with(Database::Mariadb, self.machines.client()?, address, fast)?;
-        writers.wait_written(PATIENCE).with_context(|| self.describe())?;
+        writers.wait_written(TIMEOUT).with_context(|| self.describe())?;
         Ok(writers)
     }
 
     pub fn group(&self, node: usize) -> Result<Value> {
-        let output = self.machines.get(node)?.run(&["xbeat", "status", "--json"])?;
-        let status: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
-        Ok(status["groups"][0].clone())
+        Ok(self.machines.get(node)?.status()["groups"][0].clone())
     }
 
     pub fn wait_holder(&self, node: usize) -> Result<()> {
@@ -221,7 +206,7 @@ synchronous = {synchronous}
 
     /// Waits until a node says that about the group.
     pub fn wait_for(&self, what: &str, node: usize, is_so: impl Fn(&Value) -> bool) -> Result<()> {
-        clock::wait_every(LOOK, what, PATIENCE, || Ok(is_so(&self.group(node)?).then_some(())))
+        clock::wait_every(LOOK, what, TIMEOUT, || Ok(is_so(&self.group(node)?).then_some(())))
             .with_context(|| self.describe())
     }
 
@@ -237,13 +222,13 @@ synchronous = {synchronous}
                 .contains(words)
                 .then_some(()))
         };
-        clock::wait_every(LOOK, &what, PATIENCE, is_told).with_context(|| self.describe())
+        clock::wait_every(LOOK, &what, TIMEOUT, is_told).with_context(|| self.describe())
     }
 
     /// Waits until a node's server gives this answer.
     pub fn wait_answer(&self, node: usize, sql: &str, answer: &str) -> Result<()> {
         let is_given = || Ok(self.query(node, sql).is_ok_and(|said| said == answer).then_some(()));
-        clock::wait_every(LOOK, &format!("{answer} from `{sql}`"), PATIENCE, is_given)
+        clock::wait_every(LOOK, &format!("{answer} from `{sql}`"), TIMEOUT, is_given)
             .with_context(|| self.describe())
     }
 
@@ -266,9 +251,7 @@ synchronous = {synchronous}
     /// Waits until `holder` serves, or any node if that is `None`, and the other node follows and may take over.
     pub fn wait_whole(&self, holder: Option<usize>) -> Result<usize> {
         let whole = || Ok(self.whole()?.filter(|node| holder.is_none_or(|holder| holder == *node)));
-        // A copy takes long on a busy machine.
-        clock::wait_every(LOOK, "a primary and a replica", 2 * PATIENCE, whole)
-            .with_context(|| self.describe())
+        clock::wait_every(LOOK, "a primary and a replica", TIMEOUT, whole).with_context(|| self.describe())
     }
 
     /// The node that serves, if the other one follows and may take over.
@@ -295,9 +278,12 @@ synchronous = {synchronous}
 
     /// Waits until both nodes have the same rows, and checks that none is missing that was acknowledged.
     pub fn expect_nothing_lost(&self, writers: &Writers) -> Result<()> {
-        writers.wait_written(PATIENCE)?;
+        writers.wait_written(TIMEOUT)?;
         let holder = self.wait_whole(None)?;
-        clock::wait_for("enough rows", PATIENCE, || Ok((writers.count() > 50).then_some(())))?;
+        if writers.count() <= 50 {
+            writers.speed_up()?;
+            writers.wait_written(TIMEOUT)?;
+        }
         let written = writers.count();
         let lost = writers.lost(|| numbers(self.machines.get(holder)?))?;
         ensure!(lost.is_empty(), "{} of {written} rows are lost, the first is {:?}", lost.len(), lost[0]);
@@ -309,7 +295,7 @@ synchronous = {synchronous}
     /// Waits until the replica has exactly the rows that the primary has now, but for newer ones.
     pub fn expect_same_rows(&self, holder: usize) -> Result<()> {
         let rows = numbers(self.machines.get(holder)?)?;
-        clock::wait_for("the replica to have the same rows", PATIENCE, || {
+        clock::wait_for("the replica to have the same rows", TIMEOUT, || {
             Ok(numbers(self.machines.get(1 - holder)?)?.is_superset(&rows).then_some(()))
         })?;
         let copied = numbers(self.machines.get(1 - holder)?)?;

@@ -5,17 +5,19 @@ use std::fs::File;
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use nix::sched::{CloneFlags, setns};
 use serde_json::Value;
 
-use super::postgresql::{ADDRESS, Machines, NODES, PATIENCE, SERVERS};
+use super::agent::xbeat_binary;
+use super::pace::Pace;
+use super::postgresql::{ADDRESS, Databases, Machines, NODES, SERVERS};
 use super::systemd::Systemd;
 use super::worker::{Stop, Workers};
-use super::{clock, installation};
+use super::{TIMEOUT, clock, installation};
 
 const CONFIG: &str = r#"
 [cluster]
@@ -42,7 +44,7 @@ address = "10.77.0.100/24"
 type = "redis"
 "#;
 /// A second group, for a cluster that has other groups, too.
-pub const GROUP_BESIDE: &str = r#"
+const GROUP_BESIDE: &str = r#"
 [[group]]
 name = "cache"
 [[group.resource]]
@@ -68,19 +70,30 @@ const MAY_START: &str = "ls -d /run/xbeat/may-start/redis-server* || ! test -w /
 const PORT: u16 = 6379;
 /// The pause between two checks that start programs.
 const LOOK: Duration = Duration::from_millis(200);
-const WRITE: Duration = Duration::from_secs(1);
+/// The interval between two writes at full speed.
+const WRITE_EVERY: Duration = Duration::from_millis(1);
 const LIMIT: Duration = Duration::from_secs(1);
 
 pub struct Cluster {
     pub machines: Machines,
 }
 
-/// The keys that were acknowledged, and their times.
-type Written = Arc<Mutex<Vec<(String, u64)>>>;
-
 pub struct Writer {
-    written: Written,
+    log: Arc<Log>,
     _workers: Workers,
+}
+
+#[derive(Default)]
+struct Log {
+    pace: Pace,
+    /// The keys that were acknowledged, with the time.
+    keys: Mutex<Vec<(String, u64)>>,
+}
+
+impl Log {
+    fn keys(&self) -> MutexGuard<'_, Vec<(String, u64)>> {
+        self.keys.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 }
 
 impl Cluster {
@@ -90,11 +103,11 @@ impl Cluster {
 
     /// `prepare`: a script that ran on both machines before they had xbeat.
     pub fn start_after(prepare: &str) -> Result<Self> {
-        let cluster = Self::start_with(&installation::binary()?, prepare)?;
+        let cluster = Self::start_with(&xbeat_binary()?, prepare)?;
         // A replica may have all data before its executor has written the configuration. Until then systemd skips each start of the server.
         for node in SERVERS {
             let may_start = || Ok(cluster.ask(node, MAY_START).ok());
-            clock::wait_every(LOOK, "xbeat to let others start the server", PATIENCE, may_start)
+            clock::wait_every(LOOK, "xbeat to let others start the server", TIMEOUT, may_start)
                 .with_context(|| cluster.describe())?;
         }
         Ok(cluster)
@@ -102,7 +115,7 @@ impl Cluster {
 
     /// `release`: a binary of xbeat.
     pub fn start_with(release: &Path, prepare: &str) -> Result<Self> {
-        let machines = Machines::boot_all([Some("services"), Some("services"), None])?;
+        let machines = Machines::boot_all([Some("databases"), Some("databases"), None])?;
         for node in SERVERS {
             open(machines.get(node)?)?;
             machines.get(node)?.ask(&["sh", "-ec", prepare])?;
@@ -134,7 +147,7 @@ impl Cluster {
         self.ask(node, replace)?;
         // Until the new executor answers, the agent shows what the old one said last.
         let version = self.ask(node, "xbeat --version")?;
-        clock::wait_for("the executor of this release", PATIENCE, || {
+        clock::wait_for("the executor of this release", TIMEOUT, || {
             let executor = self.status(node)?["executor"]["version"].clone();
             Ok(executor.as_str().is_some_and(|executor| version.contains(executor)).then_some(()))
         })
@@ -150,8 +163,7 @@ impl Cluster {
     }
 
     fn status(&self, node: usize) -> Result<Value> {
-        let output = self.machines.get(node)?.run(&["xbeat", "status", "--json"])?;
-        Ok(serde_json::from_slice(&output.stdout).unwrap_or_default())
+        Ok(self.machines.get(node)?.status())
     }
 
     /// Waits until `holder` serves, or any node if that is `None`, and the other node follows and may take over.
@@ -166,7 +178,16 @@ impl Cluster {
             }
             Ok(None)
         };
-        clock::wait_every(LOOK, "a primary and a replica", PATIENCE, whole).with_context(|| self.describe())
+        clock::wait_every(LOOK, "a primary and a replica", TIMEOUT, whole).with_context(|| self.describe())
+    }
+
+    /// Waits until the replica has all that `holder` has acknowledged so far. Returns the time up to which that is so.
+    pub fn wait_replicated(&self, holder: usize) -> Result<u64> {
+        let until_ns = clock::now_ns();
+        // WAIT counts only the writes of its own connection, and replication keeps the order.
+        let replicas = self.ask(holder, "printf 'SET marker 1\\nWAIT 1 60000\\n' | redis-cli | tail -n 1")?;
+        ensure!(replicas == "1", "the replica does not confirm a write: {replicas}: {}", self.describe());
+        Ok(until_ns)
     }
 
     pub fn describe(&self) -> String {
@@ -189,33 +210,39 @@ impl Writer {
 
     /// Begins to write to a service address.
     pub fn start_at(machines: &Machines, address: Ipv4Addr) -> Result<Self> {
-        let (network, written) = (File::open(machines.client()?.path())?, Written::default());
-        let (mut workers, log) = (Workers::default(), Arc::clone(&written));
+        let (network, log) = (File::open(machines.client()?.path())?, Arc::<Log>::default());
+        let (mut workers, shared) = (Workers::default(), Arc::clone(&log));
         workers.start("writer", 1, move |stop| {
             if setns(network, CloneFlags::CLONE_NEWNET).is_ok() {
                 while !stop.is_set() {
                     // The client tries again after each lost connection.
-                    let _ = write((address, PORT).into(), &log, stop);
+                    let _ = write((address, PORT).into(), &shared, stop);
                     let _ = clock::pause(Duration::from_millis(10));
                 }
             }
         })?;
-        let writer = Self { written, _workers: workers };
+        let writer = Self { log, _workers: workers };
+        writer.speed_up()?;
         writer.wait_written()?;
-        clock::pause(WRITE)?;
         Ok(writer)
     }
 
     pub fn keys(&self) -> Vec<(String, u64)> {
-        self.written.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.log.keys().clone()
     }
 
+    /// Brings the client to full speed for a fault that follows, until [`Writer::wait_written`].
+    pub fn speed_up(&self) -> Result<()> {
+        self.log.pace.speed_up(|| self.log.keys().len())
+    }
+
+    /// Waits until a key is acknowledged that was sent after this call. The client is idle from then on.
     pub fn wait_written(&self) -> Result<()> {
-        let from_ns = clock::now_ns();
-        let is_new = |(_, at_ns): &(String, u64)| *at_ns > from_ns + 100_000_000;
-        clock::wait_for("a key to be acknowledged", PATIENCE, || {
-            Ok(self.keys().iter().any(is_new).then_some(()))
-        })
+        // The next acknowledgement may be of a key that is on its way already.
+        let enough = self.log.keys().len() + 2;
+        clock::wait_until("a key to be acknowledged", || Ok(self.log.keys().len() >= enough))?;
+        self.log.pace.slow_down();
+        Ok(())
     }
 
     /// The longest time without an acknowledged key, after `from_ns`.
@@ -226,7 +253,7 @@ impl Writer {
     }
 }
 
-fn write(server: SocketAddr, log: &Written, stop: &Stop) -> Result<()> {
+fn write(server: SocketAddr, log: &Log, stop: &Stop) -> Result<()> {
     let mut stream = TcpStream::connect_timeout(&server, LIMIT)?;
     stream.set_read_timeout(Some(LIMIT))?;
     stream.set_nodelay(true)?;
@@ -236,14 +263,31 @@ fn write(server: SocketAddr, log: &Written, stop: &Stop) -> Result<()> {
         stream.write_all(format!("SET {key} 1\r\n").as_bytes())?;
         answers.read_line(&mut answer)?;
         ensure!(answer.starts_with("+OK"), "{answer}");
-        log.lock().unwrap_or_else(PoisonError::into_inner).push((key, clock::now_ns()));
-        clock::pause(Duration::from_millis(1))?;
+        log.keys().push((key, clock::now_ns()));
+        clock::pause(log.pace.interval(WRITE_EVERY))?;
     }
     Ok(())
 }
 
+/// Gives a PostgreSQL pair a second group with a Redis, and `more` sections. Returns once alpha serves it.
+pub fn add_beside(pair: &Databases, more: &str) -> Result<()> {
+    SERVERS.iter().try_for_each(|node| open(pair.machines.get(*node)?))?;
+    pair.add(&format!("{GROUP_BESIDE}{more}"))?;
+    // Which node takes a new group first depends on when each of them has read the file.
+    let alpha = pair.machines.get(0)?;
+    clock::wait_every(LOOK, "a Redis on alpha", TIMEOUT, || {
+        let group = alpha.status()["groups"][1].clone();
+        if group["owner"] == NODES[1] {
+            // The agent refuses the takeover until alpha has the data.
+            let _ = alpha.ask(&["xbeat", "takeover", "cache"]);
+        }
+        Ok((group["state"] == "serving").then_some(()))
+    })
+    .with_context(|| pair.describe())
+}
+
 /// Makes the server that Debian has installed reachable for other nodes.
-pub fn open(machine: &Systemd) -> Result<()> {
+fn open(machine: &Systemd) -> Result<()> {
     machine.ask(&["sh", "-ec", OPEN]).map(drop)
 }
 
@@ -253,12 +297,14 @@ pub fn keys(machine: &Systemd) -> Result<BTreeSet<String>> {
     Ok(keys.lines().map(str::to_owned).collect())
 }
 
-/// Checks that a server has every key that was acknowledged before `until_ns`.
+/// Checks that a server has every key that was acknowledged before `until_ns`. Later ones may be lost, since replication is asynchronous:
+/// the writer forgets those that are.
 pub fn expect_keys(cluster: &Cluster, writer: &Writer, node: usize, until_ns: u64) -> Result<()> {
     let (keys, found) = (writer.keys(), cluster.keys(node)?);
-    let before = keys.iter().filter(|(_, at_ns)| *at_ns < until_ns);
-    let lost = before.filter(|(key, _)| !found.contains(key)).count();
+    let missing: BTreeSet<_> = keys.iter().filter(|(key, _)| !found.contains(key)).collect();
+    let lost = missing.iter().filter(|(_, at_ns)| *at_ns < until_ns).count();
     ensure!(lost == 0 && found.contains("first"), "{lost} of {} keys are lost", keys.len());
     ensure!(keys.len() > 100, "only {} keys were written", keys.len());
+    writer.log.keys().retain(|key| !missing.contains(key));
     Ok(())
 }

@@ -12,7 +12,7 @@ use anyhow::{Context as _, Result};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, unshare};
 
-use super::cgroups;
+use super::{cgroups, logs};
 
 /// This directory exists on every system, and the laboratory's programs need nothing that the mount hides.
 const MOUNT_POINT: &str = "/run";
@@ -65,6 +65,7 @@ impl Scratch {
 impl Drop for Scratch {
     fn drop(&mut self) {
         cgroups::end_executors(&self.root);
+        logs::save(&self.root);
         // Anything that cannot be unmounted now ends with the thread.
         if let Some(bpffs) = &self.bpffs {
             let _ = umount2(bpffs, MntFlags::MNT_DETACH);

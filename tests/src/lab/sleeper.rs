@@ -7,8 +7,9 @@ use anyhow::{Context as _, Result};
 use nix::unistd::Pid;
 use serde_json::Value;
 
+use super::TIMEOUT;
 use super::clock;
-use super::cluster::{Cluster, SETTLE};
+use super::cluster::Cluster;
 use super::config::GROUP;
 use super::upgrade::replace_binary;
 
@@ -45,7 +46,7 @@ pub fn process(cluster: &Cluster, node: usize) -> Result<Pid> {
 
 /// Waits until `fits` is true for the group's services in the node's status.
 pub fn wait(cluster: &Cluster, node: usize, what: &str, fits: impl Fn(&Value) -> bool) -> Result<Value> {
-    clock::wait_for(what, SETTLE, || {
+    clock::wait_for(what, TIMEOUT, || {
         let mut status = cluster.agent(node)?.status()?;
         let mut groups = status["groups"].as_array_mut().context("status lists no groups")?.iter_mut();
         let group = groups.find(|group| group["name"] == GROUP).context("no such group")?;

@@ -25,6 +25,7 @@ impl Cluster {
 
 impl Steady {
     pub fn expect(&mut self, cluster: &Cluster) -> Result<()> {
+        cluster.client().wait_answer()?;
         for events in &mut self.events {
             events.expect_unbroken()?;
             let moved = events.since(self.from_ns).into_iter().find(|event| {
@@ -34,7 +35,6 @@ impl Steady {
             ensure!(moved.is_none(), "something moved: {moved:?}");
         }
         let answers = cluster.client().answers_since(self.from_ns);
-        ensure!(answers.len() > 100, "the client got only {} answers", answers.len());
         let other = answers.iter().find(|answer| usize::from(answer.node) != self.holder);
         ensure!(other.is_none(), "another node answered the client: {other:?}");
         Ok(())

@@ -2,6 +2,7 @@
 //! network is an interface `eth0` with 10.0.0.1/24, or that of a host of the laboratory. It ends with this process.
 
 use std::fs;
+use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::rc::Rc;
@@ -11,15 +12,30 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail};
 use nix::sched::{CloneFlags, setns};
 use nix::sys::signal::{Signal, kill};
+use nix::sys::stat::{Mode, SFlag, makedev, mknod};
 use nix::unistd::Pid;
+use serde_json::Value;
 
+use super::artifacts::built;
 use super::netns::Netns;
 use super::scratch::Scratch;
-use super::{cgroups, clock};
+use super::{cgroups, clock, control};
 
 const BOOT: &str = include_str!("systemd.sh");
-const BOOT_LIMIT: Duration = Duration::from_secs(30);
 const END_LIMIT: Duration = Duration::from_secs(10);
+/// The default control socket.
+const SOCKET: &str = "/run/xbeat/xbeat.sock";
+/// These would change the kernel that all machines share.
+const MASKED_UNITS: &str = "sysctl udevd udev-trigger modules-load random-seed remount-fs timesyncd binfmt";
+/// These find nothing to do here, and would run at each boot and each `daemon-reload`.
+const MASKED_GENERATORS: &str =
+    "cryptsetup debug getty gpt-auto hibernate-resume integritysetup rc-local run system-update veritysetup";
+/// From the kernel's `major.h` and `miscdevice.h`.
+const MISC_MAJOR: u64 = 10;
+const LOOP_MAJOR: u64 = 7;
+const LOOP_CTRL_MINOR: u64 = 237;
+/// All machines of all tests draw from the same numbers.
+const LOOP_DEVICES: u64 = 256;
 /// How many machines this process has booted.
 static BOOTED: AtomicUsize = AtomicUsize::new(0);
 
@@ -75,7 +91,9 @@ impl Systemd {
 
     fn boot_over(layer: &Path, host: Option<&Netns>, disk: Disk) -> Result<Self> {
         let place = disk.0.root().join("systemd");
-        fs::create_dir_all(&place)?;
+        if !place.exists() {
+            prepare(&place).context("cannot prepare the machine's files")?;
+        }
         let number = BOOTED.fetch_add(1, Ordering::Relaxed);
         let cgroup = cgroups::cgroup2()?.join(format!("xbeat-test-{}-{number}", std::process::id()));
         fs::create_dir(&cgroup).context("cannot make a cgroup")?;
@@ -100,9 +118,9 @@ impl Systemd {
             .spawn()
             .context("cannot run sh")?;
         let mut systemd = Self { unshare, first: 0, cgroup, _disk: disk };
-        systemd.first = clock::wait_for("systemd", BOOT_LIMIT, || systemd.find_first())?;
-        clock::wait_for("systemd to be up", BOOT_LIMIT, || {
-            let state = systemd.run(&["systemctl", "is-system-running"])?;
+        systemd.first = clock::wait_for("systemd", clock::TIMEOUT, || systemd.find_first())?;
+        clock::wait_for("systemd to be up", clock::TIMEOUT, || {
+            let state = systemd.run(&["systemctl", "is-system-running", "--wait"])?;
             let state = String::from_utf8_lossy(&state.stdout).into_owned();
             Ok(matches!(state.trim(), "running" | "degraded").then_some(()))
         })?;
@@ -131,6 +149,11 @@ impl Systemd {
     /// The path at which this process sees a file of the machine.
     pub fn path(&self, path: &str) -> PathBuf {
         PathBuf::from(format!("/proc/{}/root{path}", self.first))
+    }
+
+    /// Returns what `xbeat status --json` would print, or null while no agent answers.
+    pub fn status(&self) -> Value {
+        control::status(&self.path(SOCKET)).unwrap_or_default()
     }
 
     /// Copies a file of this machine to the booted one, with its mode.
@@ -212,9 +235,26 @@ impl Drop for Systemd {
     }
 }
 
+/// Creates the devices and masks of a machine. The boot script would need a process for each.
+fn prepare(place: &Path) -> Result<()> {
+    let [dev, units, generators] =
+        ["dev", "run/systemd/system", "run/systemd/system-generators"].map(|name| place.join(name));
+    [&dev, &units, &generators].into_iter().try_for_each(fs::create_dir_all)?;
+    let mode = Mode::from_bits_truncate(0o644);
+    mknod(&dev.join("loop-control"), SFlag::S_IFCHR, mode, makedev(MISC_MAJOR, LOOP_CTRL_MINOR))?;
+    for number in 0..LOOP_DEVICES {
+        mknod(&dev.join(format!("loop{number}")), SFlag::S_IFBLK, mode, makedev(LOOP_MAJOR, number))?;
+    }
+    for unit in MASKED_UNITS.split_whitespace() {
+        symlink("/dev/null", units.join(format!("systemd-{unit}.service")))?;
+    }
+    for generator in MASKED_GENERATORS.split_whitespace() {
+        symlink("/dev/null", generators.join(format!("systemd-{generator}-generator")))?;
+    }
+    Ok(())
+}
+
 /// An image in the target directory, from which this program runs. `cargo xtask setup` has made it for `need`.
-pub(super) fn image(need: &str) -> Result<PathBuf> {
-    let (program, name) = (std::env::current_exe()?, format!("{need}.img"));
-    let found = program.ancestors().map(|directory| directory.join(&name)).find(|image| image.exists());
-    found.with_context(|| format!("there is no target/{name}: run `cargo xtask setup {need}`"))
+fn image(need: &str) -> Result<PathBuf> {
+    built(&format!("{need}.img"), &format!("cargo xtask setup {need}"))
 }

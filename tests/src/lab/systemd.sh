@@ -1,4 +1,5 @@
-# Boots systemd as process 1 of its own namespaces. Runs under `sh -e` with $PLACE, an empty directory on a tmpfs.
+# Boots systemd as process 1 of its own namespaces. Runs under `sh -e` with $PLACE, a directory on a tmpfs whose `dev`
+# and `run` have files for those of the machine.
 # Its files are this machine's, copied on write. Nothing of it reaches the machine. $LAYER may be an image with files that come over them.
 # $HOST is its name if it has a network already.
 root=$PLACE/root
@@ -23,14 +24,12 @@ for device in null zero full random urandom tty; do
     touch "$root/dev/$device"
     mount --bind "/dev/$device" "$root/dev/$device"
 done
-mknod "$root/dev/loop-control" c 10 237
-for number in $(seq 0 63); do mknod "$root/dev/loop$number" b 7 "$number"; done
+cp -a "$PLACE/dev/." "$root/dev"
 mount -t tmpfs tmpfs "$root/run"
 mount -t tmpfs tmpfs "$root/tmp"
-mkdir -p "$root/run/systemd/system"
-for unit in sysctl udevd udev-trigger modules-load random-seed remount-fs timesyncd binfmt; do
-    ln -s /dev/null "$root/run/systemd/system/systemd-$unit.service"
-done
+cp -a "$PLACE/run/." "$root/run"
+# The journal outlives the machine, for the logs of a failed test.
+mkdir -p "$root/var/log/journal"
 if [ -n "$HOST" ]; then
     echo "$HOST" >"$root/etc/hostname"
 else

@@ -13,6 +13,7 @@ use object::read::elf::ElfFile64;
 use object::{Architecture, Object as _, ObjectSection as _};
 
 use super::agent::xbeat_binary;
+use super::artifacts::built;
 
 const INSTRUCTION: usize = 8;
 /// The opcode `BPF_ALU64 | BPF_MOV`, with an immediate value and with a register.
@@ -25,16 +26,10 @@ const WIDE: u8 = 0x18;
 /// The commit of the last release.
 const LAST_RELEASE: &str = include_str!("../../../agent/tests/releases/last");
 
-/// The binary of the last release, which `cargo xtask test` builds from the history. Prints `SKIP` if there is none.
-pub fn last_release() -> Result<Option<PathBuf>> {
-    let tests = std::env::current_exe().context("cannot find this executable")?;
+/// Returns the binary of the last release, which `cargo xtask test` builds from the history.
+pub fn last_release() -> Result<PathBuf> {
     let folder = LAST_RELEASE.get(..7).context("the last release has no commit")?;
-    let binaries = tests.ancestors().map(|target| target.join("releases").join(folder).join("xbeat"));
-    let found = binaries.into_iter().find(|path| path.is_file());
-    if found.is_none() {
-        println!("SKIP: there is no binary of the last release, {folder}: `cargo xtask test` builds it");
-    }
-    Ok(found)
+    built(&format!("releases/{folder}/xbeat"), "cargo xtask release build")
 }
 
 pub fn copy_binary(to: &Path) -> Result<()> {

@@ -10,7 +10,7 @@ use anyhow::{Context as _, Result, ensure};
 
 use super::config::{Node, Setup};
 use super::faults;
-use super::initramfs::{OBJECTS, Parts};
+use super::initramfs::{OBJECTS, Parts, TESTS};
 use super::load;
 use super::pair::Pair;
 use super::protocol::{Order, Program, Tested};
@@ -67,7 +67,7 @@ pub fn services(row: &mut Row, parts: Parts<'_>, directory: &Path) {
 pub fn host(parts: Parts<'_>) -> Row {
     let mut row = Row::new("host");
     row.release = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default().trim().to_owned();
-    if privileged::privileged("the host's row") {
+    if privileged::missing().is_none() {
         row.make(Check::Load, || loaded(load::programs(&parts.objects.join(OBJECTS[0]))?));
         for (check, test) in [(Check::Frames, "xdp_verdict"), (Check::Gates, "gate_verdict")] {
             row.make(check, || verdicts(&run_here(parts, test)?));
@@ -80,8 +80,8 @@ pub fn host(parts: Parts<'_>) -> Row {
 }
 
 fn run_here(parts: Parts<'_>, test: &str) -> Result<Tested> {
-    let output = Command::new(parts.programs.join(test))
-        .arg("--test-threads=1")
+    let output = Command::new(parts.programs.join(TESTS))
+        .args([&format!("{test}::"), "--test-threads=1"])
         .env("XBEAT_EBPF_OBJECT", parts.objects.join(OBJECTS[0]))
         .env(privileged::REQUIRE, "1")
         .output()

@@ -50,8 +50,8 @@ const MODULES: [&str; 33] = [
 pub const MODULES_PLACE: &str = "modules";
 /// The eBPF objects, by their file names.
 pub const OBJECTS: [&str; 2] = ["xbeat.bpf.o", "xbeat-selftest.bpf.o"];
-/// Test binaries that run in a machine.
-pub const TESTS: [&str; 2] = ["xdp_verdict", "gate_verdict"];
+/// The binary of the integration tests. A machine runs the modules that test the eBPF programs.
+pub const TESTS: &str = "integration";
 /// The key file's content.
 pub const KEYS: &str = "keys.toml";
 
@@ -62,7 +62,7 @@ pub struct Parts<'a> {
     pub qemu: &'a Path,
     /// The directory of `vmlinuz` and of `modules`, unpacked.
     pub kernel: &'a Path,
-    /// Static binaries: `xbeat`, `xbeat-vm-guest`, and each of [`TESTS`].
+    /// Static binaries: `xbeat`, `xbeat-vm-guest`, and [`TESTS`].
     pub programs: &'a Path,
     pub objects: &'a Path,
     pub keys: &'a str,
@@ -95,8 +95,8 @@ pub fn build(parts: Parts<'_>) -> Result<Vec<u8>> {
     }
     archive.copy("init", &parts.programs.join("xbeat-vm-guest"))?;
     archive.copy("xbeat", &parts.programs.join("xbeat"))?;
-    for test in TESTS.iter().filter(|_| parts.debian.is_none()) {
-        archive.copy(&format!("tests/{test}"), &parts.programs.join(test))?;
+    if parts.debian.is_none() {
+        archive.copy(&format!("tests/{TESTS}"), &parts.programs.join(TESTS))?;
     }
     for object in OBJECTS {
         archive.copy(object, &parts.objects.join(object))?;

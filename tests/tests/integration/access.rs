@@ -2,15 +2,14 @@
 
 use std::path::Path;
 use std::process::Output;
-use std::time::Duration;
 
+use agent_tests::lab::TIMEOUT;
 use agent_tests::lab::clock;
 use agent_tests::lab::installation::{ALONE, WEB, install};
 use agent_tests::lab::systemd::Systemd;
 use agent_tests::privileged;
 use anyhow::{Result, ensure};
 
-const LIMIT: Duration = Duration::from_secs(20);
 const ACCESS: &str = r#"
 [control]
 readers = ["nobody"]
@@ -28,7 +27,7 @@ fn readers_read_operators_operate_and_others_do_neither() -> Result<()> {
     let run = |user: &str, groups: &str, command: &str| -> Result<Output> {
         systemd.run(&["sh", "-c", &format!("setpriv --reuid {user} {groups} {command}")])
     };
-    clock::wait_for("alpha to serve", LIMIT, || {
+    clock::wait_for("alpha to serve", TIMEOUT, || {
         let status = run("nobody", "--regid nogroup --clear-groups", "xbeat status")?;
         Ok(String::from_utf8_lossy(&status.stdout).contains("serving").then_some(()))
     })?;

@@ -4,14 +4,14 @@
 use std::time::Duration;
 
 use agent_tests::lab::foreign::{Foreign, classifiers};
-use agent_tests::lab::{Cluster, SETTLE, Spec, Xdp, clock, scenario};
+use agent_tests::lab::{Cluster, Spec, TIMEOUT, Xdp, clock, scenario};
 use anyhow::{Result, ensure};
 
 /// Waits until node 1 has heard so many more heartbeats.
 fn hear(cluster: &Cluster, more: f64) -> Result<()> {
     let received = || cluster.count(1, "xbeat_heartbeats_received_total", &[]);
     let before = received()?;
-    clock::wait_for("heartbeats", SETTLE, || Ok((received()? > before + more).then_some(())))
+    clock::wait_for("heartbeats", TIMEOUT, || Ok((received()? > before + more).then_some(())))
 }
 
 fn mode(cluster: &Cluster, node: usize) -> Result<String> {
@@ -100,7 +100,7 @@ fn the_way_changes_between_two_starts() -> Result<()> {
             cluster.edit_config(1, |text| text.replace(&way(before), &way(xdp)))?;
             before = xdp;
             cluster.start_agent(1)?;
-            clock::wait_for("the agent to answer", SETTLE, || Ok(cluster.agent(1)?.status().ok()))?;
+            clock::wait_for("the agent to answer", TIMEOUT, || Ok(cluster.agent(1)?.status().ok()))?;
             cluster.wait_link([0, 1], 0, "up")?;
             assert_eq!(
                 (mode(cluster, 1)?.as_str(), pins(cluster, 1)),

@@ -32,7 +32,7 @@ fn a_check_that_fails_wherever_the_group_is_moves_it_seldom() -> Result<()> {
         for node in 0..3 {
             cluster.start_agent(node)?;
         }
-        clock::wait_for("an answer", WATCHED, || Ok(cluster.client().newest_answer(WATCHED)))?;
+        cluster.client().wait_answer()?;
         // Requests from before waited for the address, and some are answered now.
         let from_ns = clock::now_ns();
         clock::pause(WATCHED)?;

@@ -1,6 +1,6 @@
 //! Twenty clients, of which three have a pool that never comes back after a move: operators are told these three, and no other.
 //!
-//! The agents take four seconds for a minute. With `XBEAT_CLIENTS_MINUTE=60s` the test takes the true times.
+//! The agents take four seconds for a minute. With `XBEAT_TIME_SCALE=1` the test takes the true times.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, TcpStream};
@@ -12,12 +12,11 @@ use agent_tests::lab::failover::{Kill, strike};
 use agent_tests::lab::netns::Netns;
 use agent_tests::lab::remote::Remote;
 use agent_tests::lab::web_hook::{Hook, Mood};
-use agent_tests::lab::{Cluster, GROUP, Port, SETTLE, Spec, clock, scenario};
+use agent_tests::lab::{Cluster, GROUP, Port, Spec, TIMEOUT, clock, scenario};
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 
 const ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 77, 0, 100));
-const MINUTE: &str = "XBEAT_CLIENTS_MINUTE";
 const POOL: usize = 4;
 /// The last bytes of the addresses of clients in the cluster's network.
 const POOLS: std::ops::Range<u8> = 150..162;
@@ -82,7 +81,7 @@ impl<'a> Clients<'a> {
 }
 
 fn pool(netns: &Netns, source: IpAddr, size: usize) -> Result<Vec<TcpStream>> {
-    (0..size).map(|_| connect_as(netns, source, ADDRESS, SETTLE)).collect()
+    (0..size).map(|_| connect_as(netns, source, ADDRESS, TIMEOUT)).collect()
 }
 
 fn clients(cluster: &Cluster, node: usize) -> Result<Vec<Value>> {
@@ -98,7 +97,7 @@ fn state_of(cluster: &Cluster, node: usize, host: u8) -> Result<Option<Value>> {
 /// Waits until exactly these clients are in a state.
 fn wait_for(cluster: &Cluster, node: usize, state: &str, hosts: impl Iterator<Item = u8>) -> Result<()> {
     let (expected, mut found) = (hosts.map(|host| address(host).to_string()).collect(), BTreeSet::new());
-    let waited = clock::wait_every(Duration::from_millis(100), "the clients", SETTLE, || {
+    let waited = clock::wait_every(Duration::from_millis(100), "the clients", TIMEOUT, || {
         let all = clients(cluster, node)?;
         found = all
             .iter()
@@ -113,13 +112,11 @@ fn wait_for(cluster: &Cluster, node: usize, state: &str, hosts: impl Iterator<It
 
 #[test]
 fn the_three_of_twenty_clients_that_do_not_come_back_are_named() -> Result<()> {
-    let written = std::env::var(MINUTE).unwrap_or_else(|_| "4s".to_owned());
-    let minute = Duration::from_secs(written.trim_end_matches('s').parse()?);
-    let spec = Spec { deadtime: Duration::from_secs(1), ..Spec::with_witness() };
+    let spec = Spec { time_scale: 15, ..Spec::with_witness() };
+    let minute = Duration::from_mins(1) / spec.time_scale()?;
     scenario(spec, |cluster| {
         let hook = Hook::start(cluster, 8080, Mood::Takes)?;
         for node in 0..3 {
-            cluster.agent_mut(node)?.set_variable(MINUTE, &written);
             cluster.edit_config(node, |text| text + &format!("[[notice]]\nurl = \"{}\"\n", hook.url))?;
         }
         let _executors =
@@ -137,7 +134,7 @@ fn the_three_of_twenty_clients_that_do_not_come_back_are_named() -> Result<()> {
         drop(leaves);
         // The next process goes on with the roll: there is no time to become a regular again.
         cluster.agent(holder)?.ask(&["restart"])?;
-        clock::wait_for("the next node to hear that a client has left", SETTLE + minute, || {
+        clock::wait_for("the next node to hear that a client has left", TIMEOUT + minute, || {
             clients.work_for(0.1)?;
             let [here, there] = [holder, next].map(|node| state_of(cluster, node, LEAVES));
             let knows_newest = state_of(cluster, next, ROUTERS[0])?.is_some_and(|it| it == "regular");
@@ -152,7 +149,7 @@ fn the_three_of_twenty_clients_that_do_not_come_back_are_named() -> Result<()> {
         println!("{}", cluster.agent(holder)?.ask(&["clients", GROUP])?);
 
         strike(cluster, holder, Kill::Both)?;
-        cluster.wait_service_from(next, SETTLE)?;
+        cluster.wait_service_from(next, TIMEOUT)?;
         clients.open_pools(POOLS.filter(|host| !LOST_POOLS.contains(host)))?;
         clients.open_behind_second_router(1)?;
         clients.work_for(1.0)?;
@@ -170,7 +167,7 @@ fn only_operators_are_told_who(cluster: &Cluster, holder: usize, hook: &Hook) ->
     const COUNT: &str = "3 clients have not come back";
     const NAMED: &str = "10.77.0.110 had 40 connections to web, and none since the move at ";
     let (agent, witness) = (cluster.agent(holder)?, cluster.agent(2)?);
-    let notice = clock::wait_for("the notice", SETTLE, || {
+    let notice = clock::wait_for("the notice", TIMEOUT, || {
         Ok(hook.taken().iter().map(|it| it["text"].to_string()).find(|text| text.contains(NAMED)))
     })?;
     println!("{}\n{notice}", agent.ask(&["clients", GROUP])?);

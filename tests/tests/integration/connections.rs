@@ -14,7 +14,7 @@ use agent_tests::lab::frame::{self, Kind};
 use agent_tests::lab::inject::Injector;
 use agent_tests::lab::netns::Netns;
 use agent_tests::lab::remote::Remote;
-use agent_tests::lab::{Cast, Cluster, GROUP, LinkSpec, Port, SETTLE, Spec, Xdp, clock, scenario, sleeper};
+use agent_tests::lab::{Cast, Cluster, GROUP, LinkSpec, Port, Spec, TIMEOUT, Xdp, clock, scenario, sleeper};
 use anyhow::{Context as _, Result, ensure};
 use nix::sys::signal::{Signal, kill};
 
@@ -76,7 +76,7 @@ fn connections(cluster: &Cluster, node: usize, group: usize) -> Result<Option<u6
 /// Waits until a node knows so many connections of the first group.
 fn wait_known(cluster: &Cluster, node: usize, count: usize) -> Result<()> {
     let mut known = None;
-    let found = clock::wait_for("a node to know all connections", SETTLE, || {
+    let found = clock::wait_for("a node to know all connections", TIMEOUT, || {
         known = connections(cluster, node, 0)?;
         Ok((known == Some(count as u64)).then_some(()))
     });
@@ -85,7 +85,7 @@ fn wait_known(cluster: &Cluster, node: usize, count: usize) -> Result<()> {
 
 /// All connections have ended with an error, so that their clients connect again.
 fn expect_errors(waiting: &Waiting) -> Result<Vec<End>> {
-    let ends = waiting.wait_ends(SETTLE)?;
+    let ends = waiting.wait_ends(TIMEOUT)?;
     ensure!(ends.iter().all(|end| end.is_error), "some were closed without an error: {ends:?}");
     Ok(ends)
 }
@@ -147,7 +147,7 @@ fn clients_of_a_dead_node_have_an_error_wherever_they_are() -> Result<()> {
             let last = ends.last().map_or(0, |end| end.at_ns);
             println!("clients {where_}: all told after {:.0} ms", clock::ms_between(cut_ns, last));
         }
-        let told = events.wait(cut_ns, &[("event", "connections_ended"), ("group", GROUP)], SETTLE)?;
+        let told = events.wait(cut_ns, &[("event", "connections_ended"), ("group", GROUP)], TIMEOUT)?;
         ensure!(told.value["count"] == count && told.text("node") == Some(cluster.name(holder)), "{told:?}");
         let ended = cluster.count(survivor, "xbeat_connections_ended_total", &["group=\"web\""])?;
         ensure!(ended as usize == count, "the metric says {ended}");
@@ -170,7 +170,7 @@ fn clients_of_a_dead_node_have_an_error_wherever_they_are() -> Result<()> {
 fn start_with_quiet(cluster: &mut Cluster) -> Result<usize> {
     let holder = cluster.start()?;
     let name = cluster.name(holder);
-    clock::wait_for("both groups on one node", SETTLE, || {
+    clock::wait_for("both groups on one node", TIMEOUT, || {
         let agent = cluster.agent(holder)?;
         let is_there = agent.status()?["groups"][1]["state"] == "serving";
         if !is_there {
@@ -189,7 +189,7 @@ fn answers_are_lost(cluster: &Cluster, holder: usize) -> Result<()> {
     let (survivor, nodes) = (cluster.other(holder), cluster.spec().nodes);
     let waiting = Waiting::open(cluster.host(nodes)?, ADDRESS, EACH)?;
     let quick = cluster.host(nodes + 1)?;
-    let mut live = connect_from(quick, SAME_PORT, ADDRESS, SETTLE)?;
+    let mut live = connect_from(quick, SAME_PORT, ADDRESS, TIMEOUT)?;
     wait_known(cluster, survivor, EACH + 1)?;
     let answers = format!("iifname {} tcp dport 7080 drop", Port { host: nodes, bridge: 0 }.name());
     cluster.network().filter(&[&answers])?;
@@ -197,8 +197,8 @@ fn answers_are_lost(cluster: &Cluster, holder: usize) -> Result<()> {
     let events = cluster.events(survivor)?;
     let cut_ns = strike(cluster, holder, Kill::Link)?;
     drop(live);
-    live = connect_from(quick, SAME_PORT, ADDRESS, SETTLE)?;
-    events.wait(cut_ns, &[("event", "connections_ended")], SETTLE)?;
+    live = connect_from(quick, SAME_PORT, ADDRESS, TIMEOUT)?;
+    events.wait(cut_ns, &[("event", "connections_ended")], TIMEOUT)?;
     goes_on(&mut live, Duration::from_millis(100))?;
     ensure!(waiting.ends().is_empty(), "their answers were not lost: {:?}", waiting.ends());
     cluster.network().filter(&[])?;
@@ -272,8 +272,7 @@ fn segments(host: &Netns) -> Result<u64> {
 
 #[test]
 fn only_a_move_ends_connections_and_the_old_node_sends_no_reset() -> Result<()> {
-    let spec = Spec { deadtime: Duration::from_secs(1), ..Spec::default() };
-    scenario(spec, |cluster| {
+    scenario(Spec::default(), |cluster| {
         let services = services(cluster, Ipv4Addr::UNSPECIFIED.into())?;
         let holder = cluster.start()?;
         let other = cluster.other(holder);
@@ -294,17 +293,18 @@ fn only_a_move_ends_connections_and_the_old_node_sends_no_reset() -> Result<()> 
         let moved_ns = clock::now_ns();
         cluster.agent(holder)?.ask(&["standby", GROUP])?;
         expect_errors(&waiting)?;
-        clock::wait_for("answers of the new node", SETTLE, || {
+        clock::wait_for("answers of the new node", TIMEOUT, || {
             Ok((services[other].connections() == 1).then_some(()))
         })?;
         let silence = asking.longest_silence_ms(moved_ns);
         println!("a planned move: {silence:.0} ms without an answer, {} lost", asking.lost(moved_ns));
-        clock::wait_for("the old node's service to be free", SETTLE, || {
+        clock::wait_for("the old node's service to be free", TIMEOUT, || {
             Ok((services[holder].connections() == 0).then_some(()))
         })?;
-        clock::pause(Duration::from_millis(300))?;
-        let [old, new] = [resets(cluster, holder, moved_ns)?, resets(cluster, other, moved_ns)?];
-        ensure!(new.len() >= EACH, "the capture shows only {} resets of the new node", new.len());
+        clock::wait_until("the resets of the new node", || {
+            Ok(resets(cluster, other, moved_ns)?.len() >= EACH)
+        })?;
+        let old = resets(cluster, holder, moved_ns)?;
         ensure!(old.is_empty(), "the old node has reset connections: {old:?}");
         Ok(())
     })
@@ -383,7 +383,7 @@ esac
 
 /// Opens connections once the service listens.
 fn wait_open(client: &Netns) -> Result<Waiting> {
-    clock::wait_for("the service to listen", SETTLE, || Ok(Waiting::open(client, ADDRESS, EACH).ok()))
+    clock::wait_for("the service to listen", TIMEOUT, || Ok(Waiting::open(client, ADDRESS, EACH).ok()))
 }
 
 #[test]
@@ -402,7 +402,7 @@ fn clients_of_a_service_that_is_restarted_have_an_error() -> Result<()> {
         let first = sleeper::process(cluster, holder)?;
         let client = cluster.host(cluster.spec().nodes)?;
         let waiting = wait_open(client)?;
-        clock::wait_for("the connections to be known", SETTLE, || {
+        clock::wait_for("the connections to be known", TIMEOUT, || {
             Ok((connections(cluster, holder, 0)? == Some(EACH as u64)).then_some(()))
         })?;
         fs::write(sleeper::script(cluster, holder)?.with_extension("ill"), "")?;
@@ -416,7 +416,7 @@ fn clients_of_a_service_that_is_restarted_have_an_error() -> Result<()> {
         let waiting = wait_open(client)?;
         kill(second, Signal::SIGKILL)?;
         expect_errors(&waiting)?;
-        clock::wait_for("a third process", SETTLE, || {
+        clock::wait_for("a third process", TIMEOUT, || {
             Ok(sleeper::process(cluster, holder).ok().filter(|process| *process != second))
         })?;
         drop(wait_open(client)?);

@@ -2,8 +2,8 @@
 
 use std::path::Path;
 use std::process::{Command, ExitStatus, Stdio};
-use std::time::Duration;
 
+use agent_tests::lab::TIMEOUT;
 use agent_tests::lab::clock;
 use agent_tests::privileged;
 use anyhow::{Context as _, Result, ensure};
@@ -13,8 +13,7 @@ use serde_json::Value;
 
 const LAB: &str = env!("CARGO_BIN_EXE_xbeat-lab");
 /// Slow enough for a busy machine.
-const TIMING: [&str; 4] = ["--keepalive", "50ms", "--deadtime", "400ms"];
-const LIMIT: Duration = Duration::from_secs(60);
+const TIMING: [&str; 4] = ["--keepalive", "50ms", "--deadtime", "1s"];
 
 fn demo(args: &[&str]) -> Command {
     let mut command = Command::new(LAB);
@@ -33,7 +32,7 @@ fn takeover(args: &[&str]) -> Result<Value> {
     ensure!(json["holder_before"] != json["holder_after"], "{json}");
     let stages = json["stages_ms"].as_object().context("no stages")?;
     let silent = stages["last_heartbeat_to_dead"].as_f64().context("no verdict")?;
-    ensure!(silent > 399.0, "declared dead too early: {json}");
+    ensure!(silent > 999.0, "declared dead too early: {json}");
     ensure!(stages["dead_to_address"].as_f64().context("no address")? >= 0.0, "{json}");
     ensure!(json["gap_ms"].as_f64().context("no gap")? > 0.0, "{json}");
     Ok(json)
@@ -57,7 +56,7 @@ fn it_runs_without_privilege_on_the_socket_path() -> Result<()> {
     let may =
         Command::new("unshare").args(["--user", "--map-root-user", "--net", "--mount", "true"]).status();
     if !may.is_ok_and(|status| status.success()) {
-        println!("SKIP: users may not make user namespaces here");
+        test_support::skip("users may not make user namespaces here");
         return Ok(());
     }
     let json = takeover(&["--unprivileged"])?;
@@ -73,14 +72,14 @@ fn end_by(signal: Signal) -> Result<ExitStatus> {
         let command = std::fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default();
         command.split('\0').any(|argument| argument == "run")
     };
-    let agents = clock::wait_for("two agents", LIMIT, || {
+    let agents = clock::wait_for("two agents", TIMEOUT, || {
         let agents: Vec<u32> = children_of(child.id())?.into_iter().filter(is_running).collect();
         Ok((agents.len() == 2).then_some(agents))
     })?;
     kill(Pid::from_raw(i32::try_from(child.id())?), signal)?;
-    let status = clock::wait_for("its end", LIMIT, || Ok(child.try_wait()?))?;
+    let status = clock::wait_for("its end", TIMEOUT, || Ok(child.try_wait()?))?;
     // A zombie, which waits for whoever inherits it, has no command line.
-    clock::wait_for("the agents to be gone", LIMIT, || Ok((!agents.iter().any(is_running)).then_some(())))?;
+    clock::wait_for("the agents to be gone", TIMEOUT, || Ok((!agents.iter().any(is_running)).then_some(())))?;
     let scratch = format!("/run/xbeat-lab-{}-0", child.id());
     ensure!(!Path::new(&scratch).exists(), "files are left");
     Ok(status)
@@ -106,15 +105,20 @@ fn nothing_stays_when_it_is_interrupted_or_killed() -> Result<()> {
     Ok(())
 }
 
-#[test]
-fn it_shows_a_real_service_that_fails_and_a_machine_that_dies() -> Result<()> {
-    if privileged::skip() {
-        return Ok(());
+/// These boot machines with systemd.
+mod machines {
+    use super::*;
+
+    #[test]
+    fn it_shows_a_real_service_that_fails_and_a_machine_that_dies() -> Result<()> {
+        if privileged::skip() {
+            return Ok(());
+        }
+        let output = demo(&["--service"]).output()?;
+        let text = String::from_utf8_lossy(&output.stdout);
+        let error = String::from_utf8_lossy(&output.stderr);
+        ensure!(output.status.success(), "{text}{error}");
+        ensure!(text.contains("xbeat restarted nginx") && text.contains("goes on serving"), "{text}");
+        Ok(())
     }
-    let output = demo(&["--service"]).output()?;
-    let text = String::from_utf8_lossy(&output.stdout);
-    let error = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "{text}{error}");
-    ensure!(text.contains("xbeat restarted nginx") && text.contains("goes on serving"), "{text}");
-    Ok(())
 }

@@ -4,20 +4,22 @@
 use std::fs::{self, File};
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use agent_tests::lab::installation::{ALONE, WEB, install, wait_for_group};
 use agent_tests::lab::systemd::Systemd;
-use agent_tests::lab::{Cluster, SETTLE, STOP, Spec, clock, scenario};
+use agent_tests::lab::{Cluster, Spec, TIMEOUT, clock, scenario};
 use agent_tests::privileged;
 use anyhow::{Context as _, Result, ensure};
 use nix::mount::{MsFlags, mount};
 use serde_json::Value;
 
 const DISK: &str = "size=256k,nr_inodes=100";
-/// The agent tries the disk every 30 seconds.
-const TRIAL: Duration = Duration::from_secs(90);
 const SERVICE: &str = "[[group.resource]]\ntype = \"systemd\"\nunit = \"web\"\nexclusive = false\n";
+
+/// The agent probes the disk every 30 seconds of true time.
+fn spec() -> Spec {
+    Spec { time_scale: 15, ..Spec::default() }
+}
 
 /// Gives a node's state directory a small disk of its own.
 fn mount_disk(cluster: &Cluster, node: usize) -> Result<PathBuf> {
@@ -39,16 +41,10 @@ fn incarnation(cluster: &Cluster, node: usize) -> Result<u64> {
 }
 
 /// Waits for a problem that names the disk, or for its end.
-fn wait_problem(
-    cluster: &Cluster,
-    node: usize,
-    disk: &Path,
-    reason: Option<&str>,
-    limit: Duration,
-) -> Result<()> {
+fn wait_problem(cluster: &Cluster, node: usize, disk: &Path, reason: Option<&str>) -> Result<()> {
     let disk = disk.display().to_string();
     let is_of_disk = |problem: &&Value| problem.as_str().is_some_and(|text| text.contains(&disk));
-    clock::wait_for(&format!("the problem {reason:?}"), limit, || {
+    clock::wait_for(&format!("the problem {reason:?}"), TIMEOUT, || {
         let status = cluster.agent(node)?.status()?;
         let problem = status["problems"].as_array().and_then(|all| all.iter().find(is_of_disk));
         let text = problem.and_then(Value::as_str).unwrap_or_default();
@@ -58,7 +54,7 @@ fn wait_problem(
 
 #[test]
 fn both_nodes_come_back_with_a_full_disk() -> Result<()> {
-    scenario(Spec::default(), |cluster| {
+    scenario(spec(), |cluster| {
         let disks = [mount_disk(cluster, 0)?, mount_disk(cluster, 1)?];
         cluster.start()?;
         let mut last = [incarnation(cluster, 0)?, incarnation(cluster, 1)?];
@@ -73,11 +69,11 @@ fn both_nodes_come_back_with_a_full_disk() -> Result<()> {
                 let now = incarnation(cluster, node)?;
                 ensure!(now > last[node], "{now} after {}", last[node]);
                 last[node] = now;
-                wait_problem(cluster, node, disk, Some("no space left on device"), SETTLE)?;
+                wait_problem(cluster, node, disk, Some("no space left on device"))?;
             }
         }
         fs::remove_file(disks[0].join("filler"))?;
-        wait_problem(cluster, 0, &disks[0], None, SETTLE)?;
+        wait_problem(cluster, 0, &disks[0], None)?;
         ensure!(
             fs::read_to_string(disks[0].join("generation"))? == format!("{}\n", last[0]),
             "it is not saved"
@@ -93,7 +89,7 @@ fn both_nodes_come_back_with_a_full_disk() -> Result<()> {
 /// The disk has room, and lets root write. Only a new file shows that there can be none.
 #[test]
 fn a_disk_that_only_seems_to_take_files_is_named() -> Result<()> {
-    scenario(Spec::default(), |cluster| {
+    scenario(spec(), |cluster| {
         let disk = mount_disk(cluster, 0)?;
         cluster.start()?;
         let mut files = 0..10_000;
@@ -103,17 +99,17 @@ fn a_disk_that_only_seems_to_take_files_is_named() -> Result<()> {
         );
         let room = nix::sys::statvfs::statvfs(&disk)?.blocks_free();
         ensure!(room > 0, "the disk is full");
-        wait_problem(cluster, 0, &disk, Some("no space left on device"), TRIAL)?;
+        wait_problem(cluster, 0, &disk, Some("no space left on device"))?;
         for number in 0..10 {
             fs::remove_file(disk.join(format!("file-{number}")))?;
         }
-        wait_problem(cluster, 0, &disk, None, TRIAL)
+        wait_problem(cluster, 0, &disk, None)
     })
 }
 
 #[test]
 fn a_disk_that_turned_read_only_stops_only_a_start_that_cannot_end_an_old_state() -> Result<()> {
-    scenario(Spec::default(), |cluster| {
+    scenario(spec(), |cluster| {
         let disk = mount_disk(cluster, 0)?;
         let turn = |flags| mount(None::<&str>, &disk, None::<&str>, MsFlags::MS_REMOUNT | flags, Some(DISK));
         cluster.start()?;
@@ -123,20 +119,20 @@ fn a_disk_that_turned_read_only_stops_only_a_start_that_cannot_end_an_old_state(
         cluster.start_agent(0)?;
         cluster.wait_whole()?;
         ensure!(incarnation(cluster, 0)? > before, "another life has the same number");
-        wait_problem(cluster, 0, &disk, Some("read-only file system"), SETTLE)?;
+        wait_problem(cluster, 0, &disk, Some("read-only file system"))?;
 
         // What an agent left in maintenance could be taken up later, after heartbeats of the next one.
         turn(MsFlags::empty())?;
         cluster.agent(0)?.ask(&["maintenance", "on"])?;
-        cluster.agent_mut(0)?.stop(STOP)?;
+        cluster.agent_mut(0)?.stop(TIMEOUT)?;
         ensure!(disk.join("carried").exists(), "the witness");
         turn(MsFlags::MS_RDONLY)?;
         cluster.start_agent(0)?;
-        let ended = cluster.agent_mut(0)?.reap(SETTLE)?;
+        let ended = cluster.agent_mut(0)?.reap(TIMEOUT)?;
         let generation = disk.join("generation").display().to_string();
         ensure!(!ended.success(), "it started with an old state beside it");
         // The last lines of a process may arrive after its end.
-        clock::wait_for("the reason", SETTLE, || {
+        clock::wait_for("the reason", TIMEOUT, || {
             Ok(cluster.agent(0)?.has_logged(&generation).then_some(()))
         })?;
         turn(MsFlags::empty())?;
@@ -146,30 +142,35 @@ fn a_disk_that_turned_read_only_stops_only_a_start_that_cannot_end_an_old_state(
     })
 }
 
-/// As the package's units run it, with a service. `/var` is a disk of its own.
-#[test]
-fn a_machine_serves_whatever_has_become_of_var() -> Result<()> {
-    if privileged::skip() {
-        return Ok(());
+/// These boot machines with systemd.
+mod machines {
+    use super::*;
+
+    /// As the package's units run it, with a service. `/var` is a disk of its own.
+    #[test]
+    fn a_machine_serves_whatever_has_become_of_var() -> Result<()> {
+        if privileged::skip() {
+            return Ok(());
+        }
+        let systemd = Systemd::boot()?;
+        let shell = |script: &str| systemd.ask(&["sh", "-ec", script]);
+        shell("mount -t tmpfs -o size=1m tmpfs /var; mkdir /var/lib /var/log /var/tmp; ln -s /run /var/run")?;
+        systemd.write("/etc/systemd/system/web.service", "[Service]\nExecStart=sleep infinity\n")?;
+        install(&systemd, &[ALONE, WEB, SERVICE].concat())?;
+        let disks = [
+            ("true", None),
+            ("cat /dev/zero >/var/filler || true", Some("no space left on device")),
+            ("mount -o remount,ro /var", Some("read-only file system")),
+        ];
+        for (disk, problem) in disks {
+            shell(disk)?;
+            systemd.ask(&["systemctl", "start", "xbeat"])?;
+            let runs = |group: &Value| group["state"] == "serving" && group["services"]["state"] == "running";
+            let problems = wait_for_group(&systemd, disk, runs)?["problems"].to_string();
+            let is_named = |problem| problems.contains(&format!("/var/lib/xbeat: {problem}"));
+            ensure!(problem.is_none_or(is_named), "{problem:?} is not among {problems}");
+            systemd.ask(&["systemctl", "stop", "xbeat", "xbeat-executor"])?;
+        }
+        Ok(())
     }
-    let systemd = Systemd::boot()?;
-    let shell = |script: &str| systemd.ask(&["sh", "-ec", script]);
-    shell("mount -t tmpfs -o size=1m tmpfs /var; mkdir /var/lib /var/log /var/tmp; ln -s /run /var/run")?;
-    systemd.write("/etc/systemd/system/web.service", "[Service]\nExecStart=sleep infinity\n")?;
-    install(&systemd, &[ALONE, WEB, SERVICE].concat())?;
-    let disks = [
-        ("true", None),
-        ("cat /dev/zero >/var/filler || true", Some("no space left on device")),
-        ("mount -o remount,ro /var", Some("read-only file system")),
-    ];
-    for (disk, problem) in disks {
-        shell(disk)?;
-        systemd.ask(&["systemctl", "start", "xbeat"])?;
-        let runs = |group: &Value| group["state"] == "serving" && group["services"]["state"] == "running";
-        let problems = wait_for_group(&systemd, disk, runs)?["problems"].to_string();
-        let is_named = |problem| problems.contains(&format!("/var/lib/xbeat: {problem}"));
-        ensure!(problem.is_none_or(is_named), "{problem:?} is not among {problems}");
-        systemd.ask(&["systemctl", "stop", "xbeat", "xbeat-executor"])?;
-    }
-    Ok(())
 }

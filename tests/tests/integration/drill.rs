@@ -9,16 +9,14 @@ use std::time::Duration;
 use agent_tests::lab::agent::xbeat_binary;
 use agent_tests::lab::cgroups::cgroup2;
 use agent_tests::lab::executor::Background;
-use agent_tests::lab::postgresql::{self, Databases, PATIENCE, Writers, numbers};
+use agent_tests::lab::postgresql::{self, Databases, Writers, numbers};
 use agent_tests::lab::serial::{SerialSpec, Shape};
-use agent_tests::lab::{Cluster, GROUP, SETTLE, STOP, Spec, clock, misdeeds, scenario, sleeper};
+use agent_tests::lab::{Cluster, GROUP, Spec, TIMEOUT, clock, misdeeds, scenario, sleeper};
 use agent_tests::privileged;
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 
 const WITNESS: usize = 2;
-/// A drill with a machine that boots.
-const LIMIT: Duration = Duration::from_secs(120);
 /// Each look starts a process.
 const LOOK: Duration = Duration::from_millis(100);
 /// What a busy machine may add to a time.
@@ -27,7 +25,7 @@ const SLACK_MS: f64 = 2_000.0;
 /// Waits until no node knows of a problem. Otherwise no drill begins.
 fn wait_well(cluster: &Cluster) -> Result<()> {
     let mut found = Value::Null;
-    let all_well = clock::wait_every(LOOK, "all to be well", SETTLE, || {
+    let all_well = clock::wait_every(LOOK, "all to be well", TIMEOUT, || {
         for node in 0..cluster.spec().nodes {
             found = cluster.agent(node)?.status()?["problems"].take();
             if found.as_array().is_none_or(|problems| !problems.is_empty()) {
@@ -112,7 +110,7 @@ fn everything_is_as_before(spec: Spec) -> Result<()> {
         wait_well(cluster)?;
         for node in 0..cluster.spec().nodes {
             let expected = format!("ran `xbeat drill` on {}", cluster.name(holder));
-            clock::wait_every(LOOK, "the cause", SETTLE, || {
+            clock::wait_every(LOOK, "the cause", TIMEOUT, || {
                 let why = why(cluster, node, holder)?["why"].to_string();
                 Ok(why.contains(&expected).then_some(()))
             })
@@ -120,27 +118,6 @@ fn everything_is_as_before(spec: Spec) -> Result<()> {
         }
         Ok(())
     })
-}
-
-/// The old primary still runs while another one serves, and then follows that one.
-#[test]
-fn a_database_loses_no_row() -> Result<()> {
-    if privileged::skip() {
-        return Ok(());
-    }
-    let pair =
-        Databases::pair(postgresql::Settings { synchronous: true, keepalive_ms: 50, deadtime_ms: 1000 })?;
-    let holder = pair.wait_whole()?;
-    let writers = Writers::start(pair.machines.client()?, postgresql::ADDRESS)?;
-    writers.wait_written(PATIENCE)?;
-    let report = pair.machines.get(holder)?.ask(&["xbeat", "drill", postgresql::GROUP]);
-    let report = report.with_context(|| pair.describe())?;
-    ensure!(report.contains("as it was before") && pair.wait_whole()? == holder, "{report}");
-    writers.wait_written(PATIENCE)?;
-    let (written, lost) = (writers.count(), writers.lost(|| numbers(pair.machines.get(holder)?))?);
-    println!("{report}\n{written} rows, {} lost", lost.len());
-    ensure!(written > 50 && lost.is_empty(), "{} of {written} rows are lost", lost.len());
-    Ok(())
 }
 
 /// The command in the background.
@@ -161,7 +138,7 @@ impl Running {
 
     /// Waits until the command has ended well. Returns what it says.
     fn finish(mut self) -> Result<String> {
-        let ended = clock::wait_for("the end of the drill", LIMIT, || Ok(self.0.try_wait()?))?;
+        let ended = clock::wait_for("the end of the drill", TIMEOUT, || Ok(self.0.try_wait()?))?;
         let mut said = String::new();
         self.0.stdout.take().context("it was read")?.read_to_string(&mut said)?;
         ensure!(ended.success(), "{ended}: {said}");
@@ -185,20 +162,20 @@ fn all_is_as_before_whatever_becomes_of_the_command_and_of_the_agent() -> Result
             let other = cluster.other(holder);
             wait_well(cluster)?;
             let command = Running::start(cluster, holder, &[])?;
-            cluster.wait_state(other, holder, "dead", SETTLE)?;
+            cluster.wait_state(other, holder, "dead", TIMEOUT)?;
             drop(command);
             if agent_dies {
                 cluster.kill_agent(holder)?;
                 cluster.start_agent(holder)?;
             }
-            cluster.wait_service_from(other, SETTLE)?;
-            let back = clock::wait_every(LOOK, "the group to go back", LIMIT, || {
+            cluster.wait_service_from(other, TIMEOUT)?;
+            let back = clock::wait_every(LOOK, "the group to go back", TIMEOUT, || {
                 // The agent of the holder may still be starting.
                 let found = group(cluster, other)?;
                 Ok((found["owner"] == cluster.name(holder) && found["taken_over"] == false).then_some(()))
             });
             back.with_context(|| format!("{:?}", group(cluster, other)))?;
-            cluster.wait_service_from(holder, SETTLE)?;
+            cluster.wait_service_from(holder, TIMEOUT)?;
         }
         Ok(())
     })
@@ -237,7 +214,7 @@ fn no_node_fails_on_purpose_unasked_or_while_something_is_wrong() -> Result<()> 
         let text = refusal(cluster, WITNESS, &["--power"])?;
         ensure!(text.contains("it has no [[fence]]"), "{text}");
         cluster.kill_agent(WITNESS)?;
-        cluster.wait_state(holder, WITNESS, "dead", SETTLE)?;
+        cluster.wait_state(holder, WITNESS, "dead", TIMEOUT)?;
         expect(cluster, &[], "gamma is dead")?;
         ensure!(group(cluster, holder)?["last_move"].is_null(), "it has moved all the same");
         cluster.expect_service_from(holder)
@@ -311,7 +288,7 @@ fn a_machine_with_exclusive_services_is_switched_off() -> Result<()> {
         let why = why(cluster, other, holder)?["why"].to_string();
         ensure!(why.contains("switched off by `xbeat drill --power`"), "{why}");
         // It has booted.
-        cluster.agent_mut(holder)?.reap(STOP)?;
+        cluster.agent_mut(holder)?.reap(TIMEOUT)?;
         cluster.start_agent(holder)?;
         let report = command.finish()?;
         println!("{report}{}", orders());
@@ -320,4 +297,30 @@ fn a_machine_with_exclusive_services_is_switched_off() -> Result<()> {
         ensure!(served == [holder, other, holder], "{served:?} served one after the other");
         Ok(())
     })
+}
+
+/// These boot machines with systemd.
+mod machines {
+    use super::*;
+
+    /// The old primary still runs while another one serves, and then follows that one.
+    #[test]
+    fn a_database_loses_no_row() -> Result<()> {
+        if privileged::skip() {
+            return Ok(());
+        }
+        let pair =
+            Databases::pair(postgresql::Settings { synchronous: true, keepalive_ms: 50, deadtime_ms: 1000 })?;
+        let holder = pair.wait_whole()?;
+        let writers = Writers::start(pair.machines.client()?, postgresql::ADDRESS)?;
+        writers.speed_up()?;
+        let report = pair.machines.get(holder)?.ask(&["xbeat", "drill", postgresql::GROUP]);
+        let report = report.with_context(|| pair.describe())?;
+        ensure!(report.contains("as it was before") && pair.wait_whole()? == holder, "{report}");
+        writers.wait_written(TIMEOUT)?;
+        let (written, lost) = (writers.count(), writers.lost(|| numbers(pair.machines.get(holder)?))?);
+        println!("{report}\n{written} rows, {} lost", lost.len());
+        ensure!(written > 50 && lost.is_empty(), "{} of {written} rows are lost", lost.len());
+        Ok(())
+    }
 }

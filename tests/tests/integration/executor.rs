@@ -1,7 +1,6 @@
 //! An executor on a machine with systemd that hangs, and one whose log and hooks are on dead disks.
 
-use std::time::Duration;
-
+use agent_tests::lab::TIMEOUT;
 use agent_tests::lab::clock;
 use agent_tests::lab::installation::{ALONE, WEB, install, wait_for_group};
 use agent_tests::lab::systemd::Systemd;
@@ -26,8 +25,6 @@ const DEAD: &str = "mkdir -p /srv/dead
     exec 3<>/dev/fuse
     mount -i -t fuse -o fd=3,rootmode=40000,user_id=0,group_id=0 dead /srv/dead
     setsid sleep infinity >/dev/null 2>&1 &";
-/// Before a process is replaced that says nothing, with time to spare.
-const LIMIT: Duration = Duration::from_secs(30);
 
 fn main_process(machine: &Systemd, unit: &str) -> Result<String> {
     machine.ask(&["systemctl", "show", "--value", "-p", "MainPID", unit])
@@ -76,11 +73,11 @@ fn dead_disks_do_not_hold_up_the_executor_and_one_that_hangs_is_replaced() -> Re
         let status: Value = serde_json::from_str(&machine.ask(&["xbeat", "status", "--json"])?)?;
         Ok(status["executor"]["obstacle"].clone())
     };
-    clock::wait_for("status to say that it hangs", LIMIT, || {
+    clock::wait_for("status to say that it hangs", TIMEOUT, || {
         let obstacle = obstacle()?;
         Ok(obstacle.as_str().is_some_and(|obstacle| obstacle.contains("it says nothing")).then_some(()))
     })?;
-    clock::wait_for("another executor", LIMIT, || {
+    clock::wait_for("another executor", TIMEOUT, || {
         let next = main_process(&machine, "xbeat-executor")?;
         Ok((next != executor && next != "0").then_some(()))
     })?;

@@ -4,7 +4,7 @@ use agent_tests::lab::installation::{install, wait_for_group};
 use agent_tests::lab::netns::Netns;
 use agent_tests::lab::network::Network;
 use agent_tests::lab::systemd::Systemd;
-use agent_tests::lab::{SETTLE, clock};
+use agent_tests::lab::{TIMEOUT, clock};
 use agent_tests::privileged;
 use anyhow::{Result, ensure};
 
@@ -84,7 +84,7 @@ fn a_node_without_its_disks_gets_them_back_by_itself_when_it_boots() -> Result<(
     ensure!(told.contains("alpha is cut off from its disks") && told.contains("reboot alpha"), "{told}");
 
     let alpha = boot(network.host(0)?)?;
-    clock::wait_for("alpha to ask for its disks", SETTLE, || {
+    clock::wait_for("alpha to ask for its disks", TIMEOUT, || {
         Ok(orders(&alpha).ok().filter(|it| it == "on alpha"))
     })?;
     ensure!(orders(&beta)? == expected, "only alpha brings its disks back: {}", orders(&beta)?);

@@ -11,12 +11,11 @@ use std::time::Duration;
 
 use agent_tests::lab::installation::install;
 use agent_tests::lab::systemd::Systemd;
-use agent_tests::lab::{clock, rounds};
+use agent_tests::lab::{TIMEOUT, clock, rounds};
 use agent_tests::privileged;
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 
-const LIMIT: Duration = Duration::from_secs(60);
 /// How many lines a machine writes in a few hundred milliseconds.
 const LINES: usize = 20;
 
@@ -219,7 +218,7 @@ impl Hall {
     /// Waits until `node`, or anybody, has written for a while. Returns who.
     fn wait_for_writer(&self, besides: Option<&str>) -> Result<String> {
         let from = self.disk()?.len();
-        let found = clock::wait_for("a writer", LIMIT, || {
+        let found = clock::wait_for("a writer", TIMEOUT, || {
             let disk = self.disk()?;
             let last = disk.last().filter(|node| Some(node.as_str()) != besides);
             let written = disk.iter().skip(from).filter(|node| Some(*node) == last).count();
@@ -295,7 +294,7 @@ fn the_node_with_the_newest_data_is_waited_for() -> Result<()> {
     ensure!(hall.shell(&handler)?.trim() == "4", "DRBD would not write on");
 
     hall.shell(&format!("ip -n {writer} link set eth0 down; echo 1 >/sys/fs/cgroup/{writer}/cgroup.kill"))?;
-    clock::wait_for("the death to be noticed", LIMIT, || {
+    clock::wait_for("the death to be noticed", TIMEOUT, || {
         Ok((hall.node(other, &writer)?["state"] == "dead").then_some(()))
     })?;
     let written = hall.disk()?.len();
@@ -307,7 +306,7 @@ fn the_node_with_the_newest_data_is_waited_for() -> Result<()> {
     ensure!(hall.wait_for_writer(None)? == writer, "another node writes");
     ensure!(group()?["reserved"] == writer.as_str(), "the witness: the others have old data still");
     hall.shell("touch /srv/synced")?;
-    clock::wait_for("the group to be free", LIMIT, || Ok(group()?["reserved"].is_null().then_some(())))
+    clock::wait_for("the group to be free", TIMEOUT, || Ok(group()?["reserved"].is_null().then_some(())))
 }
 
 /// Starts the agent of a machine that has been running without one.
@@ -325,7 +324,7 @@ fn in_maintenance_services_go_on_without_any_agent() -> Result<()> {
     let process = || fs::read_to_string(hall.0.path(&format!("/srv/writer.{writer}")));
     let started = process()?;
     let ask = |words: &str| hall.shell(&format!("xbeat --config /etc/xbeat/{writer}.toml {words}"));
-    clock::wait_for("all nodes", LIMIT, || Ok(ask("maintenance on").is_ok().then_some(())))?;
+    clock::wait_for("all nodes", TIMEOUT, || Ok(ask("maintenance on").is_ok().then_some(())))?;
     hall.shell(
         "agents='[x]beat --config /etc/xbeat/[a-z]*.toml run'; pkill -f \"$agents\"; while pgrep -f \"$agents\"; do sleep 0.1; done",
     )?;
@@ -336,7 +335,7 @@ fn in_maintenance_services_go_on_without_any_agent() -> Result<()> {
         hall.shell(&RESUME.replace("NODE", node))?;
         clock::pause(Duration::from_secs(3))?;
     }
-    clock::wait_for("the end of maintenance", LIMIT, || Ok(ask("maintenance off").is_ok().then_some(())))
+    clock::wait_for("the end of maintenance", TIMEOUT, || Ok(ask("maintenance off").is_ok().then_some(())))
         .with_context(|| hall.describe())?;
     clock::pause(Duration::from_secs(3))?;
     let mut disk = hall.disk()?;
@@ -353,7 +352,7 @@ fn never_two_nodes_write(third: Third) -> Result<()> {
     let rounds = rounds()?;
     let hall = Hall::open(third)?;
     let mut writer = hall.wait_for_writer(None)?;
-    clock::wait_for("the fence devices to answer", LIMIT, || {
+    clock::wait_for("the fence devices to answer", TIMEOUT, || {
         Ok((hall.node("alpha", "beta")?["fence"]["state"] == "ready").then_some(()))
     })?;
     if third == Third::Etcd {
@@ -370,7 +369,7 @@ fn never_two_nodes_write(third: Third) -> Result<()> {
         outages.push((clock::now_ns() - started) / 1_000_000);
         hall.shell(HEARD_AGAIN)?;
         // It is switched on again, and takes part.
-        clock::wait_for("the other node to be back", LIMIT, || {
+        clock::wait_for("the other node to be back", TIMEOUT, || {
             let state = hall.node(&next, &writer)?["state"] == "up";
             Ok(state.then_some(()))
         })

@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
 use std::process::Command;
 
-use agent_tests::lab::{Cluster, Policy, Port, SETTLE, STOP, Spec, clock, scenario};
+use agent_tests::lab::{Cluster, Policy, Port, Spec, TIMEOUT, clock, scenario};
 use anyhow::{Result, ensure};
 
 const WEB: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 77, 0, 100));
@@ -37,7 +37,7 @@ fn holders(cluster: &Cluster, address: IpAddr) -> Result<Vec<usize>> {
 }
 
 fn wait_for_holders(cluster: &Cluster, expected: [(IpAddr, usize); 3]) -> Result<()> {
-    clock::wait_for(&format!("{expected:?}"), SETTLE, || {
+    clock::wait_for(&format!("{expected:?}"), TIMEOUT, || {
         for (address, node) in expected {
             let found = holders(cluster, address)?;
             ensure!(found.len() < 2, "{address} is on both nodes");
@@ -51,10 +51,9 @@ fn wait_for_holders(cluster: &Cluster, expected: [(IpAddr, usize); 3]) -> Result
 
 #[test]
 fn nodes_whose_files_differ_never_serve_one_address_twice() -> Result<()> {
-    // On a busy machine alpha may start seconds after beta, which must wait for it.
-    scenario(Spec { addresses: vec![WEB, MOVED], initdead: SETTLE / 2, ..Spec::default() }, |cluster| {
+    scenario(Spec { addresses: vec![WEB, MOVED], ..Spec::default() }, |cluster| {
         write_files(cluster)?;
-        ensure!(cluster.start()? == 0, "the first node comes first");
+        cluster.start_on(0)?;
         wait_for_holders(cluster, [(WEB, 0), (DB, 0), (MOVED, 0)])?;
 
         cluster.agent(1)?.ask(&["takeover", "db"])?;
@@ -71,7 +70,7 @@ fn nodes_whose_files_differ_never_serve_one_address_twice() -> Result<()> {
 }
 
 fn wait_for_voters(cluster: &Cluster, node: usize, names: &[&str]) -> Result<()> {
-    clock::wait_for(&format!("{names:?} to vote, as {} says", cluster.name(node)), SETTLE, || {
+    clock::wait_for(&format!("{names:?} to vote, as {} says", cluster.name(node)), TIMEOUT, || {
         let status = cluster.agent(node)?.status().ok();
         let settled = status.filter(|status| status["voters"]["number"] != 0);
         Ok(settled.filter(|status| status["voters"]["names"] == serde_json::json!(names)).map(drop))
@@ -101,7 +100,7 @@ fn a_node_that_comes_back_needs_only_the_present_file() -> Result<()> {
             cluster.start_agent(node)?;
         }
         wait_for_voters(cluster, 1, &all[..3])?;
-        cluster.agent_mut(1)?.stop(STOP)?;
+        cluster.agent_mut(1)?.stop(TIMEOUT)?;
         let (here, backup) =
             (cluster.agent(1)?.directory().to_owned(), cluster.scratch().root().join("backup"));
         copy(&here, &backup)?;
@@ -111,7 +110,7 @@ fn a_node_that_comes_back_needs_only_the_present_file() -> Result<()> {
         wait_for_voters(cluster, 0, &all)?;
         for is_restored in [false, true] {
             if is_restored {
-                cluster.agent_mut(1)?.stop(STOP)?;
+                cluster.agent_mut(1)?.stop(TIMEOUT)?;
                 std::fs::remove_dir_all(&here)?;
                 copy(&backup, &here)?;
             }
@@ -123,12 +122,12 @@ fn a_node_that_comes_back_needs_only_the_present_file() -> Result<()> {
         }
 
         let renamed = |text: String| text.replace("\"delta\"", "\"omega\"").replace("delta = ", "omega = ");
-        cluster.agent_mut(3)?.stop(STOP)?;
+        cluster.agent_mut(3)?.stop(TIMEOUT)?;
         cluster.edit_config(3, renamed)?;
         cluster.start_agent(3)?;
         cluster.wait_whole()?;
         for node in 0..3 {
-            clock::wait_for("the new name to be known", SETTLE, || {
+            clock::wait_for("the new name to be known", TIMEOUT, || {
                 Ok(reload(cluster, node, &four, renamed).ok())
             })?;
             wait_for_voters(cluster, node, &["alpha", "beta", "gamma", "omega"])?;
@@ -161,7 +160,7 @@ fn a_node_gets_another_address_on_the_only_link() -> Result<()> {
             if !is_first {
                 reload(cluster, holder, &spec, moved)?;
             }
-            cluster.agent_mut(node)?.stop(STOP)?;
+            cluster.agent_mut(node)?.stop(TIMEOUT)?;
             cluster.edit_config(node, |text| text.replace(&format!("\"{from}\""), &format!("\"{to}\"")))?;
             cluster.start_agent(node)?;
             cluster.wait_whole()?;
@@ -190,6 +189,6 @@ fn a_node_that_was_removed_and_runs_on_keeps_no_address_from_the_others() -> Res
         }
         wait_for_voters(cluster, 0, &["alpha", "beta", "gamma"])?;
         cluster.agent(1)?.ask(&["takeover", "web"])?;
-        cluster.wait_service_from(1, SETTLE)
+        cluster.wait_service_from(1, TIMEOUT)
     })
 }

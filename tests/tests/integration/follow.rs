@@ -8,14 +8,14 @@ use std::time::Duration;
 use agent_tests::lab::bpf::{attachment, links_of};
 use agent_tests::lab::capture::{Capture, Captured, Direction};
 use agent_tests::lab::events::Events;
-use agent_tests::lab::{Cast, Cluster, LinkSpec, Port, SETTLE, Spec, Xdp, clock, scenario};
-use anyhow::{Context as _, Result, ensure};
+use agent_tests::lab::{Cast, Cluster, LinkSpec, Port, Spec, TIMEOUT, Xdp, clock, scenario};
+use anyhow::{Result, ensure};
 use serde_json::json;
 
 /// Waits until an interface has changed so, by the node's own events.
 fn wait_interface(events: &Events, from_ns: u64, name: &str, to: &str) -> Result<()> {
     let fields = [("event", "interface"), ("interface", name), ("to", to)];
-    events.wait(from_ns, &fields, SETTLE).map(drop)
+    events.wait(from_ns, &fields, TIMEOUT).map(drop)
 }
 
 /// Heartbeats of each kind travel on an interface of their own. All but the first go on one node, and return.
@@ -83,7 +83,7 @@ fn links_with_sockets_return() -> Result<()> {
 /// Waits until a node's programs are on the two interfaces that are there, and on no others: the kernel lets go of a link a
 /// moment after its last pin and descriptor.
 fn expect_no_leftovers(cluster: &Cluster, node: usize) -> Result<()> {
-    clock::wait_for("the links of interfaces that are gone to go", SETTLE, || {
+    clock::wait_for("the links of interfaces that are gone to go", TIMEOUT, || {
         let (first, second) = (cluster.pins(node, "-eth0"), cluster.pins(node, "-eth1"));
         // One for heartbeats, and both halves of the gate.
         if (first.len(), second.len()) != (3, 3) {
@@ -177,58 +177,6 @@ const CUTS_MS: [u64; 5] = [1100, 1200, 1300, 1400, 1500];
 /// For the median of them, on a busy machine.
 const HEARD_WITHIN_MS: f64 = 300.0;
 
-#[test]
-fn a_carrier_that_returns_is_heard_at_once() -> Result<()> {
-    let mut links = LinkSpec::on(&[0, 1, 2]);
-    links[1].ipv6 = true;
-    scenario(Spec { links, ..Spec::default() }, |cluster| {
-        let holder = cluster.start()?;
-        let node = cluster.other(holder);
-        let number = u8::try_from(node)?;
-        let is_sign =
-            |frame: &Captured| frame.direction == Direction::ToHost && frame.kind.is_heartbeat_of(number);
-        let events = cluster.events(node)?;
-        let second = Capture::start(cluster.network(), Port { host: holder, bridge: 1 })?;
-        clock::pause(cluster.spec().deadtime)?;
-        let captures = [cluster.capture(holder)?, &second];
-        let mut delays_ms = [Vec::new(), Vec::new()];
-        for cut_ms in CUTS_MS {
-            let cut_ns = clock::now_ns();
-            for (bridge, capture) in captures.iter().enumerate() {
-                ensure!(
-                    !capture.frames(cut_ns - 500_000_000, is_sign).is_empty(),
-                    "nothing was heard before"
-                );
-                cluster.network().cut(Port { host: node, bridge })?;
-                wait_interface(&events, cut_ns, &format!("eth{bridge}"), "down")?;
-            }
-            clock::sleep_until(cut_ns + cut_ms * 1_000_000);
-            let healed_ns = clock::now_ns();
-            for (bridge, capture) in captures.iter().enumerate() {
-                ensure!(capture.frames(healed_ns - 500_000_000, is_sign).is_empty(), "it was not cut");
-                cluster.network().heal(Port { host: node, bridge })?;
-            }
-            for (bridge, capture) in captures.iter().enumerate() {
-                let heard_ns = clock::wait_for("a heartbeat after the cut", SETTLE, || {
-                    Ok(capture.frames(healed_ns, is_sign).first().map(|frame| frame.at_ns))
-                })?;
-                delays_ms[bridge].push(clock::ms_between(healed_ns, heard_ns));
-                cluster.wait_link([holder, node], bridge, "up")?;
-            }
-        }
-        println!("heard over IPv4 and IPv6 after {delays_ms:.1?} ms");
-        for delays_ms in &mut delays_ms {
-            delays_ms.sort_by(f64::total_cmp);
-            ensure!(
-                delays_ms[CUTS_MS.len() / 2] < HEARD_WITHIN_MS,
-                "heard late after cuts: {delays_ms:?} ms"
-            );
-        }
-        assert_eq!(cluster.owner_if_whole()?, holder);
-        Ok(())
-    })
-}
-
 /// After it the dense announcements of a start are over, and the next would come a minute later.
 const ANNOUNCED: Duration = Duration::from_millis(5500);
 
@@ -241,7 +189,7 @@ fn an_address_is_announced_again_where_the_carrier_returns() -> Result<()> {
         let port = Port { host: holder, bridge: 0 };
         let address = cluster.address()?;
         let (events, capture) = (cluster.events(holder)?, cluster.capture(holder)?);
-        ensure!(capture.first_announcement_ns(address, 0).is_some(), "it was never announced");
+        clock::wait_for("the first announcement", TIMEOUT, || Ok(capture.first_announcement_ns(address, 0)))?;
         clock::pause(ANNOUNCED)?;
         let cut_ns = clock::now_ns();
         cluster.network().cut(port)?;
@@ -250,11 +198,11 @@ fn an_address_is_announced_again_where_the_carrier_returns() -> Result<()> {
         let healed_ns = clock::now_ns();
         ensure!(capture.first_announcement_ns(address, cut_ns).is_none(), "it was announced meanwhile");
         cluster.network().heal(port)?;
-        clock::wait_for("the announcement after the cut", SETTLE, || {
+        clock::wait_for("the announcement after the cut", TIMEOUT, || {
             Ok(capture.first_announcement_ns(address, healed_ns))
         })?;
         let announced = [("event", "address"), ("address", "10.77.0.100"), ("to", "announced")];
-        events.wait(healed_ns, &announced, SETTLE)?;
+        events.wait(healed_ns, &announced, TIMEOUT)?;
         wait_interface(&events, healed_ns, "eth0", "up")?;
         assert_eq!(cluster.wait_whole()?, holder);
         ensure!(events.find(cut_ns, &[("event", "group")]).is_none(), "one link of two moved something");
@@ -276,8 +224,9 @@ fn a_node_whose_own_address_was_renewed_is_heard_on() -> Result<()> {
             let other = cluster.other(holder);
             cluster.wait_link([holder, other], 0, "up")?;
             ensure!(cluster.holders()? == [holder], "{cast:?}: {:?}", cluster.holders()?);
+            let from_ns = clock::now_ns();
             let newest =
-                cluster.heartbeats(holder, clock::now_ns() - 200_000_000)?.pop().context("a heartbeat")?;
+                clock::wait_for("a heartbeat", TIMEOUT, || Ok(cluster.heartbeats(holder, from_ns)?.pop()))?;
             let own = Port { host: holder, bridge: 0 }.ipv4().octets();
             ensure!(
                 newest.bytes.get(26..30) == Some(&own[..]),
@@ -304,7 +253,7 @@ fn the_name_decides_which_interface_is_meant() -> Result<()> {
         ensure!(cluster.interface(holder, "eth1")?["receives"] == "native");
 
         host.ip("link set eth0 down\nlink set eth0 name old0\nlink set old0 up\n")?;
-        clock::wait_for("the address to be withdrawn from an interface that is renamed", SETTLE, || {
+        clock::wait_for("the address to be withdrawn from an interface that is renamed", TIMEOUT, || {
             Ok((!cluster.holders()?.contains(&holder)).then_some(()))
         })
     })
@@ -356,7 +305,7 @@ fn serving(bridges: &[usize]) -> Spec {
 
 /// Has `from` hand the group over until `to` serves: a node that failed rests for a while before it may be asked again.
 fn move_back(cluster: &Cluster, from: usize, to: usize) -> Result<()> {
-    clock::wait_for("the group to move back", SETTLE, || {
+    clock::wait_for("the group to move back", TIMEOUT, || {
         let _ = cluster.agent(from)?.ask(&["standby", "web"]);
         Ok(cluster.expect_service_from(to).ok())
     })
@@ -376,7 +325,7 @@ fn the_service_interface_returns() -> Result<()> {
         let from_ns = clock::now_ns();
         cluster.network().unplug(port)?;
         wait_interface(&events, from_ns, "eth0", "gone")?;
-        cluster.wait_service_from(survivor, SETTLE)?;
+        cluster.wait_service_from(survivor, TIMEOUT)?;
         cluster.network().replug(port, &mac)?;
         wait_interface(&events, from_ns, "eth0", "back")?;
         ensure!(cluster.interface(holder, "eth0")?["gate"] == "kernel");
@@ -385,13 +334,16 @@ fn the_service_interface_returns() -> Result<()> {
         let observer = cluster.observer()?;
         let answered =
             || observer.answers_since(from_ns).iter().filter(|answer| answer.node == holder).count();
-        clock::wait_for("answers of the returned interface", SETTLE, || Ok((answered() > 20).then_some(())))?;
+        clock::wait_for(
+            "answers of the returned interface",
+            TIMEOUT,
+            || Ok((answered() > 20).then_some(())),
+        )?;
         cluster.kill_agent(holder)?;
-        cluster.wait_service_from(survivor, SETTLE)?;
+        cluster.wait_service_from(survivor, TIMEOUT)?;
         ensure!(cluster.holders()?.contains(&holder), "the address is still there");
         let (before, asked) = (answered(), observer.asked(holder));
-        clock::pause(Duration::from_secs(1))?;
-        ensure!(observer.asked(holder) > asked + 100, "the witness: it was asked all the time");
+        clock::wait_until("more requests to the old holder", || Ok(observer.asked(holder) > asked + 200))?;
         assert_eq!(answered(), before, "the gate on the new index is open");
         Ok(())
     })
@@ -411,7 +363,7 @@ fn interfaces_that_are_not_there_at_the_start_come_later_and_get_their_gate_firs
             ensure!(cluster.interface(0, &port.interface())?["state"] == "gone");
         }
         ensure!(cluster.link(1, 0, 1)?["state"] == "unknown", "{}", cluster.seen(1, 0)?);
-        cluster.wait_service_from(1, SETTLE)?;
+        cluster.wait_service_from(1, TIMEOUT)?;
         for (port, mac) in missing.iter().zip(macs) {
             cluster.network().replug(*port, &mac)?;
         }
@@ -421,4 +373,61 @@ fn interfaces_that_are_not_there_at_the_start_come_later_and_get_their_gate_firs
         ensure!(cluster.interface(0, "eth0")?["gate"] == "kernel");
         Ok(())
     })
+}
+
+/// These compare times, so they run alone.
+mod timing {
+    use super::*;
+
+    #[test]
+    fn a_carrier_that_returns_is_heard_at_once() -> Result<()> {
+        let mut links = LinkSpec::on(&[0, 1, 2]);
+        links[1].ipv6 = true;
+        scenario(Spec { links, ..Spec::default() }, |cluster| {
+            let holder = cluster.start()?;
+            let node = cluster.other(holder);
+            let number = u8::try_from(node)?;
+            let is_sign =
+                |frame: &Captured| frame.direction == Direction::ToHost && frame.kind.is_heartbeat_of(number);
+            let events = cluster.events(node)?;
+            let second = Capture::start(cluster.network(), Port { host: holder, bridge: 1 })?;
+            clock::pause(cluster.spec().deadtime)?;
+            let captures = [cluster.capture(holder)?, &second];
+            let mut delays_ms = [Vec::new(), Vec::new()];
+            for cut_ms in CUTS_MS {
+                let cut_ns = clock::now_ns();
+                for (bridge, capture) in captures.iter().enumerate() {
+                    ensure!(
+                        !capture.frames(cut_ns - 500_000_000, is_sign).is_empty(),
+                        "nothing was heard before"
+                    );
+                    cluster.network().cut(Port { host: node, bridge })?;
+                    wait_interface(&events, cut_ns, &format!("eth{bridge}"), "down")?;
+                }
+                clock::sleep_until(cut_ns + cut_ms * 1_000_000);
+                let healed_ns = clock::now_ns();
+                for (bridge, capture) in captures.iter().enumerate() {
+                    ensure!(capture.frames(healed_ns - 500_000_000, is_sign).is_empty(), "it was not cut");
+                    cluster.network().heal(Port { host: node, bridge })?;
+                }
+                for (bridge, capture) in captures.iter().enumerate() {
+                    let heard_ns = clock::wait_for("a heartbeat after the cut", TIMEOUT, || {
+                        Ok(capture.frames(healed_ns, is_sign).first().map(|frame| frame.at_ns))
+                    })?;
+                    delays_ms[bridge].push(clock::ms_between(healed_ns, heard_ns));
+                    cluster.wait_link([holder, node], bridge, "up")?;
+                }
+            }
+            println!("heard over IPv4 and IPv6 after {delays_ms:.1?} ms");
+            for delays_ms in &mut delays_ms {
+                delays_ms.sort_by(f64::total_cmp);
+                ensure!(
+                    delays_ms[CUTS_MS.len() / 2] < HEARD_WITHIN_MS,
+                    "heard late after cuts: {delays_ms:?} ms"
+                );
+            }
+            assert_eq!(cluster.owner_if_whole()?, holder);
+            Ok(())
+        })
+    }
 }

@@ -1,5 +1,4 @@
 //! The gate among real interfaces and routes, in namespaces: a router between two networks, and a tunnel.
-#![allow(clippy::unwrap_used, clippy::expect_used, reason = "tests")]
 
 use std::net::{Ipv4Addr, Ipv6Addr, UdpSocket};
 

@@ -1,15 +1,12 @@
 //! A group with a real nginx: agent, executor and systemd together, as an operator has them.
 
-use std::time::Duration;
-
+use agent_tests::lab::TIMEOUT;
 use agent_tests::lab::clock;
 use agent_tests::lab::installation::{ALONE, WEB, install, wait_for_group};
 use agent_tests::lab::systemd::Systemd;
 use agent_tests::privileged;
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
-
-const LIMIT: Duration = Duration::from_secs(40);
 
 const NGINX: &str = r#"
 [[group.resource]]
@@ -59,7 +56,9 @@ fn a_group_serves_what_its_address_stands_for() -> Result<()> {
     systemd.ask(&["systemctl", "stop", "nginx"])?;
     ensure!(main_process(&systemd)? == "0", "nginx was started in maintenance");
     systemd.ask(&["xbeat", "maintenance", "off"])?;
-    clock::wait_for("nginx after maintenance", LIMIT, || Ok((main_process(&systemd)? != "0").then_some(())))?;
+    clock::wait_for("nginx after maintenance", TIMEOUT, || {
+        Ok((main_process(&systemd)? != "0").then_some(()))
+    })?;
     wait(&systemd, "the group after maintenance", is_serving)?;
 
     systemd.ask(&["xbeat", "cleanup", "web"])?;
@@ -71,7 +70,7 @@ fn a_group_serves_what_its_address_stands_for() -> Result<()> {
     systemd.write("/etc/systemd/system/end.target", "[Unit]\nRequires=basic.target\nAllowIsolate=yes\n")?;
     systemd.ask(&["systemctl", "daemon-reload"])?;
     systemd.ask(&["systemctl", "isolate", "end.target"])?;
-    clock::wait_for("the end of agent and nginx", LIMIT, || {
+    clock::wait_for("the end of agent and nginx", TIMEOUT, || {
         let output = systemd.run(&["systemctl", "is-active", "xbeat", "nginx"])?;
         let states = String::from_utf8_lossy(&output.stdout).into_owned();
         ensure!(!states.starts_with("failed"), "systemd has killed the agent");

@@ -5,22 +5,20 @@ use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::UdpSocket;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
-use std::time::Duration;
 
 use agent_tests::lab::agent::xbeat_binary;
 use agent_tests::lab::client::{Client, NOW_AND_THEN};
 use agent_tests::lab::clock;
 use agent_tests::lab::echo::Echo;
-use agent_tests::lab::installation::install_deb;
+use agent_tests::lab::installation::{install_deb, package};
 use agent_tests::lab::netns::Netns;
 use agent_tests::lab::network::Network;
 use agent_tests::lab::scratch::Scratch;
 use agent_tests::lab::systemd::Systemd;
-use agent_tests::lab::{Policy, Spec, scenario};
+use agent_tests::lab::{Policy, Spec, TIMEOUT, scenario};
 use agent_tests::privileged;
 use anyhow::{Context as _, Result, ensure};
 
-const LIMIT: Duration = Duration::from_secs(40);
 const NAMES: [&str; 3] = ["alpha", "beta", "gamma"];
 const INTERFACES: [&str; 3] = ["lan0", "enp3s0", "eth0"];
 const INIT: [&str; 8] = ["xbeat", "init", "alpha", "beta", "--witness", "gamma", "--address", "10.77.0.100"];
@@ -64,76 +62,11 @@ fn token(init: &mut Child) -> Result<String> {
 
 /// What a command says to people when it ends well.
 fn finish(what: &str, mut child: Child) -> Result<String> {
-    let status = clock::wait_for(what, LIMIT, || Ok(child.try_wait()?))?;
+    let status = clock::wait_for(what, TIMEOUT, || Ok(child.try_wait()?))?;
     let mut said = String::new();
     child.stderr.take().context("no errors")?.read_to_string(&mut said)?;
     ensure!(status.success(), "{what}: {status}: {said}");
     Ok(said)
-}
-
-/// What docs/start.md says, on machines that have never seen xbeat. Then the package is upgraded while a client asks.
-#[test]
-fn a_package_and_two_commands_make_a_pair_with_a_witness_and_an_upgrade_loses_no_request() -> Result<()> {
-    if privileged::skip() {
-        return Ok(());
-    }
-    let network = Network::new(&["alpha", "beta", "gamma", "client"], 1)?;
-    let boot = |place: usize| boot(network.host(place)?, INTERFACES[place]);
-    let [alpha, beta, gamma] = [boot(0)?, boot(1)?, boot(2)?];
-
-    let began = clock::now_ns();
-    for machine in [&alpha, &beta, &gamma] {
-        install_deb(machine)?;
-    }
-    let mut init = start(&mut alpha.command(&INIT), "")?;
-    let token = token(&mut init)?;
-    let joined = [&beta, &gamma].map(|machine| start(&mut machine.command(&["xbeat", "join"]), &token));
-    for command in [Ok(init)].into_iter().chain(joined) {
-        let said = finish("a command to say who serves", command?)?;
-        ensure!(said.contains("alpha serves 10.77.0.100/24\n"), "{said}");
-    }
-    let address = "10.77.0.100".parse()?;
-    ensure!(network.host(0)?.has_address(address)?, "alpha does not have the address");
-    println!(
-        "from three bare machines to a serving pair: {:.1} s",
-        clock::ms_between(began, clock::now_ns()) / 1e3
-    );
-
-    let _echoes = [Echo::start(network.host(0)?, 0, address)?, Echo::start(network.host(1)?, 1, address)?];
-    let client = Client::start(network.host(3)?, address, NOW_AND_THEN)?;
-    clock::wait_for("an answer", LIMIT, || Ok(client.newest_answer(LIMIT)))?;
-    let began = clock::now_ns();
-    install_deb(&alpha)?;
-    let ended = clock::now_ns();
-    // The last answers are on their way.
-    clock::pause(Duration::from_millis(200))?;
-    let (asked, lost) = client.lost(began, ended);
-    let status = alpha.ask(&["xbeat", "status", "--json"])?;
-    ensure!(status.contains("\"begun\":\"carried\""), "the agent was not replaced: {status}");
-    ensure!(lost == 0 && asked > 25, "{lost} of {asked} requests were lost during the upgrade");
-    println!("none of {asked} requests was lost while the package was upgraded");
-
-    for (machine, interface) in [(&alpha, "lan0"), (&beta, "enp3s0"), (&gamma, "eth0")] {
-        let check = machine.ask(&["xbeat", "check"])?;
-        ensure!(
-            check.ends_with("xbeat.toml: valid") && check.contains(&format!("ucast:{interface}")),
-            "{check}"
-        );
-        let boot = machine.ask(&["systemctl", "is-enabled", "xbeat"]).context("the next boot starts none")?;
-        ensure!(boot == "enabled", "{boot}");
-    }
-
-    // Twice is as good as once, and other words change nothing.
-    let keys = alpha.ask(&["cat", "/etc/xbeat/keys.toml"])?;
-    finish("a second init", start(&mut alpha.command(&INIT), "")?)?;
-    finish("a second join", start(&mut beta.command(&["xbeat", "join"]), &token)?)?;
-    let other =
-        alpha.run(&["xbeat", "init", "alpha", "beta", "--witness", "gamma", "--address", "10.77.0.101"])?;
-    ensure!(String::from_utf8_lossy(&other.stderr).contains("--force replaces it"), "{other:?}");
-    ensure!(alpha.ask(&["cat", "/etc/xbeat/keys.toml"])? == keys, "the keys have changed");
-
-    alpha.ask(&["systemctl", "stop", "xbeat"])?;
-    clock::wait_for("beta to take over", LIMIT, || Ok(network.host(1)?.has_address(address)?.then_some(())))
 }
 
 /// Runs a command that must fail, and returns what it says.
@@ -192,52 +125,137 @@ fn wrong_input_gets_one_error_that_says_what_to_do() -> Result<()> {
     Ok(())
 }
 
-/// The first of three control-plane nodes serves before there are others, as `kubeadm init` needs it. Then it dies.
-#[test]
-fn a_first_node_serves_alone_and_two_join_without_a_gap() -> Result<()> {
-    scenario(Spec { nodes: 3, policy: Policy::Majority, ..Spec::default() }, |cluster| {
-        let config = cluster.agent(0)?.config_path();
-        let keys = config.with_file_name("keys.toml");
-        let alone = |node: usize| -> Result<(bool, String)> {
-            let mut command = cluster.host(node)?.command(xbeat_binary()?);
-            command
-                .args(["init", "--alone", "--no-wait", "--config"])
-                .arg(cluster.agent(node)?.config_path());
-            let output = command.output()?;
-            Ok((output.status.success(), String::from_utf8_lossy(&output.stderr).into_owned()))
-        };
-        let (done, said) = alone(0)?;
-        ensure!(
-            !done && said.contains("keys.toml is there already"),
-            "a node with an old key begins: {said}"
-        );
-        std::fs::remove_file(&keys)?;
-        let (done, said) = alone(0)?;
-        ensure!(done, "{said}");
-        ensure!(alone(0)?.0, "a second time changes nothing");
-        let new = std::fs::read_to_string(&keys)?;
+/// These boot machines with systemd.
+mod machines {
+    use super::*;
 
-        cluster.start_agent(0)?;
-        cluster.wait_service_from(0, LIMIT)?;
-        let began = clock::now_ns();
-        for (node, voters) in [(1, 2), (2, 3)] {
-            cluster.agent(node)?.write_keys(&new)?;
-            cluster.start_agent(node)?;
-            clock::wait_for("the vote of another node", LIMIT, || {
-                let status = cluster.agent(0)?.status()?;
-                let names = status["voters"]["names"].as_array().context("no voters")?.len();
-                Ok((names == voters).then_some(()))
-            })?;
+    /// What docs/start.md says, on machines that have never seen xbeat. Then the package is upgraded while a client asks.
+    #[test]
+    fn a_package_and_two_commands_make_a_pair_with_a_witness_and_an_upgrade_loses_no_request() -> Result<()> {
+        if privileged::skip() {
+            return Ok(());
         }
-        ensure!(cluster.wait_whole()? == 0, "the address has moved");
-        // The second vote is needed as soon as there are two: clients may wait for one heartbeat of the new node.
-        let gap = cluster.client().longest_gap(began).context("no answers")?.ms();
-        ensure!(gap < 100.0, "clients waited for {gap:.0} ms while others joined");
+        let network = Network::new(&["alpha", "beta", "gamma", "client"], 1)?;
+        let boot = |place: usize| boot(network.host(place)?, INTERFACES[place]);
+        let [alpha, beta, gamma] = [boot(0)?, boot(1)?, boot(2)?];
 
-        cluster.kill_agent(0)?;
-        clock::wait_for("another node to serve", LIMIT, || {
-            Ok([1, 2].into_iter().find(|node| cluster.expect_service_from(*node).is_ok()))
-        })?;
-        Ok(())
-    })
+        let began = clock::now_ns();
+        for machine in [&alpha, &beta, &gamma] {
+            install_deb(machine, &package()?)?;
+        }
+        let mut init = start(&mut alpha.command(&INIT), "")?;
+        let token = token(&mut init)?;
+        let joined = [&beta, &gamma].map(|machine| start(&mut machine.command(&["xbeat", "join"]), &token));
+        for command in [Ok(init)].into_iter().chain(joined) {
+            let said = finish("a command to say who serves", command?)?;
+            ensure!(said.contains("alpha serves 10.77.0.100/24\n"), "{said}");
+        }
+        let address = "10.77.0.100".parse()?;
+        ensure!(network.host(0)?.has_address(address)?, "alpha does not have the address");
+        println!(
+            "from three bare machines to a serving pair: {:.1} s",
+            clock::ms_between(began, clock::now_ns()) / 1e3
+        );
+
+        let _echoes =
+            [Echo::start(network.host(0)?, 0, address)?, Echo::start(network.host(1)?, 1, address)?];
+        let client = Client::start(network.host(3)?, address, NOW_AND_THEN)?;
+        clock::wait_for("an answer", TIMEOUT, || Ok(client.newest_answer(TIMEOUT)))?;
+        let began = clock::now_ns();
+        install_deb(&alpha, &package()?)?;
+        client.expect_no_loss(began)?;
+        let status = alpha.ask(&["xbeat", "status", "--json"])?;
+        ensure!(status.contains("\"begun\":\"carried\""), "the agent was not replaced: {status}");
+
+        for (machine, interface) in [(&alpha, "lan0"), (&beta, "enp3s0"), (&gamma, "eth0")] {
+            let check = machine.ask(&["xbeat", "check"])?;
+            ensure!(
+                check.ends_with("xbeat.toml: valid") && check.contains(&format!("ucast:{interface}")),
+                "{check}"
+            );
+            let boot =
+                machine.ask(&["systemctl", "is-enabled", "xbeat"]).context("the next boot starts none")?;
+            ensure!(boot == "enabled", "{boot}");
+        }
+
+        // Twice is as good as once, and other words change nothing.
+        let keys = alpha.ask(&["cat", "/etc/xbeat/keys.toml"])?;
+        finish("a second init", start(&mut alpha.command(&INIT), "")?)?;
+        finish("a second join", start(&mut beta.command(&["xbeat", "join"]), &token)?)?;
+        let other = alpha.run(&[
+            "xbeat",
+            "init",
+            "alpha",
+            "beta",
+            "--witness",
+            "gamma",
+            "--address",
+            "10.77.0.101",
+        ])?;
+        ensure!(String::from_utf8_lossy(&other.stderr).contains("--force replaces it"), "{other:?}");
+        ensure!(alpha.ask(&["cat", "/etc/xbeat/keys.toml"])? == keys, "the keys have changed");
+
+        alpha.ask(&["systemctl", "stop", "xbeat"])?;
+        clock::wait_for("beta to take over", TIMEOUT, || {
+            Ok(network.host(1)?.has_address(address)?.then_some(()))
+        })
+    }
+}
+
+/// These compare times, so they run alone.
+mod timing {
+    use super::*;
+
+    /// The first of three control-plane nodes serves before there are others, as `kubeadm init` needs it. Then it dies.
+    #[test]
+    fn a_first_node_serves_alone_and_two_join_without_a_gap() -> Result<()> {
+        scenario(
+            Spec { nodes: 3, policy: Policy::Majority, pace: NOW_AND_THEN, ..Spec::default() },
+            |cluster| {
+                let config = cluster.agent(0)?.config_path();
+                let keys = config.with_file_name("keys.toml");
+                let alone = |node: usize| -> Result<(bool, String)> {
+                    let mut command = cluster.host(node)?.command(xbeat_binary()?);
+                    command
+                        .args(["init", "--alone", "--no-wait", "--config"])
+                        .arg(cluster.agent(node)?.config_path());
+                    let output = command.output()?;
+                    Ok((output.status.success(), String::from_utf8_lossy(&output.stderr).into_owned()))
+                };
+                let (done, said) = alone(0)?;
+                ensure!(
+                    !done && said.contains("keys.toml is there already"),
+                    "a node with an old key begins: {said}"
+                );
+                std::fs::remove_file(&keys)?;
+                let (done, said) = alone(0)?;
+                ensure!(done, "{said}");
+                ensure!(alone(0)?.0, "a second time changes nothing");
+                let new = std::fs::read_to_string(&keys)?;
+
+                cluster.start_agent(0)?;
+                cluster.wait_service_from(0, TIMEOUT)?;
+                let began = clock::now_ns();
+                for (node, voters) in [(1, 2), (2, 3)] {
+                    cluster.agent(node)?.write_keys(&new)?;
+                    cluster.start_agent(node)?;
+                    clock::wait_for("the vote of another node", TIMEOUT, || {
+                        let status = cluster.agent(0)?.status()?;
+                        let names = status["voters"]["names"].as_array().context("no voters")?.len();
+                        Ok((names == voters).then_some(()))
+                    })?;
+                }
+                ensure!(cluster.wait_whole()? == 0, "the address has moved");
+                // The second vote is needed as soon as there are two: clients may wait for one heartbeat of the new node.
+                let gap = cluster.client().longest_gap(began).context("no answers")?.ms();
+                ensure!(gap < 100.0, "clients waited for {gap:.0} ms while others joined");
+
+                cluster.kill_agent(0)?;
+                clock::wait_for("another node to serve", TIMEOUT, || {
+                    Ok([1, 2].into_iter().find(|node| cluster.expect_service_from(*node).is_ok()))
+                })?;
+                Ok(())
+            },
+        )
+    }
 }

@@ -1,12 +1,10 @@
 //! The interfaces of a running agent: `status`, `events --follow --json` and `/metrics` as the design promises them,
 //! and what the agent takes from its machine.
 
-use std::io::{BufRead as _, BufReader, Write as _};
-use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
 use agent_tests::lab::failover::{Kill, fail_over};
-use agent_tests::lab::{Cluster, GROUP, SETTLE, Spec, clock, process, scenario};
+use agent_tests::lab::{Cluster, GROUP, Spec, TIMEOUT, clock, control, process, scenario};
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 
@@ -28,8 +26,10 @@ fn expect_one_of(value: &Value, allowed: &[&str]) -> Result<()> {
 fn status_and_metrics_have_the_promised_form() -> Result<()> {
     scenario(Spec::default(), |cluster| {
         let holder = cluster.start()?;
-        // Loss and round trips are known after a few heartbeats.
-        clock::pause(Duration::from_secs(1))?;
+        clock::wait_until("loss and round trip to be known", || {
+            let link = cluster.link(holder, cluster.other(holder), 0)?;
+            Ok(link["loss"].is_number() && link["rtt_us"].is_number())
+        })?;
         check_status(cluster, holder)?;
         let text = cluster.agent(holder)?.ask(&["status"])?;
         for wanted in [cluster.name(0), cluster.name(1), GROUP, "10.77.0.100"] {
@@ -64,14 +64,14 @@ fn status_and_metrics_have_the_promised_form() -> Result<()> {
         let events = cluster.events(holder)?;
         let from_ns = clock::now_ns();
         cluster.host(holder)?.ip("addr del 10.77.0.100/32 dev eth0")?;
-        events.wait(from_ns, &[("event", "address"), ("to", "added")], SETTLE)?;
+        events.wait(from_ns, &[("event", "address"), ("to", "added")], TIMEOUT)?;
         assert_eq!(cluster.holders()?, [holder]);
-        cluster.wait_service_from(holder, SETTLE)
+        cluster.wait_service_from(holder, TIMEOUT)
     })
 }
 
 fn check_status(cluster: &Cluster, holder: usize) -> Result<()> {
-    let status = cluster.agent(holder)?.status()?;
+    let status: Value = serde_json::from_str(&cluster.agent(holder)?.ask(&["status", "--json"])?)?;
     expect_keys(&status, &["node", "cluster", "quorum", "gate", "xdp", "nodes", "groups"])?;
     assert_eq!(status["node"], cluster.name(holder));
     assert_eq!(status["cluster"], cluster.spec().cluster.as_str());
@@ -99,11 +99,7 @@ fn check_status(cluster: &Cluster, holder: usize) -> Result<()> {
 
 /// One request on the control socket, and its answer.
 fn request(cluster: &Cluster, node: usize, line: &str) -> Result<Value> {
-    let mut stream = UnixStream::connect(cluster.agent(node)?.directory().join("xbeat.sock"))?;
-    writeln!(stream, "{line}")?;
-    let mut answer = String::new();
-    BufReader::new(stream).read_line(&mut answer)?;
-    serde_json::from_str(&answer).with_context(|| format!("{line} was answered {answer}"))
+    control::request(&cluster.agent(node)?.socket(), line)
 }
 
 #[test]
@@ -130,7 +126,7 @@ fn events_have_the_promised_form() -> Result<()> {
         let holder = cluster.start()?;
         let survivor = cluster.other(holder);
         let events = cluster.events(survivor)?;
-        let from_ns = fail_over(cluster, holder, survivor, Kill::Both, &events, SETTLE)?.fault_ns;
+        let from_ns = fail_over(cluster, holder, survivor, Kill::Both, &events, TIMEOUT)?.fault_ns;
         for (fields, keys) in [
             (&[("event", "peer"), ("to", "dead")][..], &["t_ns", "peer", "from", "to", "silent_ms"][..]),
             (&[("event", "link"), ("to", "dead")], &["t_ns", "peer", "link", "from", "to"]),
@@ -138,7 +134,7 @@ fn events_have_the_promised_form() -> Result<()> {
             (&[("event", "address"), ("to", "added")], &["t_ns", "address"]),
             (&[("event", "address"), ("to", "announced")], &["t_ns", "address"]),
         ] {
-            expect_keys(&events.wait(from_ns, fields, SETTLE)?.value, keys)?;
+            expect_keys(&events.wait(from_ns, fields, TIMEOUT)?.value, keys)?;
         }
         let dead = events.find(from_ns, &[("event", "peer"), ("to", "dead")]).context("no death")?;
         let silent_ms = dead.value["silent_ms"].as_u64().context("silent_ms is no number")?;
@@ -153,27 +149,32 @@ fn events_have_the_promised_form() -> Result<()> {
     })
 }
 
-/// Steady heartbeats wake nobody, and cost next to nothing.
-#[test]
-fn an_agent_is_small_and_idle() -> Result<()> {
-    scenario(Spec { keepalive: Duration::from_millis(10), ..Spec::default() }, |cluster| {
-        let holder = cluster.start()?;
-        clock::pause(Duration::from_secs(1))?;
-        let pid = cluster.agent(holder)?.pid()?;
-        let (before, before_ns, from_ns) =
-            (cluster.metrics(holder)?, process::run_time_ns(pid)?, clock::now_ns());
-        clock::pause(Duration::from_secs(3))?;
-        let span_ns = clock::now_ns() - from_ns;
-        let (used_ns, after) = (process::run_time_ns(pid)? - before_ns, cluster.metrics(holder)?);
-        let rose = |name: &str| after.sum(name, &[]) - before.sum(name, &[]);
-        assert!(rose("xbeat_heartbeats_received_total") > 100.0, "the witness: {}", after.text);
-        assert!(rose("xbeat_receive_wakeups_total").abs() < 0.5, "{}", after.text);
-        // One that spins takes all of a core. The benchmark has the figures; this is an unoptimized build.
-        assert!(used_ns > 0, "it must have run");
-        assert!(used_ns * 4 < span_ns, "{} % of a core", used_ns * 100 / span_ns);
-        // Without the program itself, which is some times larger than a release.
-        let allocated = process::anonymous_kib(pid)?;
-        assert!((1024..24 * 1024).contains(&allocated), "{allocated} KiB");
-        Ok(())
-    })
+/// These compare times, so they run alone.
+mod timing {
+    use super::*;
+
+    /// Steady heartbeats wake nobody, and cost next to nothing.
+    #[test]
+    fn an_agent_is_small_and_idle() -> Result<()> {
+        scenario(Spec { keepalive: Duration::from_millis(10), ..Spec::default() }, |cluster| {
+            let holder = cluster.start()?;
+            clock::pause(Duration::from_secs(1))?;
+            let pid = cluster.agent(holder)?.pid()?;
+            let (before, before_ns, from_ns) =
+                (cluster.metrics(holder)?, process::run_time_ns(pid)?, clock::now_ns());
+            clock::pause(Duration::from_secs(3))?;
+            let span_ns = clock::now_ns() - from_ns;
+            let (used_ns, after) = (process::run_time_ns(pid)? - before_ns, cluster.metrics(holder)?);
+            let rose = |name: &str| after.sum(name, &[]) - before.sum(name, &[]);
+            assert!(rose("xbeat_heartbeats_received_total") > 100.0, "the witness: {}", after.text);
+            assert!(rose("xbeat_receive_wakeups_total").abs() < 0.5, "{}", after.text);
+            // One that spins takes all of a core. The benchmark has the figures; this is an unoptimized build.
+            assert!(used_ns > 0, "it must have run");
+            assert!(used_ns * 4 < span_ns, "{} % of a core", used_ns * 100 / span_ns);
+            // Without the program itself, which is some times larger than a release.
+            let allocated = process::anonymous_kib(pid)?;
+            assert!((1024..24 * 1024).contains(&allocated), "{allocated} KiB");
+            Ok(())
+        })
+    }
 }

@@ -3,7 +3,8 @@
 
 use std::time::Duration;
 
-use agent_tests::lab::{Cast, Cluster, LinkSpec, Policy, SETTLE, STOP, Spec, clock, scenario};
+use agent_tests::lab::client::NOW_AND_THEN;
+use agent_tests::lab::{Cast, Cluster, LinkSpec, Policy, Spec, TIMEOUT, clock, scenario};
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 
@@ -15,7 +16,7 @@ fn spec() -> Spec {
         nodes: 4,
         // Delta, which the edited files do not list: so it is in no group either.
         witnesses: 1,
-        deadtime: Duration::from_secs(1),
+        pace: NOW_AND_THEN,
         // A restart on a busy machine may take as long.
         initdead: Duration::from_secs(6),
         links: vec![LinkSpec { bridge: 0, cast: Cast::Broadcast, ipv6: false }],
@@ -44,7 +45,7 @@ fn seen(cluster: &Cluster, observer: usize, name: &str) -> Result<Option<Value>>
 }
 
 fn wait_up(cluster: &Cluster, observer: usize, name: &str) -> Result<Value> {
-    clock::wait_for(&format!("{name} to be up to {}", cluster.name(observer)), SETTLE, || {
+    clock::wait_for(&format!("{name} to be up to {}", cluster.name(observer)), TIMEOUT, || {
         // The agent may not answer yet.
         let seen = seen(cluster, observer, name).unwrap_or(None);
         Ok(seen.filter(|node| node["state"] == "up"))
@@ -52,7 +53,7 @@ fn wait_up(cluster: &Cluster, observer: usize, name: &str) -> Result<Value> {
 }
 
 fn wait_gone(cluster: &Cluster, observer: usize, name: &str) -> Result<()> {
-    clock::wait_for(&format!("{name} to be down to {}", cluster.name(observer)), SETTLE, || {
+    clock::wait_for(&format!("{name} to be down to {}", cluster.name(observer)), TIMEOUT, || {
         let seen = seen(cluster, observer, name)?;
         let down = seen.is_none_or(|node| node["state"] == "leaving" || node["state"] == "dead");
         Ok(down.then_some(()))
@@ -70,7 +71,7 @@ fn start_three(cluster: &mut Cluster) -> Result<usize> {
             wait_up(cluster, observer, cluster.name(node))?;
         }
     }
-    clock::wait_for("an answer of the service", SETTLE, || {
+    clock::wait_for("an answer of the service", TIMEOUT, || {
         Ok(cluster.client().newest_answer(Duration::from_millis(500)).map(|answer| usize::from(answer.node)))
     })
 }
@@ -97,14 +98,13 @@ fn a_node_joins_without_a_vote_and_without_a_gap() -> Result<()> {
         let from_ns = steady.from_ns;
         start_delta(cluster)?;
         let joined = [("event", "node"), ("node", "delta"), ("to", "joined")];
-        let joined = steady.events[0].wait(from_ns, &joined, SETTLE)?;
+        let joined = steady.events[0].wait(from_ns, &joined, TIMEOUT)?;
         assert!(joined.text("reason").is_none());
         assert!(cluster.count(0, "xbeat_joined_nodes", &[])? > 0.5);
         // A join changes nothing for the group: nobody is asked anew, no packet is lost.
         clock::pause(cluster.spec().deadtime * 2)?;
         steady.expect(cluster)?;
-        let (sent, lost) = cluster.client().lost(from_ns, clock::now_ns() - 500_000_000);
-        assert!(sent > 250 && lost == 0, "{lost} of {sent} lost");
+        cluster.client().expect_no_loss(from_ns)?;
         let votes = cluster.agent(0)?.status()?["groups"][0]["votes"].clone();
         let votes = votes.as_array().context("no votes")?.clone();
         assert!(!votes.is_empty() && votes.iter().all(|voter| voter != "delta"), "{votes:?}");
@@ -112,9 +112,9 @@ fn a_node_joins_without_a_vote_and_without_a_gap() -> Result<()> {
         // Two votes of three are gone; delta, which is up, is no substitute.
         let rest = (0..3).filter(|node| *node != holder).collect::<Vec<usize>>();
         for node in rest {
-            cluster.agent_mut(node)?.stop(STOP)?;
+            cluster.agent_mut(node)?.stop(TIMEOUT)?;
         }
-        clock::wait_for("quorum to be lost", SETTLE, || {
+        clock::wait_for("quorum to be lost", TIMEOUT, || {
             Ok((cluster.agent(holder)?.status()?["quorum"] == false).then_some(()))
         })?;
         wait_up(cluster, holder, "delta").map(drop)
@@ -127,12 +127,12 @@ fn who_joined_is_known_over_restarts_until_removed() -> Result<()> {
         start_three(cluster)?;
         start_delta(cluster)?;
         // Over a restart of either side. Beta's new process knows delta before it hears it again.
-        cluster.agent_mut(DELTA)?.stop(STOP)?;
+        cluster.agent_mut(DELTA)?.stop(TIMEOUT)?;
         wait_gone(cluster, 0, "delta")?;
-        cluster.agent_mut(1)?.stop(STOP)?;
+        cluster.agent_mut(1)?.stop(TIMEOUT)?;
         cluster.start_agent(1)?;
         let known =
-            clock::wait_for("beta to answer", SETTLE, || Ok(seen(cluster, 1, "delta").unwrap_or(None)))?;
+            clock::wait_for("beta to answer", TIMEOUT, || Ok(seen(cluster, 1, "delta").unwrap_or(None)))?;
         assert_eq!(known["joined"], true);
         start_delta(cluster)?;
 
@@ -142,7 +142,7 @@ fn who_joined_is_known_over_restarts_until_removed() -> Result<()> {
         assert!(listed.contains("listed in the configuration file"), "{listed}");
         let events = cluster.events(0)?;
         let from_ns = clock::now_ns();
-        cluster.agent_mut(DELTA)?.stop(STOP)?;
+        cluster.agent_mut(DELTA)?.stop(TIMEOUT)?;
         wait_gone(cluster, 0, "delta")?;
         cluster.agent(0)?.ask(&["node", "remove", "delta"])?;
         assert_eq!(seen(cluster, 0, "delta")?, None);
@@ -150,7 +150,7 @@ fn who_joined_is_known_over_restarts_until_removed() -> Result<()> {
         cluster.start_agent(DELTA)?;
         wait_up(cluster, 1, "delta")?;
         let refused =
-            events.wait(from_ns, &[("event", "node"), ("node", "delta"), ("to", "refused")], SETTLE)?;
+            events.wait(from_ns, &[("event", "node"), ("node", "delta"), ("to", "refused")], TIMEOUT)?;
         assert!(refused.text("reason").is_some_and(|reason| reason.contains("was removed")));
         assert_eq!(seen(cluster, 0, "delta")?, None);
         cluster.agent(0)?.ask(&["node", "add", "delta"])?;
@@ -171,8 +171,7 @@ fn a_restart_without_a_gap_keeps_who_joined() -> Result<()> {
             assert_eq!(delta["joined"], true);
         }
         clock::pause(cluster.spec().deadtime * 2)?;
-        let (sent, lost) = cluster.client().lost(steady.from_ns, clock::now_ns() - 500_000_000);
-        assert!(sent > 250 && lost == 0, "{lost} of {sent} lost");
+        cluster.client().expect_no_loss(steady.from_ns)?;
         steady.expect(cluster)
     })
 }
@@ -182,7 +181,7 @@ fn another_name_with_the_id_of_a_node_that_joined_is_refused() -> Result<()> {
     scenario(spec(), |cluster| {
         start_three(cluster)?;
         start_delta(cluster)?;
-        cluster.agent_mut(DELTA)?.stop(STOP)?;
+        cluster.agent_mut(DELTA)?.stop(TIMEOUT)?;
         wait_gone(cluster, 1, "delta")?;
         let events = cluster.events(1)?;
         let from_ns = clock::now_ns();
@@ -190,7 +189,7 @@ fn another_name_with_the_id_of_a_node_that_joined_is_refused() -> Result<()> {
         cluster.edit_config(DELTA, |text| text.replacen("node = \"delta\"", "node = \"epsilon\"", 1))?;
         cluster.start_agent(DELTA)?;
         let refused =
-            events.wait(from_ns, &[("event", "node"), ("node", "epsilon"), ("to", "refused")], SETTLE)?;
+            events.wait(from_ns, &[("event", "node"), ("node", "epsilon"), ("to", "refused")], TIMEOUT)?;
         let reason = refused.text("reason").context("no reason")?;
         assert!(reason.contains("belongs to delta"), "{reason}");
         assert_eq!(seen(cluster, 1, "epsilon")?, None);

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use agent_common::wire::at;
 use agent_tests::lab::agent::{new_keys, xbeat_binary};
-use agent_tests::lab::{Cluster, SETTLE, Spec, clock, frame, scenario};
+use agent_tests::lab::{Cluster, Spec, TIMEOUT, clock, frame, scenario};
 use anyhow::{Context as _, Result, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -45,12 +45,12 @@ fn roll(cluster: &Cluster, keys: &str, id: u8, by: By) -> Result<()> {
                 ensure!(said.contains("keys"), "{said}");
             }
         }
-        events.wait(told_ns, &[("event", "config"), ("what", "keys"), ("to", "reloaded")], SETTLE)?;
+        events.wait(told_ns, &[("event", "config"), ("what", "keys"), ("to", "reloaded")], TIMEOUT)?;
         // As an operator goes from machine to machine: the nodes have different files meanwhile.
         clock::pause(Duration::from_millis(300))?;
     }
     for node in 0..2 {
-        clock::wait_for(&format!("node {node} to sign with key {id}"), SETTLE, || {
+        clock::wait_for(&format!("node {node} to sign with key {id}"), TIMEOUT, || {
             let beats = cluster.heartbeats(node, from_ns)?;
             let newest = beats.last().and_then(|beat| frame::payload(&beat.bytes)?.get(at::KEY).copied());
             Ok((newest == Some(id)).then_some(()))
@@ -66,7 +66,7 @@ fn refused(cluster: &Cluster, node: usize) -> Result<f64> {
 }
 
 fn rollover(by: By) -> Result<()> {
-    scenario(Spec { deadtime: Duration::from_secs(1), ..Spec::default() }, |cluster| {
+    scenario(Spec::default(), |cluster| {
         let old = secret_of(cluster.keys())?;
         let new = secret_of(&new_keys(cluster.scratch().root())?)?;
         let holder = cluster.start()?;
@@ -97,7 +97,7 @@ fn rollover(by: By) -> Result<()> {
         // What the old key signs is refused from now on: the third step has been made.
         cluster.agent(0)?.write_keys(&key_file(1, &[(1, &old)]))?;
         cluster.agent(0)?.signal(Signal::SIGHUP)?;
-        clock::wait_for("the old key to be refused", SETTLE, || {
+        clock::wait_for("the old key to be refused", TIMEOUT, || {
             Ok((refused(cluster, 1)? > before[1]).then_some(()))
         })
     })
@@ -135,7 +135,7 @@ fn no_secret_is_said_and_a_broken_key_file_changes_nothing() -> Result<()> {
         let agent = cluster.agent(holder)?;
         agent.write_keys(&key_file(1, &[(1, &old), (2, &new)]))?;
         agent.signal(Signal::SIGHUP)?;
-        clock::wait_for("the keys to be read", SETTLE, || {
+        clock::wait_for("the keys to be read", TIMEOUT, || {
             Ok(agent.has_logged("keys: reloaded").then_some(()))
         })?;
         // A file that is wrong is quoted nowhere, and neither is a secret that is too short.
@@ -144,7 +144,7 @@ fn no_secret_is_said_and_a_broken_key_file_changes_nothing() -> Result<()> {
         {
             agent.write_keys(&broken)?;
             agent.signal(Signal::SIGHUP)?;
-            clock::wait_for("the file to be refused", SETTLE, || {
+            clock::wait_for("the file to be refused", TIMEOUT, || {
                 Ok(agent.has_logged("keys: refused").then_some(()))
             })?;
         }

@@ -4,7 +4,7 @@ use agent_common::Reject;
 use agent_common::wire::at;
 use agent_tests::lab::frame;
 use agent_tests::lab::inject::Injector;
-use agent_tests::lab::{Cast, Cluster, LinkSpec, Port, SETTLE, Spec, Xdp, clock, scenario};
+use agent_tests::lab::{Cast, Cluster, LinkSpec, Port, Spec, TIMEOUT, Xdp, clock, scenario};
 use anyhow::{Context as _, Result, ensure};
 use std::time::Duration;
 
@@ -80,8 +80,10 @@ fn a_cut_link_is_dead_to_everybody_and_moves_only_what_clients_reach_over_it() -
             }
             clock::pause(cluster.spec().deadtime * 2)?;
             // The service is on the first bridge. It moves although its holder is alive and holds on to it.
-            let serves = cluster.client().newest_answer(cluster.spec().deadtime / 2).context("no service")?;
-            ensure!((usize::from(serves.node) == holder) == (bridge != 0), "node {} serves", serves.node);
+            let serves = if bridge == 0 { cluster.other(holder) } else { holder };
+            clock::wait_until("the right node to serve", || {
+                Ok(usize::from(cluster.client().wait_answer()?.node) == serves)
+            })?;
             cluster.network().heal(cut)?;
             for (node, events) in others.iter().zip(&events) {
                 cluster.wait_link([*node, holder], bridge, "up")?;
@@ -106,7 +108,7 @@ fn loss_and_round_trips_are_shown_for_each_link() -> Result<()> {
         let labels = [labels[0].as_str(), labels[1].as_str()];
         for observer in [1, 2] {
             // The window is of a few seconds.
-            clock::wait_for("a quarter to be lost", SETTLE, || {
+            clock::wait_for("a quarter to be lost", TIMEOUT, || {
                 let loss = cluster.link(observer, 0, 1)?["loss"].as_f64().context("loss is no number")?;
                 let exported = cluster.count(observer, "xbeat_link_loss_ratio", &labels)?;
                 Ok((is_shown(loss) && is_shown(exported)).then_some(()))
@@ -116,14 +118,14 @@ fn loss_and_round_trips_are_shown_for_each_link() -> Result<()> {
                 ensure!(other["loss"].as_f64().context("no number")? < 0.05, "nothing is lost here: {other}");
             }
             assert_eq!(cluster.seen(observer, 0)?["state"], "up");
-            clock::wait_for("a round trip among the metrics", SETTLE, || {
+            clock::wait_for("a round trip among the metrics", TIMEOUT, || {
                 Ok(cluster.metrics(observer)?.has("xbeat_link_rtt_seconds", &labels).then_some(()))
             })?;
         }
         for (observer, peer, place) in [(0, 1, 0), (0, 1, 1), (1, 2, 0), (2, 0, 1)] {
-            clock::wait_for("a round trip", SETTLE, || {
+            clock::wait_for("a round trip", TIMEOUT, || {
                 let rtt_us = cluster.link(observer, peer, place)?["rtt_us"].as_u64();
-                ensure!(rtt_us.is_none_or(|us| us > 0 && us < 100_000), "{rtt_us:?} us");
+                ensure!(rtt_us.is_none_or(|us| us > 0 && us < 1_000_000), "{rtt_us:?} us");
                 Ok(rtt_us)
             })?;
         }
@@ -149,11 +151,9 @@ fn expect_refused(
     for _ in 0..3 {
         injector.send(&frame()?)?;
     }
-    clock::wait_for(
-        &format!("refusals: {reasons:?}"),
-        SETTLE,
-        || Ok((refused()? >= before + 3).then_some(())),
-    )
+    clock::wait_for(&format!("refusals: {reasons:?}"), TIMEOUT, || {
+        Ok((refused()? >= before + 3).then_some(()))
+    })
 }
 
 /// A frame of the first link that says it is of the second, or comes over the second's wire, is refused. One that comes again

@@ -4,12 +4,11 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use agent_tests::lab::mariadb::{Cluster, Server, numbers};
-use agent_tests::lab::postgresql::{ADDRESS, GROUP, NODES, PATIENCE, Writers};
-use agent_tests::lab::{self, clock};
+use agent_tests::lab::postgresql::{ADDRESS, GROUP, NODES, Writers};
+use agent_tests::lab::{self, TIMEOUT, clock};
+use agent_tests::privileged;
 use anyhow::{Context as _, Result, bail, ensure};
 
-/// How long clients write before a fault.
-const WRITE: Duration = Duration::from_secs(1);
 const COPY: &str = "gets a copy of";
 const DEATHS_TO_SPARE: usize = 10;
 
@@ -18,17 +17,13 @@ fn a_live_server_becomes_a_pair_of_mariadb_and_one_server_again() -> Result<()> 
     follow_the_manual(Server::Mariadb)
 }
 
-#[test]
-fn a_live_server_becomes_a_pair_of_mysql_and_one_server_again() -> Result<()> {
-    follow_the_manual(Server::Mysql("8.4"))
-}
-
 fn follow_the_manual(server: Server) -> Result<()> {
-    if server.skip() {
+    if privileged::skip() {
         return Ok(());
     }
     let mut pair = Cluster::before(server)?;
     let early = pair.writers_at(Ipv4Addr::new(10, 77, 0, 1), 0)?;
+    early.speed_up()?;
     let from_ns = clock::now_ns();
     pair.follow_the_manual()?;
     println!("while alpha got a replica, nobody could write for {:?}", early.pause(from_ns));
@@ -39,7 +34,7 @@ fn follow_the_manual(server: Server) -> Result<()> {
 
     kill_holder(&mut pair, 0, &writers)?;
     pair.follow_the_manual_back()?;
-    writers.wait_written(PATIENCE).with_context(|| pair.describe())?;
+    writers.wait_written(TIMEOUT).with_context(|| pair.describe())?;
     let lost = writers.lost(|| numbers(pair.machines.get(0)?))?;
     ensure!(lost.is_empty(), "the one server lacks {} rows", lost.len());
     Ok(())
@@ -47,60 +42,54 @@ fn follow_the_manual(server: Server) -> Result<()> {
 
 /// Cuts the power of the node that serves, and boots it once the other one does.
 fn kill_holder(cluster: &mut Cluster, holder: usize, writers: &Writers) -> Result<()> {
-    clock::pause(WRITE)?;
+    writers.speed_up()?;
     let fault_ns = cluster.machines.cut_power(holder)?;
-    writers.wait_written(PATIENCE).with_context(|| cluster.describe())?;
+    writers.wait_written(TIMEOUT).with_context(|| cluster.describe())?;
     println!("{} died: away for {:?}", NODES[holder], writers.pause(fault_ns));
     cluster.boot(holder)?;
     cluster.wait_whole(Some(1 - holder))?;
     cluster.expect_nothing_lost(writers)
 }
 
-#[test]
-fn no_row_is_lost_whatever_ends_a_mariadb() -> Result<()> {
-    suffer_all_faults(Server::Mariadb)
-}
-
-#[test]
-fn no_row_is_lost_whatever_ends_a_mysql() -> Result<()> {
-    suffer_all_faults(Server::Mysql("9"))
-}
-
 fn suffer_all_faults(server: Server) -> Result<()> {
-    if server.skip() {
+    if privileged::skip() {
         return Ok(());
     }
     let mut cluster = Cluster::start(server, true)?;
     let writers = cluster.writers_at(ADDRESS, 1)?;
-    clock::pause(WRITE)?;
     let survive = |cluster: &Cluster, what: &str, fault_ns: u64| {
-        writers.wait_written(PATIENCE).with_context(|| format!("{what}: {}", cluster.describe()))?;
+        writers.wait_written(TIMEOUT).with_context(|| format!("{what}: {}", cluster.describe()))?;
         println!("{what}: away for {:?}", writers.pause(fault_ns));
         anyhow::Ok(())
     };
 
     for node in [1, 0] {
+        writers.speed_up()?;
         let from_ns = clock::now_ns();
         cluster.ask(node, &format!("xbeat takeover {GROUP}")).with_context(|| cluster.describe())?;
         survive(&cluster, "moved", from_ns)?;
         cluster.wait_whole(Some(node))?;
     }
 
+    writers.speed_up()?;
     let fault_ns = cluster.machines.cut_power(1)?;
     survive(&cluster, "the replica's machine died", fault_ns)?;
     cluster.boot(1)?;
     cluster.wait_whole(Some(0))?;
 
+    writers.speed_up()?;
     survive(&cluster, "the primary's machine hung", cluster.machines.get(0)?.freeze(true)?)?;
     cluster.machines.get(0)?.freeze(false)?;
     cluster.wait_whole(Some(1))?;
 
+    writers.speed_up()?;
     let fault_ns = cluster.machines.isolate(1)?;
     cluster.wait_holder(0)?;
     survive(&cluster, "the primary was cut off", fault_ns)?;
     cluster.machines.rejoin()?;
     cluster.wait_whole(Some(0))?;
 
+    writers.speed_up()?;
     // systemd starts the server again, too.
     let fault_ns = clock::now_ns();
     cluster.ask(0, &format!("systemctl kill -s KILL {}", server.word()))?;
@@ -111,20 +100,10 @@ fn suffer_all_faults(server: Server) -> Result<()> {
     Ok(())
 }
 
-#[test]
-fn an_old_primary_of_mysql_8_follows_without_a_copy() -> Result<()> {
-    return_without_a_copy(Server::Mysql("8.4"))
-}
-
-#[test]
-fn an_old_primary_of_mysql_9_follows_without_a_copy() -> Result<()> {
-    return_without_a_copy(Server::Mysql("9"))
-}
-
 /// Each round has two deaths. Before the second one the network fails, so that commits wait. Now and then the replica has all of them
 /// nevertheless, and only its answer is lost. So the deaths go on until one has left something to cut off.
 fn return_without_a_copy(server: Server) -> Result<()> {
-    if server.skip() {
+    if privileged::skip() {
         return Ok(());
     }
     let least = 2 * lab::rounds()?;
@@ -133,14 +112,14 @@ fn return_without_a_copy(server: Server) -> Result<()> {
     let mut has_cut = false;
     for death in 0..least + DEATHS_TO_SPARE {
         let (holder, crowd) = (death % 2, cluster.writers_at(ADDRESS, 8)?);
-        clock::pause(WRITE)?;
+        crowd.speed_up()?;
         if holder == 1 {
             cluster.machines.isolate(holder)?;
             clock::pause(Duration::from_millis(100))?;
         }
         cluster.machines.cut_power(holder)?;
         cluster.machines.rejoin()?;
-        writers.wait_written(PATIENCE).with_context(|| cluster.describe())?;
+        writers.wait_written(TIMEOUT).with_context(|| cluster.describe())?;
         let lost = crowd.lost(|| numbers(cluster.machines.get(1 - holder)?))?;
         ensure!(lost.is_empty(), "death {death} has cost {} rows: {}", lost.len(), cluster.describe());
         println!("death {death}: {} rows", crowd.count());
@@ -162,14 +141,9 @@ fn a_replica_of_mariadb_has_all_that_it_had_received() -> Result<()> {
     keep_what_was_received(Server::Mariadb)
 }
 
-#[test]
-fn a_replica_of_mysql_has_all_that_it_had_received() -> Result<()> {
-    keep_what_was_received(Server::Mysql("8.4"))
-}
-
 /// The replica has confirmed rows that it has not applied when its primary dies. First somebody has stopped it, then it dies, too.
 fn keep_what_was_received(server: Server) -> Result<()> {
-    if server.skip() {
+    if privileged::skip() {
         return Ok(());
     }
     let mut cluster = Cluster::start(server, true)?;
@@ -180,7 +154,7 @@ fn keep_what_was_received(server: Server) -> Result<()> {
             cluster.ask(node, "systemctl kill -s STOP xbeat-executor")?;
         }
         cluster.query(replica, "STOP REPLICA SQL_THREAD")?;
-        writers.wait_written(PATIENCE)?;
+        writers.wait_written(TIMEOUT)?;
         let unapplied = writers.lost(|| numbers(cluster.machines.get(replica)?))?;
         ensure!(!unapplied.is_empty(), "the replica has applied everything");
         cluster.machines.cut_power(holder)?;
@@ -191,34 +165,12 @@ fn keep_what_was_received(server: Server) -> Result<()> {
             cluster.machines.cut_power(replica)?;
             cluster.boot(replica)?;
         }
-        writers.wait_written(PATIENCE).with_context(|| cluster.describe())?;
+        writers.wait_written(TIMEOUT).with_context(|| cluster.describe())?;
         cluster.boot(holder)?;
         cluster.wait_whole(Some(replica))?;
         cluster.expect_nothing_lost(&writers)?;
     }
     Ok(())
-}
-
-/// The replica cannot apply a transaction, and has confirmed it and later ones. It must not forget that by asking for them again.
-#[test]
-fn a_replica_that_cannot_apply_what_it_has_confirmed_does_not_serve() -> Result<()> {
-    let server = Server::Mysql("8.4");
-    if server.skip() {
-        return Ok(());
-    }
-    let mut cluster = Cluster::start(server, true)?;
-    let writers = cluster.writers()?;
-    // The primary's executor would soon give the replica up.
-    cluster.ask(0, "systemctl kill -s STOP xbeat-executor")?;
-    cluster.query(0, "SET sql_log_bin = 0; INSERT INTO shop.written VALUES (-1)")?;
-    cluster.query(0, "UPDATE shop.written SET number = -2 WHERE number = -1")?;
-    cluster.wait_told(1, "it does not follow")?;
-    clock::pause(2 * WRITE)?;
-    ensure!(cluster.logged(1, "follows 10.77.0.1")? == 1, "beta has asked again: {}", cluster.describe());
-    cluster.machines.cut_power(0)?;
-    cluster.wait_told(1, "start the other node")?;
-    cluster.boot(0)?;
-    cluster.expect_nothing_lost(&writers)
 }
 
 /// Cuts the node that serves off, has it write in some sessions, and waits until it follows the other one. Returns whether it has got a copy for that.
@@ -235,7 +187,7 @@ fn write_alone(cluster: &Cluster, holder: usize, sessions: &[&str]) -> Result<bo
 /// Without `synchronous`, the last writes of a primary that is cut off are lost. No copy may keep them.
 #[test]
 fn an_old_primary_of_mariadb_gives_up_what_only_it_has() -> Result<()> {
-    if Server::Mariadb.skip() {
+    if privileged::skip() {
         return Ok(());
     }
     let cluster = Cluster::start(Server::Mariadb, false)?;
@@ -261,37 +213,16 @@ fn an_old_primary_of_mariadb_gives_up_what_only_it_has() -> Result<()> {
     cluster.wait_answer(1, "SELECT * FROM shop.items", "1")
 }
 
-/// The binary logs are outside of the data, where the copy does not replace them.
-#[test]
-fn an_old_primary_of_mysql_gets_a_copy_for_what_it_has_committed() -> Result<()> {
-    let server = Server::Mysql("8.4");
-    if server.skip() {
-        return Ok(());
-    }
-    let cluster = Cluster::prepared(server)?;
-    let logs = "install -d -o mysql /var/log/mysql; printf '[mysqld]\\nlog_bin = /var/log/mysql/mysql-bin.log\\n' >/etc/mysql/mysql.conf.d/y.cnf";
-    cluster.ask(1, logs)?;
-    cluster.ask(0, &format!("{logs}; systemctl restart mysql"))?;
-    cluster.join()?;
-    let writers = cluster.writers()?;
-    cluster.expect_nothing_lost(&writers)?;
-    cluster.ask(1, &format!("xbeat takeover {GROUP}"))?;
-    cluster.wait_whole(Some(1))?;
-    cluster.query(0, "SET GLOBAL super_read_only = 0; INSERT INTO shop.written VALUES (-1)")?;
-    cluster.wait_answer(0, "SELECT COUNT(*) FROM shop.written WHERE number = -1", "0")?;
-    cluster.expect_logged(0, COPY)?;
-    cluster.expect_nothing_lost(&writers)
-}
-
 /// A replica that was away for long finds its old connection still open, and commits wait for that one.
 #[test]
 fn commits_that_wait_for_a_replica_that_is_away_lose_no_row() -> Result<()> {
-    if Server::Mariadb.skip() {
+    if privileged::skip() {
         return Ok(());
     }
     let mut cluster = Cluster::start(Server::Mariadb, true)?;
     cluster.query(0, "CREATE TABLE shop.old (number INT PRIMARY KEY) ENGINE = MyISAM")?;
     let writers = cluster.writers()?;
+    writers.speed_up()?;
     cluster.machines.isolate(1)?;
     cluster.query_behind(0, "killed", "INSERT INTO shop.written VALUES (-1)")?;
     let waiting = "SELECT ID FROM information_schema.PROCESSLIST WHERE INFO LIKE 'INSERT%(-1)'";
@@ -318,4 +249,88 @@ fn commits_that_wait_for_a_replica_that_is_away_lose_no_row() -> Result<()> {
     cluster.wait_answer(1, "SELECT COUNT(*) FROM shop.written WHERE number = -1", "1")?;
     let writers = cluster.writers()?;
     kill_holder(&mut cluster, 1, &writers)
+}
+
+/// MySQL has an image of its own, and a later tier.
+mod mysql {
+    use super::*;
+
+    #[test]
+    fn a_live_server_becomes_a_pair_of_mysql_and_one_server_again() -> Result<()> {
+        follow_the_manual(Server::Mysql("8.4"))
+    }
+
+    #[test]
+    fn no_row_is_lost_whatever_ends_a_mysql() -> Result<()> {
+        suffer_all_faults(Server::Mysql("9"))
+    }
+
+    #[test]
+    fn an_old_primary_of_mysql_8_follows_without_a_copy() -> Result<()> {
+        return_without_a_copy(Server::Mysql("8.4"))
+    }
+
+    #[test]
+    fn an_old_primary_of_mysql_9_follows_without_a_copy() -> Result<()> {
+        return_without_a_copy(Server::Mysql("9"))
+    }
+
+    #[test]
+    fn a_replica_of_mysql_has_all_that_it_had_received() -> Result<()> {
+        keep_what_was_received(Server::Mysql("8.4"))
+    }
+
+    /// The replica cannot apply a transaction, and has confirmed it and later ones. It must not forget that by asking for them again.
+    #[test]
+    fn a_replica_that_cannot_apply_what_it_has_confirmed_does_not_serve() -> Result<()> {
+        let server = Server::Mysql("8.4");
+        if privileged::skip() {
+            return Ok(());
+        }
+        let mut cluster = Cluster::start(server, true)?;
+        let writers = cluster.writers()?;
+        // The primary's executor would soon give the replica up.
+        cluster.ask(0, "systemctl kill -s STOP xbeat-executor")?;
+        cluster.query(0, "SET sql_log_bin = 0; INSERT INTO shop.written VALUES (-1)")?;
+        cluster.query(0, "UPDATE shop.written SET number = -2 WHERE number = -1")?;
+        cluster.wait_told(1, "it does not follow")?;
+        clock::pause(Duration::from_secs(2))?;
+        ensure!(cluster.logged(1, "follows 10.77.0.1")? == 1, "beta has asked again: {}", cluster.describe());
+        cluster.machines.cut_power(0)?;
+        cluster.wait_told(1, "start the other node")?;
+        cluster.boot(0)?;
+        cluster.expect_nothing_lost(&writers)
+    }
+
+    /// The binary logs are outside of the data, where the copy does not replace them.
+    #[test]
+    fn an_old_primary_of_mysql_gets_a_copy_for_what_it_has_committed() -> Result<()> {
+        let server = Server::Mysql("8.4");
+        if privileged::skip() {
+            return Ok(());
+        }
+        let cluster = Cluster::prepared(server)?;
+        let logs = "install -d -o mysql /var/log/mysql; printf '[mysqld]\\nlog_bin = /var/log/mysql/mysql-bin.log\\n' >/etc/mysql/mysql.conf.d/y.cnf";
+        cluster.ask(1, logs)?;
+        cluster.ask(0, &format!("{logs}; systemctl restart mysql"))?;
+        cluster.join()?;
+        let writers = cluster.writers()?;
+        cluster.expect_nothing_lost(&writers)?;
+        cluster.ask(1, &format!("xbeat takeover {GROUP}"))?;
+        cluster.wait_whole(Some(1))?;
+        cluster.query(0, "SET GLOBAL super_read_only = 0; INSERT INTO shop.written VALUES (-1)")?;
+        cluster.wait_answer(0, "SELECT COUNT(*) FROM shop.written WHERE number = -1", "0")?;
+        cluster.expect_logged(0, COPY)?;
+        cluster.expect_nothing_lost(&writers)
+    }
+}
+
+/// The test of this file that the default tier runs.
+mod smoke {
+    use super::*;
+
+    #[test]
+    fn no_row_is_lost_whatever_ends_a_mariadb() -> Result<()> {
+        suffer_all_faults(Server::Mariadb)
+    }
 }

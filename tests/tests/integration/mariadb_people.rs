@@ -1,8 +1,9 @@
 //! What people do to a pair of MariaDB or MySQL: reports, events, settings, backups and full disks.
 
-use agent_tests::lab::clock;
+use agent_tests::lab::TIMEOUT;
 use agent_tests::lab::mariadb::{Cluster, Server, numbers};
-use agent_tests::lab::postgresql::{GROUP, PATIENCE};
+use agent_tests::lab::postgresql::GROUP;
+use agent_tests::privileged;
 use anyhow::{Context as _, Result, ensure};
 
 #[test]
@@ -10,14 +11,9 @@ fn a_replica_of_mariadb_takes_over_from_those_who_use_it() -> Result<()> {
     take_over_from_users(Server::Mariadb)
 }
 
-#[test]
-fn a_replica_of_mysql_takes_over_from_those_who_use_it() -> Result<()> {
-    take_over_from_users(Server::Mysql("9"))
-}
-
 /// Somebody delays the replica, and a backup holds its lock there. The primary has a transaction open, and has events.
 fn take_over_from_users(server: Server) -> Result<()> {
-    if server.skip() {
+    if privileged::skip() {
         return Ok(());
     }
     let mut cluster = Cluster::prepared(server)?;
@@ -40,6 +36,7 @@ fn take_over_from_users(server: Server) -> Result<()> {
     cluster.query(1, &format!("STOP REPLICA; CHANGE {delay}_DELAY = 3600; START REPLICA"))?;
     executor("CONT")?;
     cluster.expect_nothing_lost(&writers)?;
+    writers.speed_up()?;
     cluster.query_behind(0, "open", "BEGIN; INSERT INTO shop.written VALUES (-1); DO SLEEP(600); COMMIT")?;
     cluster.query_behind(1, "backup", "LOCK TABLES shop.written READ; DO SLEEP(600)")?;
     cluster.wait_told(0, "behind in applying it")?;
@@ -50,13 +47,12 @@ fn take_over_from_users(server: Server) -> Result<()> {
         let refusal = cluster.ask(1, &format!("! xbeat takeover {GROUP} 2>&1"))?;
         ensure!(refusal.contains("behind in applying it"), "{refusal}: {}", cluster.describe());
         cluster.wait_answer(0, "SELECT @@read_only", "0")?;
-        let rows = writers.count();
-        clock::wait_for("more rows", PATIENCE, || Ok((writers.count() > rows + 100).then_some(())))?;
+        writers.speed_up()?;
         cluster.wait_whole(Some(0))?;
     }
 
     cluster.machines.cut_power(0)?;
-    writers.wait_written(PATIENCE).with_context(|| cluster.describe())?;
+    writers.wait_written(TIMEOUT).with_context(|| cluster.describe())?;
     cluster.wait_answer(1, "SELECT COUNT(*) FROM shop.ticks WHERE number = @@server_id", "1")?;
     let events = "SELECT EVENT_NAME, DEFINER FROM information_schema.EVENTS WHERE STATUS = 'ENABLED'";
     cluster.wait_answer(1, events, "tick\tshop@%")?;
@@ -70,13 +66,8 @@ fn a_replica_of_mariadb_keeps_what_its_primary_has_lost() -> Result<()> {
     go_back_to_a_snapshot(Server::Mariadb)
 }
 
-#[test]
-fn a_replica_of_mysql_keeps_what_its_primary_has_lost() -> Result<()> {
-    go_back_to_a_snapshot(Server::Mysql("8.4"))
-}
-
 fn go_back_to_a_snapshot(server: Server) -> Result<()> {
-    if server.skip() {
+    if privileged::skip() {
         return Ok(());
     }
     let cluster = Cluster::start(server, true)?;
@@ -90,6 +81,7 @@ fn go_back_to_a_snapshot(server: Server) -> Result<()> {
     while_stopped("cp -a /var/lib/mysql /var/lib/snapshot")?;
     let writers = cluster.writers()?;
     cluster.wait_whole(Some(0))?;
+    writers.speed_up()?;
     cluster.wait_answer(1, "SELECT COUNT(*) > 100 FROM shop.written", "1")?;
     drop(writers);
     while_stopped("rm -r /var/lib/mysql; mv /var/lib/snapshot /var/lib/mysql")?;
@@ -98,6 +90,7 @@ fn go_back_to_a_snapshot(server: Server) -> Result<()> {
     // The primary uses the numbers of the lost transactions again, and an executor that starts anew has only its note.
     let rows = numbers(cluster.machines.get(1)?)?;
     let writers = cluster.writers()?;
+    writers.speed_up()?;
     cluster.wait_answer(0, &format!("SELECT COUNT(*) > {} FROM shop.written", rows.len() + 100), "1")?;
     cluster.ask(1, "systemctl restart xbeat-executor; sleep 3")?;
     cluster.wait_told(1, "that the primary no longer knows")?;
@@ -110,7 +103,7 @@ fn go_back_to_a_snapshot(server: Server) -> Result<()> {
 /// What `check` advises is done word for word.
 #[test]
 fn check_names_what_would_lose_rows_and_how_to_mend_it() -> Result<()> {
-    if Server::Mariadb.skip() {
+    if privileged::skip() {
         return Ok(());
     }
     let cluster = Cluster::start(Server::Mariadb, true)?;
@@ -167,7 +160,7 @@ fn check_names_what_would_lose_rows_and_how_to_mend_it() -> Result<()> {
 
 #[test]
 fn data_that_the_group_never_had_are_not_replaced_and_full_disks_are_named() -> Result<()> {
-    if Server::Mariadb.skip() {
+    if privileged::skip() {
         return Ok(());
     }
     let cluster = Cluster::prepared(Server::Mariadb)?;
@@ -195,4 +188,19 @@ fn data_that_the_group_never_had_are_not_replaced_and_full_disks_are_named() -> 
     cluster.wait_holder(0)?;
     cluster.ask(1, "rm /var/lib/mysql/filler")?;
     cluster.expect_nothing_lost(&writers)
+}
+
+/// MySQL has an image of its own, and a later tier.
+mod mysql {
+    use super::*;
+
+    #[test]
+    fn a_replica_of_mysql_takes_over_from_those_who_use_it() -> Result<()> {
+        take_over_from_users(Server::Mysql("9"))
+    }
+
+    #[test]
+    fn a_replica_of_mysql_keeps_what_its_primary_has_lost() -> Result<()> {
+        go_back_to_a_snapshot(Server::Mysql("8.4"))
+    }
 }

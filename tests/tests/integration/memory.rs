@@ -8,7 +8,7 @@ use std::time::Duration;
 use agent_tests::lab::agent::xbeat_binary;
 use agent_tests::lab::installation;
 use agent_tests::lab::process::{self, Faults, Mapping};
-use agent_tests::lab::{SETTLE, Spec, clock, scenario};
+use agent_tests::lab::{Spec, TIMEOUT, clock, scenario};
 use anyhow::{Result, ensure};
 
 /// What the threads of a process have found missing since `before`.
@@ -47,12 +47,6 @@ fn a_takeover_finds_all_that_it_needs_in_memory() -> Result<()> {
     take_over_with(&xbeat_binary()?, "built")
 }
 
-/// It has another C library and another linker.
-#[test]
-fn so_does_one_by_the_binary_of_the_package() -> Result<()> {
-    take_over_with(&installation::binary()?, "packed")
-}
-
 fn take_over_with(original: &Path, name: &str) -> Result<()> {
     // On a disk, unlike the files of the laboratory. Pages of a file that two processes use would stay in memory.
     let binaries =
@@ -64,7 +58,7 @@ fn take_over_with(original: &Path, name: &str) -> Result<()> {
         }
         cluster.edit_config(0, |text| text.replace("realtime = true", "realtime = false"))?;
         cluster.start_agent(0)?;
-        cluster.wait_service_from(0, SETTLE)?;
+        cluster.wait_service_from(0, TIMEOUT)?;
         cluster.start_agent(1)?;
         cluster.wait_whole()?;
         clock::pause(Duration::from_secs(1))?;
@@ -73,16 +67,16 @@ fn take_over_with(original: &Path, name: &str) -> Result<()> {
         let witness = cluster.agent(0)?.pid()?;
         let before = process::faults(witness)?;
         process::take_files(witness)?;
-        clock::pause(Duration::from_secs(1))?;
-        let faults = faults_since(witness, &before)?;
-        ensure!(faults.iter().any(|it| it.count > 0), "nothing was taken: {faults:?}");
+        clock::wait_until("a page fault of the agent without realtime", || {
+            Ok(faults_since(witness, &before)?.iter().any(|thread| thread.count > 0))
+        })?;
 
         let pid = cluster.agent(1)?.pid()?;
         expect_only_cold_parts_unlocked(pid, &binaries[1])?;
         process::take_files(pid)?;
         let before = process::faults(pid)?;
         cluster.kill_agent(0)?;
-        cluster.wait_service_from(1, SETTLE)?;
+        cluster.wait_service_from(1, TIMEOUT)?;
         let mut faults = faults_since(pid, &before)?;
         faults.retain(|it| it.is_realtime);
         ensure!(faults.len() >= 2, "there is no realtime thread");
@@ -99,4 +93,15 @@ fn take_over_with(original: &Path, name: &str) -> Result<()> {
         let _ = fs::remove_file(binary);
     }
     outcome
+}
+
+/// The binary that users get, which takes minutes to build.
+mod released {
+    use super::*;
+
+    /// It has another C library and another linker.
+    #[test]
+    fn a_takeover_by_the_released_binary_finds_all_that_it_needs_in_memory() -> Result<()> {
+        take_over_with(&installation::released_binary()?, "packed")
+    }
 }

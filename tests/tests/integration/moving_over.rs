@@ -9,7 +9,7 @@ use agent_tests::lab::client::{Client, NOW_AND_THEN};
 use agent_tests::lab::echo::Echo;
 use agent_tests::lab::network::{Network, Port};
 use agent_tests::lab::systemd::Systemd;
-use agent_tests::lab::{SETTLE, clock, installation};
+use agent_tests::lab::{TIMEOUT, clock, installation};
 use agent_tests::privileged;
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
@@ -85,7 +85,7 @@ impl Pair {
 
     /// Until both nodes are up, and each group is served.
     fn wait_whole(&self, node: usize) -> Result<()> {
-        clock::wait_for("both nodes", SETTLE, || {
+        clock::wait_for("both nodes", TIMEOUT, || {
             let status: Value =
                 serde_json::from_str(&self.machines[node].ask(&["xbeat", "status", "--json"])?)?;
             let (nodes, groups) = (status["nodes"].as_array(), status["groups"].as_array());
@@ -106,7 +106,7 @@ impl Pair {
     fn wait_served_by(&self, node: u8) -> Result<()> {
         let answer =
             || self.client.newest_answer(Duration::from_millis(100)).filter(|answer| answer.node == node);
-        clock::wait_for("an answer", SETTLE, || Ok(answer().map(drop)))
+        clock::wait_for("an answer", TIMEOUT, || Ok(answer().map(drop)))
     }
 }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use agent_tests::lab::agent::xbeat_binary;
 use agent_tests::lab::executor::Background;
 use agent_tests::lab::web_hook::{Hook, Mood};
-use agent_tests::lab::{Cluster, GROUP, SETTLE, STOP, Spec, clock, scenario};
+use agent_tests::lab::{Cluster, GROUP, Spec, TIMEOUT, clock, scenario};
 use anyhow::{Context as _, Result, ensure};
 use nix::mount::{MsFlags, mount};
 use serde_json::Value;
@@ -16,8 +16,6 @@ use serde_json::Value;
 const ALPHA: usize = 0;
 const BETA: usize = 1;
 const GAMMA: usize = 2;
-/// A notice comes after seconds, and what fails is tried again after half a minute or more.
-const LIMIT: Duration = Duration::from_secs(120);
 /// Each look starts a process, or reads a directory.
 const LOOK: Duration = Duration::from_millis(200);
 /// It comes before the others in the path, and is empty.
@@ -52,10 +50,19 @@ impl Mailbox {
     }
 
     fn wait(&self, count: usize) -> Result<Vec<String>> {
-        clock::wait_every(LOOK, &format!("{count} mails"), LIMIT, || {
+        clock::wait_every(LOOK, &format!("{count} mails"), TIMEOUT, || {
             Ok(Some(self.mails()?).filter(|mails| mails.len() >= count))
         })
     }
+}
+
+fn spec() -> Spec {
+    Spec { watched: false, time_scale: 3, ..Spec::with_witness() }
+}
+
+/// Waits for so many seconds of the agents' time.
+fn pass(cluster: &Cluster, seconds: u64) -> Result<()> {
+    clock::pause(Duration::from_secs(seconds) / cluster.spec().time_scale()?)
 }
 
 fn header<'m>(mail: &'m str, name: &str) -> &'m str {
@@ -73,17 +80,16 @@ fn begin(cluster: &mut Cluster, hooks: &[&Hook]) -> Result<Vec<Background>> {
     // A file that somebody has damaged holds up nothing.
     fs::write(cluster.agent(GAMMA)?.directory().join("state/notices.json"), "{")?;
     let executors = (0..3).map(|node| Background::of(cluster.agent(node)?)).collect::<Result<_>>()?;
-    cluster.start()?;
-    cluster.agent(ALPHA)?.ask(&["takeover", GROUP])?;
+    cluster.start_on(ALPHA)?;
     for node in 0..3 {
-        clock::wait_every(LOOK, "the process that sends notices", SETTLE, || {
+        clock::wait_every(LOOK, "the process that sends notices", TIMEOUT, || {
             let status = cluster.agent(node)?.status()?;
             let is_it =
                 status["programs"][0]["run"] == "xbeat notice" && status["programs"][0]["state"] == "running";
             Ok(is_it.then_some(()))
         })?;
     }
-    clock::wait_every(LOOK, "a word about the damaged file", SETTLE, || {
+    clock::wait_every(LOOK, "a word about the damaged file", TIMEOUT, || {
         Ok(cluster.agent(GAMMA)?.has_logged("notices.json is damaged").then_some(()))
     })?;
     Ok(executors)
@@ -96,17 +102,17 @@ fn lose(cluster: &mut Cluster, node: usize, executors: &mut Vec<Background>) -> 
     });
     cluster.agent(node)?.kill()?;
     drop(executors.remove(place.context("it has no executor")?));
-    cluster.agent_mut(node)?.reap(STOP).map(drop)
+    cluster.agent_mut(node)?.reap(TIMEOUT).map(drop)
 }
 
 #[test]
 fn the_next_node_tells_of_the_death_of_the_first_and_of_its_return() -> Result<()> {
-    scenario(Spec { watched: false, ..Spec::with_witness() }, |cluster| {
+    scenario(spec(), |cluster| {
         let mailbox = Mailbox::install(cluster)?;
         let hook = Hook::start(cluster, 8080, Mood::Takes)?;
         let mut executors = begin(cluster, &[&hook])?;
         // Agents that have just started have not seen all nodes yet.
-        clock::pause(Duration::from_secs(12))?;
+        pass(cluster, 12)?;
         lose(cluster, ALPHA, &mut executors)?;
 
         let mails = mailbox.wait(1)?;
@@ -154,17 +160,17 @@ fn the_next_node_tells_of_the_death_of_the_first_and_of_its_return() -> Result<(
 
 #[test]
 fn what_is_ordered_is_no_news_and_what_fails_is_sent_again() -> Result<()> {
-    scenario(Spec { watched: false, ..Spec::with_witness() }, |cluster| {
+    scenario(spec(), |cluster| {
         let mailbox = Mailbox::install(cluster)?;
         let [fails, hangs] =
             [(8081, Mood::Fails), (8082, Mood::Hangs)].map(|(port, mood)| Hook::start(cluster, port, mood));
         let (fails, hangs) = (fails?, hangs?);
         let mut executors = begin(cluster, &[&fails, &hangs])?;
-        clock::pause(Duration::from_secs(12))?;
+        pass(cluster, 12)?;
         cluster.agent(ALPHA)?.ask(&["standby", GROUP])?;
         cluster.agent(ALPHA)?.ask(&["takeover", GROUP])?;
-        cluster.agent_mut(BETA)?.stop(STOP)?;
-        clock::pause(Duration::from_secs(15))?;
+        cluster.agent_mut(BETA)?.stop(TIMEOUT)?;
+        pass(cluster, 15)?;
         cluster.start_agent(BETA)?;
         cluster.wait_whole()?;
 
@@ -172,7 +178,7 @@ fn what_is_ordered_is_no_news_and_what_fails_is_sent_again() -> Result<()> {
         let mails = mailbox.wait(1)?;
         ensure!(header(&mails[0], "Subject").starts_with("[xbeat lab] trouble with gamma; "), "{}", mails[0]);
         let notices = |place: usize, failure: &str| {
-            clock::wait_every(LOOK, failure, LIMIT, || {
+            clock::wait_every(LOOK, failure, TIMEOUT, || {
                 let status = cluster.agent(ALPHA)?.status()?;
                 let is_it =
                     status["notices"][place]["failure"].as_str().is_some_and(|it| it.contains(failure));
@@ -182,14 +188,14 @@ fn what_is_ordered_is_no_news_and_what_fails_is_sent_again() -> Result<()> {
         let status = notices(1, "it answers 500 Internal Server Error: no disk")?;
         let problems = status["problems"].to_string();
         ensure!(problems.contains("have not been delivered") && !problems.contains("/hook"), "{problems}");
-        notices(2, "no answer within 30 s")?;
+        notices(2, "no answer within ")?;
         let waiting = ["to=\"http://10.77.0.5:8082\""];
         ensure!(cluster.count(ALPHA, "xbeat_notices_waiting", &waiting)? == 1.0, "no metric");
         for hook in [&fails, &hangs] {
             hook.set(Mood::Takes);
             ensure!(hook.wait(1)?[0]["subject"] == header(&mails[0], "Subject"));
         }
-        clock::wait_every(LOOK, "status to be quiet", LIMIT, || {
+        clock::wait_every(LOOK, "status to be quiet", TIMEOUT, || {
             let status = cluster.agent(ALPHA)?.status()?;
             Ok((!status["problems"].to_string().contains("delivered")).then_some(()))
         })?;

@@ -1,16 +1,13 @@
 //! What only others can see: another machine has an address of the cluster, or nobody gets through to the service. Every node says so.
 
 use std::net::{IpAddr, Ipv4Addr};
-use std::time::Duration;
 
 use agent_tests::lab::connections::Service;
 use agent_tests::lab::executor::Background;
-use agent_tests::lab::{Cluster, Port, SETTLE, Spec, clock, scenario};
+use agent_tests::lab::{Cluster, Port, Spec, TIMEOUT, clock, scenario};
 use anyhow::{Context as _, Result, ensure};
 
 const ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 77, 0, 100));
-/// Between two looks are 30 s, and what is wrong is seen three times.
-const SEEN: Duration = Duration::from_secs(90);
 /// As [`Service`] has it.
 const CHECK: &str = "[[group.check]]\ntype = \"tcp\"\naddress = \"127.0.0.1:7080\"\nscope = \"every-node\"\n";
 const DROP: &str = "\
@@ -18,11 +15,16 @@ add table inet lab
 add chain inet lab input { type filter hook input priority 0; }
 add rule inet lab input iifname eth0 tcp dport 7080 drop";
 
+/// In true time, probes are 30 s apart, and a problem must be seen three times.
+fn spec() -> Spec {
+    Spec { time_scale: 10, ..Spec::with_witness() }
+}
+
 /// Waits until each node says this among its problems, or no longer does.
 fn wait_told(cluster: &Cluster, wanted: &str, is_told: bool) -> Result<()> {
     for node in 0..cluster.spec().nodes {
         let mut problems = String::new();
-        let told = clock::wait_for("what is seen from outside to be told", SEEN, || {
+        let told = clock::wait_for("what is seen from outside to be told", TIMEOUT, || {
             problems = cluster.agent(node)?.status()?["problems"].to_string();
             Ok((problems.contains(wanted) == is_told).then_some(()))
         });
@@ -31,13 +33,29 @@ fn wait_told(cluster: &Cluster, wanted: &str, is_told: bool) -> Result<()> {
     Ok(())
 }
 
+/// Waits until each other node has probed the port of the service on `holder`.
+fn wait_probed(cluster: &Cluster, holder: usize) -> Result<()> {
+    let host = cluster.host(holder)?;
+    host.nft("add table ip probes; add chain ip probes input { type filter hook input priority 0; }")?;
+    for node in (0..cluster.spec().nodes).filter(|node| *node != holder) {
+        let source = Port { host: node, bridge: 0 }.ipv4();
+        host.nft(&format!(
+            "add rule ip probes input ip saddr {source} tcp dport 7080 tcp flags syn counter"
+        ))?;
+    }
+    clock::wait_until("probes of all other nodes", || {
+        let listed = host.command("nft").args(["list", "table", "ip", "probes"]).output()?;
+        Ok(!String::from_utf8(listed.stdout)?.contains("packets 0 "))
+    })
+}
+
 fn alarms(cluster: &Cluster, node: usize) -> Result<String> {
     Ok(cluster.agent(node)?.status()?["alarms"].to_string())
 }
 
 #[test]
 fn another_machine_with_an_address_of_the_cluster_is_named_on_every_node() -> Result<()> {
-    scenario(Spec::with_witness(), |cluster| {
+    scenario(spec(), |cluster| {
         let holder = cluster.start()?;
         let printer = Port { host: cluster.spec().router(), bridge: 0 };
         let (_, mac) = cluster.network().interface(printer)?;
@@ -58,12 +76,12 @@ fn another_machine_with_an_address_of_the_cluster_is_named_on_every_node() -> Re
 
 #[test]
 fn a_firewall_before_the_port_of_the_service_is_seen_by_the_others() -> Result<()> {
-    let spec = Spec { group: CHECK.to_owned(), ..Spec::with_witness() };
+    let spec = Spec { group: CHECK.to_owned(), ..spec() };
     scenario(spec, |cluster| {
         let _services = [0, 1].map(|node| Service::start(cluster.host(node)?, Ipv4Addr::UNSPECIFIED.into()));
         let holder = cluster.start()?;
-        // Whoever never reached the port says nothing. The first look comes 5 to 10 s after the group has settled.
-        clock::pause(Duration::from_secs(20))?;
+        // A node that has never reached the port reports nothing.
+        wait_probed(cluster, holder)?;
         cluster.host(holder)?.nft(DROP)?;
         let wanted = format!("no other machine gets through to {ADDRESS}:7080 of web");
         wait_told(cluster, &wanted, true)?;
@@ -75,14 +93,13 @@ fn a_firewall_before_the_port_of_the_service_is_seen_by_the_others() -> Result<(
 /// Nobody has ever reached the port, so the others cannot tell a mistake from a port that is not for them. The node itself can.
 #[test]
 fn a_firewall_that_was_there_before_the_agent_is_told() -> Result<()> {
-    // The others must wait for alpha, however late it starts.
-    let spec = Spec { group: CHECK.to_owned(), watched: false, initdead: SETTLE / 2, ..Spec::with_witness() };
+    let spec = Spec { group: CHECK.to_owned(), watched: false, ..spec() };
     scenario(spec, |cluster| {
         let _services = [0, 1].map(|node| Service::start(cluster.host(node)?, Ipv4Addr::UNSPECIFIED.into()));
         let _executors =
             (0..3).map(|node| Background::of(cluster.agent(node)?)).collect::<Result<Vec<_>>>()?;
         cluster.host(0)?.nft(DROP)?;
-        cluster.start()?;
+        cluster.start_on(0)?;
         let wanted = "(nft table inet lab) drops what clients send to TCP port 7080";
         wait_told(cluster, wanted, true)?;
         cluster.host(0)?.nft("delete table inet lab")?;

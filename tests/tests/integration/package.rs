@@ -1,7 +1,10 @@
 //! The package for Debian, on a machine with systemd: installed, upgraded while the agent serves, and removed.
 
+use std::path::Path;
+
 use agent_tests::lab::installation::{
-    ALONE, SLEEPER, WEB, configure, install_deb, wait_for_services, write_sleeper,
+    ALONE, SLEEPER, WEB, configure, install_deb, package, released_binary, released_package,
+    wait_for_services, write_sleeper,
 };
 use agent_tests::lab::systemd::Systemd;
 use agent_tests::privileged;
@@ -9,11 +12,15 @@ use anyhow::{Result, ensure};
 
 #[test]
 fn a_package_is_installed_upgraded_and_removed() -> Result<()> {
+    install_upgrade_remove(&package()?)
+}
+
+fn install_upgrade_remove(package: &Path) -> Result<()> {
     if privileged::skip() {
         return Ok(());
     }
     let systemd = Systemd::boot()?;
-    let told = install_deb(&systemd)?;
+    let told = install_deb(&systemd, package)?;
     ensure!(told.contains("xbeat: next, "), "the next step is missing: {told}");
     ensure!(systemd.path("/etc/xbeat").is_dir(), "there is no directory for the configuration");
     for unit in ["xbeat", "xbeat-executor", "xbeat-web"] {
@@ -39,7 +46,7 @@ fn a_package_is_installed_upgraded_and_removed() -> Result<()> {
         units.into_iter().map(main).collect()
     };
     let old = processes()?;
-    install_deb(&systemd)?;
+    install_deb(&systemd, package)?;
     let after = wait_for_services(&systemd)?;
     ensure!(after["process"]["begun"] == "carried" && after["process"]["restarts"] == 1, "{after}");
     ensure!(after["groups"][0]["epoch"] == before["groups"][0]["epoch"], "the group moved: {after}");
@@ -57,4 +64,23 @@ fn a_package_is_installed_upgraded_and_removed() -> Result<()> {
     ensure!(!systemd.ask(&["ip", "address"])?.contains("10.0.0.100"), "the address is still there");
     ensure!(systemd.path("/etc/xbeat/xbeat.toml").exists(), "the configuration is gone");
     Ok(())
+}
+
+/// The package that users get, which takes minutes to build.
+mod released {
+    use super::*;
+
+    #[test]
+    fn the_released_package_is_installed_upgraded_and_removed() -> Result<()> {
+        install_upgrade_remove(&released_package()?)
+    }
+
+    /// A new dependency can weigh megabytes. Raise the limit only for something that is worth it.
+    #[test]
+    fn the_released_binary_has_not_grown_unnoticed() -> Result<()> {
+        const MAX_BYTES: u64 = 20_000_000;
+        let size = released_binary()?.metadata()?.len();
+        ensure!(size <= MAX_BYTES, "the binary has {size} bytes, and the limit is {MAX_BYTES}");
+        Ok(())
+    }
 }

@@ -4,7 +4,8 @@
 use std::fs;
 use std::time::Duration;
 
-use agent_tests::lab::{Cluster, PingSpec, Policy, SETTLE, STOP, Spec, clock, scenario};
+use agent_tests::lab::client::NOW_AND_THEN;
+use agent_tests::lab::{Cluster, PingSpec, Policy, Spec, TIMEOUT, clock, scenario};
 use anyhow::{Context as _, Result, ensure};
 
 /// Each starts or restarts these nodes, one after the other. `alpha` serves, and `gamma` is new.
@@ -12,9 +13,6 @@ const ORDERS: [[usize; 3]; 6] = [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2,
 
 /// Release 0.2.0 has left this where a pair got its third node one machine at a time.
 const LEFT: &str = "number = 1\nthis = 0\nvoter = []\n";
-
-/// Longer than an answer takes.
-const ROUND_TRIP: Duration = Duration::from_millis(200);
 
 /// Starts a pair, and returns the files of its nodes for a cluster of three.
 fn start_pair(cluster: &mut Cluster, policy: Policy) -> Result<[String; 2]> {
@@ -30,17 +28,14 @@ fn start_pair(cluster: &mut Cluster, policy: Policy) -> Result<[String; 2]> {
     }
     wait_up(cluster, 0, 1)?;
     wait_up(cluster, 1, 0)?;
-    // Whichever agent is ready first may take a new group.
-    if clock::wait_for("an answer", SETTLE, || Ok(cluster.client().newest_answer(SETTLE)))?.node != 0 {
-        cluster.agent(0)?.ask(&["takeover", "web"])?;
-    }
-    cluster.wait_service_from(0, SETTLE)?;
+    cluster.move_all_to(0)?;
+    cluster.wait_service_from(0, TIMEOUT)?;
     Ok(files)
 }
 
 fn wait_up(cluster: &Cluster, observer: usize, node: usize) -> Result<()> {
     let what = format!("{} to be up to {}", cluster.name(node), cluster.name(observer));
-    clock::wait_for(&what, SETTLE, || {
+    clock::wait_for(&what, TIMEOUT, || {
         // The agent may not answer yet.
         Ok(cluster.seen(observer, node).ok().filter(|seen| seen["state"] == "up").map(drop))
     })
@@ -58,7 +53,7 @@ fn a_pair_gets_a_third_node_whichever_is_restarted_first() -> Result<()> {
                     cluster.start_agent(node)?;
                     continue;
                 };
-                cluster.agent_mut(node)?.stop(STOP)?;
+                cluster.agent_mut(node)?.stop(TIMEOUT)?;
                 cluster.edit_config(node, |_| file.clone())?;
                 fs::write(cluster.agent(node)?.directory().join("state/voters.toml"), LEFT)?;
                 cluster.start_agent(node)?;
@@ -75,7 +70,7 @@ fn a_pair_gets_a_third_node_whichever_is_restarted_first() -> Result<()> {
 
 /// The voters, as `alpha` knows them.
 fn wait_voters(cluster: &Cluster, names: &[&str]) -> Result<()> {
-    clock::wait_for(&format!("{names:?} to vote"), SETTLE, || {
+    clock::wait_for(&format!("{names:?} to vote"), TIMEOUT, || {
         let status = cluster.agent(0)?.status().ok();
         Ok(status.filter(|status| status["voters"]["names"] == serde_json::json!(names)).map(drop))
     })
@@ -103,8 +98,13 @@ fn reload_in_order(
 
 #[test]
 fn a_pair_gets_a_third_node_by_reloads_without_a_gap() -> Result<()> {
-    let ping = PingSpec { bridge: 0, ipv6: false, deadtime: Duration::from_millis(400) };
-    let spec = Spec { initdead: Duration::from_secs(2), pings: vec![ping], ..Spec::with_witness() };
+    let ping = PingSpec { bridge: 0, ipv6: false, deadtime: Duration::from_secs(1) };
+    let spec = Spec {
+        initdead: Duration::from_secs(2),
+        pings: vec![ping],
+        pace: NOW_AND_THEN,
+        ..Spec::with_witness()
+    };
     let ways = [
         (Policy::TwoNodeAlways, Some("always")),
         (Policy::TwoNodePing, Some("ping")),
@@ -114,19 +114,15 @@ fn a_pair_gets_a_third_node_by_reloads_without_a_gap() -> Result<()> {
         scenario(spec.clone(), |cluster| {
             let files = start_pair(cluster, policy)?;
             let old = std::fs::read_to_string(cluster.agent(0)?.directory().join("xbeat.toml"))?;
-            clock::pause(ROUND_TRIP)?;
-            let from_ns = clock::now_ns();
+            let from_ns = cluster.client().wait_answer()?.sent_ns;
             reload_in_order(cluster, &files, order, keeps)?;
-            clock::pause(ROUND_TRIP)?;
-            let (sent, lost) = cluster.client().lost(from_ns, clock::now_ns() - clock::ns(ROUND_TRIP));
-            println!("{order:?}, {policy:?}: {lost} of {sent} requests were lost");
-            ensure!(sent > 20 && lost == 0, "{lost} of {sent} requests were lost");
+            cluster.client().expect_no_loss(from_ns)?;
             // Two of three are a majority now, and no tie-break counts any more.
             cluster.edit_config(0, |_| old)?;
             let refused = cluster.agent(0)?.ask(&["reload"]).err().context("the old file is not refused")?;
             ensure!(refused.to_string().contains("third node"), "{refused}");
             cluster.kill_agent(0)?;
-            cluster.wait_service_from(1, SETTLE)
+            cluster.wait_service_from(1, TIMEOUT)
         })
         .with_context(|| format!("reloaded in the order {order:?}, {policy:?}, {keeps:?}"))?;
     }

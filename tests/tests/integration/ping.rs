@@ -10,7 +10,7 @@ use std::os::fd::AsRawFd as _;
 use std::time::Duration;
 
 use agent_tests::lab::config::PingSpec;
-use agent_tests::lab::{Cluster, Policy, Port, SETTLE, Spec, clock, scenario};
+use agent_tests::lab::{Cluster, Policy, Port, Spec, TIMEOUT, clock, scenario};
 use anyhow::{Context as _, Result, ensure};
 use nix::sys::socket::{
     AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, SockaddrIn, sendto, socket,
@@ -25,7 +25,7 @@ fn to_router(host: usize) -> Port {
 
 /// Waits until a node's first ping group is in a state.
 fn wait_ping(cluster: &Cluster, node: usize, state: &str) -> Result<()> {
-    clock::wait_for(&format!("the router to be {state} to {}", cluster.name(node)), SETTLE, || {
+    clock::wait_for(&format!("the router to be {state} to {}", cluster.name(node)), TIMEOUT, || {
         Ok((cluster.agent(node)?.status()?["pings"][0]["state"] == state).then_some(()))
     })
 }
@@ -46,11 +46,11 @@ fn a_group_moves_to_the_node_that_reaches_the_router_after_reachtime_and_not_bac
         let cut_ns = clock::now_ns();
         cluster.network().cut(to_router(holder))?;
         let dead = [("event", "ping"), ("group", "router0"), ("to", "dead")];
-        let missed = events.wait(cut_ns, &dead, SETTLE).context("the router must be missed")?;
-        let moved = others.wait(cut_ns, &[("event", "lease"), ("to", "held")], SETTLE)?;
+        let missed = events.wait(cut_ns, &dead, TIMEOUT).context("the router must be missed")?;
+        let moved = others.wait(cut_ns, &[("event", "lease"), ("to", "held")], TIMEOUT)?;
         let waited = clock::ms_between(missed.at_ns, moved.at_ns);
         ensure!(waited >= REACHTIME.as_secs_f64() * 1e3, "it moved after {waited} ms");
-        cluster.wait_service_from(other, SETTLE)?;
+        cluster.wait_service_from(other, TIMEOUT)?;
         ensure!(others.find(cut_ns, &dead).is_none(), "the other reaches it all the time");
         ensure!(cluster.count(holder, "xbeat_ping_up", &["ping=\"router0\""])? < 0.5);
 
@@ -72,13 +72,13 @@ fn of_two_nodes_the_holder_that_loses_router_and_peer_gives_up() -> Result<()> {
         cluster.network().cut(to_router(holder))?;
         cluster.network().cut(Port { host: holder, bridge: 0 })?;
         let lost = [("event", "lease"), ("to", "lost"), ("reason", "the ping group stopped answering")];
-        let lost = events.wait(cut_ns, &lost, SETTLE).context("the holder must give up")?;
-        let held = others.wait(cut_ns, &[("event", "lease"), ("to", "held")], SETTLE)?;
+        let lost = events.wait(cut_ns, &lost, TIMEOUT).context("the holder must give up")?;
+        let held = others.wait(cut_ns, &[("event", "lease"), ("to", "held")], TIMEOUT)?;
         let both_ms = clock::ms_between(held.at_ns, lost.at_ns);
         ensure!(both_ms <= 0.0, "both held it for {both_ms} ms");
-        cluster.wait_service_from(survivor, SETTLE)?;
+        cluster.wait_service_from(survivor, TIMEOUT)?;
         // The gate is shut; the address stays for one deadtime more, in case the answer comes yet.
-        clock::wait_for("one address", SETTLE, || Ok((cluster.holders()? == [survivor]).then_some(())))
+        clock::wait_for("one address", TIMEOUT, || Ok((cluster.holders()? == [survivor]).then_some(())))
     })
 }
 
@@ -93,7 +93,7 @@ fn targets_are_asked_over_ipv6_and_without_privilege_where_that_is_allowed() -> 
             writeln!(file, "[[ping]]\nname = \"local\"\ntargets = [\"{local}%eth1\"]")?;
         }
         start(cluster)?;
-        clock::wait_for("answers of both families", SETTLE, || {
+        clock::wait_for("answers of both families", TIMEOUT, || {
             let metrics = cluster.metrics(0)?;
             let answered = |ping: &str| metrics.sum("xbeat_ping_received_total", &[ping]) >= 3.0;
             let all = ["ping=\"router0\"", "ping=\"router1\"", "ping=\"local\""].into_iter().all(answered);
@@ -132,7 +132,7 @@ fn replies_that_were_not_asked_for_revive_nothing() -> Result<()> {
             }
             Ok(())
         })?;
-        clock::wait_for("the replies to be counted", SETTLE, || {
+        clock::wait_for("the replies to be counted", TIMEOUT, || {
             Ok((ignored()? >= before + 50.0).then_some(()))
         })?;
         wait_ping(cluster, 0, "dead")?;

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use agent_tests::lab::TIMEOUT;
 use agent_tests::lab::clock;
 use agent_tests::lab::connections::{Asking, Service};
 use agent_tests::lab::installation::{install, wait_for_group};
@@ -11,7 +12,6 @@ use agent_tests::privileged;
 use anyhow::{Context as _, Result, ensure};
 
 const FIREWALL: &str = include_str!("../../../docs/places/firewall.md");
-const LIMIT: Duration = Duration::from_secs(20);
 /// Addresses of the page, and those of the laboratory.
 const NETWORKS: [(&str, &str); 2] = [("10.0.0.", "10.77.0."), ("198.51.100.", "10.77.1.")];
 /// It is in the network outside.
@@ -80,7 +80,7 @@ fn connections_through_a_firewall_outlive_its_machine() -> Result<()> {
         let known = beta.ask(&["conntrackd", "-e"])?;
         Ok((answered_since(0) > 10 && known.contains(SERVER)).then_some(()))
     };
-    clock::wait_for("beta to know the connection", LIMIT, is_known)?;
+    clock::wait_for("beta to know the connection", TIMEOUT, is_known)?;
 
     // The kernel of a machine that dies forwards nothing any more.
     let died_ns = clock::now_ns();
@@ -90,7 +90,7 @@ fn connections_through_a_firewall_outlive_its_machine() -> Result<()> {
     drop(alpha);
     wait_for_group(&beta, "beta to take over", |group| group["state"] == "serving")?;
     let served_ns = clock::now_ns();
-    clock::wait_for("answers", LIMIT, || Ok((answered_since(served_ns) > 10).then_some(())))?;
+    clock::wait_for("answers", TIMEOUT, || Ok((answered_since(served_ns) > 10).then_some(())))?;
     ensure!(asking.lost(0) == 0, "the connection has ended: {:?}", asking.since(died_ns));
     println!("the connection paused for {:.0} ms", asking.longest_silence_ms(0));
     Ok(())

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use agent_tests::lab::postgresql::guards::{COPY, Guard, MOVE, REWIND};
 use agent_tests::lab::postgresql::{
-    ADDRESS, Databases, GROUP, Impostor, NODES, PATIENCE, Settings, Writers, numbers, process, query,
+    ADDRESS, Databases, GROUP, Impostor, NODES, Settings, Writers, numbers, process, query,
 };
 use agent_tests::lab::upgrade::upgrade_binary;
-use agent_tests::lab::{self, clock};
+use agent_tests::lab::{self, TIMEOUT, clock};
 use agent_tests::privileged;
 use anyhow::{Context as _, Result, ensure};
 
@@ -17,59 +17,28 @@ use anyhow::{Context as _, Result, ensure};
 const PATIENT: Settings = Settings { synchronous: true, keepalive_ms: 50, deadtime_ms: 1000 };
 /// A restart of the server takes a second or two. xbeat waits for 15 s before it starts one that somebody else has stopped.
 const RESTART_MAX: Duration = Duration::from_secs(10);
-/// How long clients write before a fault.
-const WRITE: Duration = Duration::from_secs(1);
 
-/// Clients of the service address, which write already.
+/// Clients of the service address, at full speed for the first fault.
 fn clients(pair: &Databases) -> Result<Writers> {
     let writers = Writers::start(pair.machines.client()?, ADDRESS)?;
-    writers.wait_written(PATIENCE)?;
-    clock::pause(WRITE)?;
+    writers.speed_up()?;
     Ok(writers)
 }
 
 /// Both nodes must have all rows that were acknowledged, and the same ones.
 fn expect_nothing_lost(pair: &Databases, writers: &Writers) -> Result<()> {
-    writers.wait_written(PATIENCE)?;
+    writers.wait_written(TIMEOUT)?;
     let holder = pair.wait_whole()?;
     let written = writers.count();
     let lost = writers.lost(|| numbers(pair.machines.get(holder)?))?;
     ensure!(written > 50, "only {written} rows were written");
     ensure!(lost.is_empty(), "{} of {written} rows are lost, the first is {:?}", lost.len(), lost[0]);
     let rows = numbers(pair.machines.get(holder)?)?;
-    clock::wait_for("the replica to have the same rows", PATIENCE, || {
+    clock::wait_for("the replica to have the same rows", TIMEOUT, || {
         Ok(numbers(pair.machines.get(1 - holder)?)?.is_superset(&rows).then_some(()))
     })?;
     println!("{written} rows, none lost");
     Ok(())
-}
-
-#[test]
-fn a_live_server_becomes_a_pair_that_survives_its_primary() -> Result<()> {
-    if privileged::skip() {
-        return Ok(());
-    }
-    let mut pair = Databases::before()?;
-    let early = Writers::start(pair.machines.client()?, Ipv4Addr::new(10, 77, 0, 1))?;
-    early.wait_written(PATIENCE)?;
-    let from_ns = clock::now_ns();
-    pair.follow_the_manual()?;
-    let shown = pair.machines.get(1)?.ask(&["xbeat", "status"])?;
-    ensure!(shown.contains("follows alpha"), "{shown}");
-    println!("while alpha got a replica, nobody could write for {:?}", early.pause(from_ns));
-    let writers = clients(&pair)?;
-    expect_nothing_lost(&pair, &early)?;
-    drop(early);
-
-    let fault_ns = pair.machines.cut_power(0)?;
-    pair.wait_holder(1)?;
-    writers.wait_written(PATIENCE)?;
-    println!("the next row after {:?}", writers.pause(fault_ns));
-    pair.boot(0)?;
-    ensure!(pair.wait_whole()? == 1, "the group moved back: {}", pair.describe());
-    expect_nothing_lost(&pair, &writers)?;
-    drop(writers);
-    expect_a_stranger_learns_nothing(&mut pair)
 }
 
 /// Beta is the primary, and alpha follows it. Beta dies, and somebody else takes its address.
@@ -80,13 +49,13 @@ fn expect_a_stranger_learns_nothing(pair: &mut Databases) -> Result<()> {
         let demand = "grep '^primary_conninfo.*10.77.0.2.*channel_binding=require' /etc/postgresql/*/main/conf.d/xbeat.conf";
         Ok(pair.machines.get(0)?.run(&["sh", "-c", demand])?.status.success().then_some(()))
     };
-    clock::wait_for("alpha to demand a proof of beta", PATIENCE, is_demanded)
+    clock::wait_for("alpha to demand a proof of beta", TIMEOUT, is_demanded)
         .with_context(|| pair.describe())?;
     // Without the witness alpha is not promoted, and goes on looking for beta.
     pair.machines.cut_power(2)?;
     pair.machines.cut_power(1)?;
     let stranger = Impostor::start(pair.machines.host(1)?)?;
-    clock::wait_for("alpha to look for beta", PATIENCE, || {
+    clock::wait_for("alpha to look for beta", TIMEOUT, || {
         Ok((stranger.heard().connections > 10).then_some(()))
     })?;
     let heard = stranger.heard();
@@ -130,10 +99,11 @@ fn a_planned_move_waits_for_no_report_backup_archive_or_subscriber() -> Result<(
     for node in [1, 0].into_iter().cycle().take(3 * lab::rounds()?) {
         pair.machines.get(1 - node)?.ask(&["sh", "-c", ON_PRIMARY])?;
         pair.machines.get(node)?.ask(&["sh", "-c", ON_REPLICA])?;
+        writers.speed_up()?;
         let from_ns = clock::now_ns();
         pair.machines.get(node)?.ask(&["xbeat", "takeover", GROUP]).with_context(|| pair.describe())?;
         pair.wait_holder(node)?;
-        writers.wait_written(PATIENCE)?;
+        writers.wait_written(TIMEOUT)?;
         let away = writers.pause(from_ns);
         println!("moved to {}: away for {away:?}", NODES[node]);
         ensure!(away < AWAY_MAX, "{}", pair.describe());
@@ -150,10 +120,11 @@ fn a_planned_move_loses_nothing_and_goes_only_to_a_node_that_follows() -> Result
     let pair = Databases::pair(Settings { synchronous: false, ..PATIENT })?;
     let writers = clients(&pair)?;
     for node in [1, 0] {
+        writers.speed_up()?;
         let from_ns = clock::now_ns();
         pair.machines.get(node)?.ask(&["xbeat", "takeover", GROUP]).with_context(|| pair.describe())?;
         pair.wait_holder(node)?;
-        writers.wait_written(PATIENCE)?;
+        writers.wait_written(TIMEOUT)?;
         println!("moved to {}: away for {:?}", NODES[node], writers.pause(from_ns));
         expect_nothing_lost(&pair, &writers)?;
         // The old primary has sent all that it had, so it follows without a rewind.
@@ -165,13 +136,13 @@ fn a_planned_move_loses_nothing_and_goes_only_to_a_node_that_follows() -> Result
     let [alpha, beta] = [pair.machines.get(0)?, pair.machines.get(1)?];
     let receiver = query(beta, "SELECT pid FROM pg_stat_wal_receiver")?;
     beta.ask(&["kill", "-STOP", &receiver])?;
-    clock::pause(WRITE)?;
+    writers.speed_up()?;
     let (server, from_ns) = (process(alpha)?, clock::now_ns());
     let refused = beta.run(&["xbeat", "takeover", GROUP])?;
     let said = String::from_utf8_lossy(&refused.stderr).into_owned();
     ensure!(!refused.status.success(), "the group moved to old data");
     ensure!(said.contains("newest data"), "{said}");
-    writers.wait_written(PATIENCE)?;
+    writers.wait_written(TIMEOUT)?;
     println!("refused: away for {:?}", writers.pause(from_ns));
     ensure!(pair.holder()? == Some(0) && process(alpha)? == server, "{}", pair.describe());
     beta.ask(&["kill", "-CONT", &receiver])?;
@@ -191,7 +162,7 @@ fn the_replica_takes_over_if_only_the_primarys_server_is_dead_and_cannot_start()
     let fault_ns = clock::now_ns();
     alpha.ask(&["kill", "-KILL", &process(alpha)?])?;
     pair.wait_holder(1)?;
-    writers.wait_written(PATIENCE)?;
+    writers.wait_written(TIMEOUT)?;
     println!("the next row after {:?}", writers.pause(fault_ns));
     alpha.ask(&["sh", "-ec", "sed -i '/^typo$/d' /etc/postgresql/*/main/postgresql.conf"])?;
     expect_nothing_lost(&pair, &writers)
@@ -209,10 +180,10 @@ fn commits_that_wait_for_a_replica_that_does_not_exist_go_on() -> Result<()> {
     let fault_ns = clock::now_ns();
     query(alpha, "ALTER SYSTEM SET synchronous_standby_names = 'nobody'")?;
     query(alpha, "SELECT pg_reload_conf()")?;
-    clock::wait_for("the status to say so", PATIENCE, || {
+    clock::wait_for("the status to say so", TIMEOUT, || {
         Ok(alpha.ask(&["xbeat", "status"])?.contains("commits wait for a replica").then_some(()))
     })?;
-    writers.wait_written(PATIENCE)?;
+    writers.wait_written(TIMEOUT)?;
     println!("the next row after {:?}", writers.pause(fault_ns));
     expect_nothing_lost(&pair, &writers)
 }
@@ -226,16 +197,16 @@ fn commits_go_on_without_the_replica_which_then_serves_only_when_told() -> Resul
     let writers = clients(&pair)?;
     let lose_both = |pair: &mut Databases| -> Result<()> {
         let fault_ns = pair.machines.cut_power(1)?;
-        writers.wait_written(PATIENCE)?;
+        writers.wait_written(TIMEOUT)?;
         println!("without the replica: commits waited for {:?}", writers.pause(fault_ns));
-        clock::pause(WRITE)?;
+        writers.speed_up()?;
         pair.machines.cut_power(0)?;
         pair.boot(1)?;
-        clock::wait_for("beta to hear that it must wait", PATIENCE, || {
+        clock::wait_for("beta to hear that it must wait", TIMEOUT, || {
             Ok((pair.group(1)?["state"].is_string() && pair.group(2)?["reserved"] == "alpha").then_some(()))
         })
         .with_context(|| pair.describe())?;
-        clock::pause(3 * WRITE)?;
+        clock::pause(Duration::from_secs(3))?;
         ensure!(pair.holder()?.is_none(), "beta serves old data: {}", pair.describe());
         Ok(())
     };
@@ -248,7 +219,7 @@ fn commits_go_on_without_the_replica_which_then_serves_only_when_told() -> Resul
     lose_both(&mut pair)?;
     pair.machines.get(1)?.ask(&["xbeat", "maintenance", "off", "--without", "alpha", "--powered-off"])?;
     pair.wait_holder(1)?;
-    writers.wait_written(PATIENCE)?;
+    writers.wait_written(TIMEOUT)?;
     let lost = writers.lost(|| numbers(pair.machines.get(1)?))?;
     ensure!(!lost.is_empty(), "the witness: alpha wrote nothing alone");
     Ok(())
@@ -263,24 +234,25 @@ fn of_three_nodes_one_that_has_everything_takes_over_whoever_is_away() -> Result
     let writers = clients(&three)?;
     let expect_all_rows = |three: &Databases, node: usize| -> Result<()> {
         three.wait_holder(node)?;
-        writers.wait_written(PATIENCE)?;
+        writers.wait_written(TIMEOUT)?;
         let lost = writers.lost(|| numbers(three.machines.get(node)?))?;
         ensure!(lost.is_empty(), "{} of {} rows are lost", lost.len(), writers.count());
         Ok(())
     };
     let fault_ns = three.machines.cut_power(2)?;
-    writers.wait_written(PATIENCE)?;
+    writers.wait_written(TIMEOUT)?;
     println!("without gamma: commits waited for {:?}", writers.pause(fault_ns));
-    clock::pause(WRITE)?;
+    writers.speed_up()?;
     three.machines.get(1)?.ask(&["xbeat", "takeover", GROUP]).with_context(|| three.describe())?;
     expect_all_rows(&three, 1)?;
-    clock::wait_for("alpha to follow", PATIENCE, || {
+    clock::wait_for("alpha to follow", TIMEOUT, || {
         let followed_by = three.group(1)?["databases"][0]["nodes"][0]["state"].clone();
         Ok((followed_by == "follows" && three.group(1)?["reserved"].is_null()).then_some(()))
     })
     .with_context(|| three.describe())?;
 
     // Beta dies. Gamma returns first, with the oldest rows, and its vote is for alpha.
+    writers.speed_up()?;
     let fault_ns = three.machines.cut_power(1)?;
     three.boot(2)?;
     expect_all_rows(&three, 0)?;
@@ -289,8 +261,9 @@ fn of_three_nodes_one_that_has_everything_takes_over_whoever_is_away() -> Result
     let holder = three.wait_whole()?;
     ensure!(holder == 0, "the group moved: {}", three.describe());
 
+    writers.speed_up()?;
     let fault_ns = three.machines.cut_power(0)?;
-    writers.wait_written(PATIENCE)?;
+    writers.wait_written(TIMEOUT)?;
     println!("alpha died: away for {:?}", writers.pause(fault_ns));
     let holder = three.holder()?.with_context(|| three.describe())?;
     expect_all_rows(&three, holder)?;
@@ -315,7 +288,7 @@ fn upgrades_start_no_second_server_and_move_nothing() -> Result<()> {
         pair.wait_whole()?;
         let now = process(machine)?;
         ensure!(now == server, "PostgreSQL was started anew: {now}, not {server}\n{}", pair.describe());
-        writers.wait_written(PATIENCE)?;
+        writers.wait_written(TIMEOUT)?;
         println!("{}: xbeat upgraded, commits waited for {:?}", NODES[node], writers.pause(from_ns));
 
         machine.ask(&["sh", "-ec", PACK])?;
@@ -323,7 +296,7 @@ fn upgrades_start_no_second_server_and_move_nothing() -> Result<()> {
         machine.ask(&["dpkg", "--install", "/srv/postgresql.deb"])?;
         pair.wait_whole()?;
         ensure!(process(machine)? != server, "the old version of PostgreSQL runs");
-        writers.wait_written(PATIENCE)?;
+        writers.wait_written(TIMEOUT)?;
         let pause = writers.pause(from_ns);
         println!("{}: PostgreSQL upgraded, commits waited for {pause:?}", NODES[node]);
         ensure!(pause < RESTART_MAX, "{}", pair.describe());
@@ -347,15 +320,16 @@ fn nobody_follows_a_server_that_runs_on_without_xbeat() -> Result<()> {
     let [alpha, beta] = [pair.machines.get(0)?, pair.machines.get(1)?];
     alpha.ask(&["sh", "-ec", LEAVE])?;
     pair.wait_holder(1)?;
-    writers.wait_written(PATIENCE)?;
-    clock::pause(WRITE)?;
+    writers.wait_written(TIMEOUT)?;
+    writers.speed_up()?;
+    writers.wait_written(TIMEOUT)?;
     ensure!(query(alpha, "SELECT pg_is_in_recovery()")? == "f", "the witness: alpha is still a primary");
 
     beta.ask(&["systemctl", "stop", "xbeat"])?;
-    clock::pause(10 * WRITE)?;
+    clock::pause(Duration::from_secs(10))?;
     beta.ask(&["systemctl", "start", "xbeat"])?;
     pair.wait_holder(1)?;
-    writers.wait_written(PATIENCE)?;
+    writers.wait_written(TIMEOUT)?;
     let lost = writers.lost(|| numbers(beta))?;
     ensure!(lost.is_empty(), "{} of {} rows are lost", lost.len(), writers.count());
     Ok(())
@@ -377,7 +351,7 @@ fn a_copy_is_completed_whatever_happens_and_the_old_data_stay_until_then() -> Re
     beta.ask(&["sh", "-ec", SMALL_DISK])?;
     let mut filler = beta.command(&["sh", "-c", FILL]).spawn()?;
     pair.join()?;
-    clock::wait_for("beta to say that its disk is full", PATIENCE, || {
+    clock::wait_for("beta to say that its disk is full", TIMEOUT, || {
         let obstacle = pair.group(1)?["databases"][0]["nodes"][1]["obstacle"].to_string();
         Ok(obstacle.contains("No space left").then_some(()))
     })
@@ -401,7 +375,7 @@ fn a_copy_is_completed_whatever_happens_and_the_old_data_stay_until_then() -> Re
     );
     let rows = query(alpha, "SELECT count(*) FROM spacious").with_context(|| pair.describe())?;
     ensure!(rows == "1000", "the copy lacks rows");
-    clock::wait_for("the old tablespace to go", PATIENCE, || {
+    clock::wait_for("the old tablespace to go", TIMEOUT, || {
         Ok((alpha.ask(&["ls", "/srv/space"])? == "xbeat-a").then_some(()))
     })?;
     a_replica_that_knows_no_primary_keeps_its_data(&pair)?;
@@ -412,10 +386,10 @@ fn a_copy_is_completed_whatever_happens_and_the_old_data_stay_until_then() -> Re
     let diverged = query(alpha, "INSERT INTO spacious VALUES (-1)").is_ok();
     println!("alpha wrote a row of its own: {diverged}");
     let demoted = "journalctl -q -u xbeat-executor | grep -q 'is primary no more'";
-    clock::wait_for("xbeat to demote it", PATIENCE, || {
+    clock::wait_for("xbeat to demote it", TIMEOUT, || {
         Ok(alpha.run(&["sh", "-c", demoted])?.status.success().then_some(()))
     })?;
-    clock::wait_for("alpha to follow beta again", PATIENCE, || {
+    clock::wait_for("alpha to follow beta again", TIMEOUT, || {
         let follows = query(alpha, "SELECT pg_is_in_recovery() AND min(number) = 1 FROM spacious");
         Ok(follows.is_ok_and(|follows| follows == "t").then_some(()))
     })
@@ -433,7 +407,7 @@ fn a_replica_that_knows_no_primary_keeps_its_data(pair: &Databases) -> Result<()
     };
     let server = process(alpha)?;
     change("SET primary_conninfo = ''")?;
-    clock::wait_for("alpha to name the setting", PATIENCE, || {
+    clock::wait_for("alpha to name the setting", TIMEOUT, || {
         ensure!(process(alpha)? == server, "the server was restarted");
         Ok(pair.group(0)?["databases"].to_string().contains("RESET primary_conninfo").then_some(()))
     })
@@ -456,13 +430,14 @@ fn a_databases_user_gets_nothing_of_roots_and_the_pair_goes_on() -> Result<()> {
     // Without its WAL, alpha's data can only be copied.
     pair.machines.cut_power(0)?;
     pair.wait_holder(1)?;
+    writers.wait_written(TIMEOUT)?;
     pair.machines.boot(0)?;
     let alpha = pair.machines.get(0)?;
     alpha.ask(&["sh", "-c", "rm /var/lib/postgresql/*/main/pg_wal/0*"])?;
     Guard::lay(alpha, &COPY)?;
     alpha.ask(&["systemctl", "start", "xbeat"])?;
     ensure!(pair.wait_whole()? == 1, "alpha serves");
-    clock::wait_for("the old data to go", PATIENCE, || {
+    clock::wait_for("the old data to go", TIMEOUT, || {
         Ok(alpha.ask(&["sh", "-c", "! ls -d /var/lib/postgresql/*/main.*"]).ok())
     })?;
     guard.check(alpha, &COPY)?;
@@ -480,7 +455,7 @@ fn a_databases_user_gets_nothing_of_roots_and_the_pair_goes_on() -> Result<()> {
     Guard::lay(alpha, &REWIND)?;
     // Its answer does not wait for the promotion: xbeat stops the server as soon as it sees it.
     query(alpha, "SELECT pg_promote(false)")?;
-    clock::wait_for("alpha to take back what beta never had", PATIENCE, || {
+    clock::wait_for("alpha to take back what beta never had", TIMEOUT, || {
         Ok(alpha.ask(&["sh", "-c", "journalctl -q -u xbeat-executor | grep 'pg_rewind of'"]).ok())
     })
     .with_context(|| pair.describe())?;
@@ -524,3 +499,37 @@ dpkg -L $package | tar -c --no-recursion -T - | tar -x -C /srv/new
 for file in $(dpkg-query --control-path $package | grep -v -e md5sums -e list); do cp -p $file /srv/new/DEBIAN/${file##*.}; done
 dpkg-query -s $package | sed '/^Status:/d; /^Conffiles:/,/^[^ ]/{/^Conffiles:/d; /^ /d}; s/^Version: .*/&+1/' >/srv/new/DEBIAN/control
 dpkg-deb --build -Znone /srv/new /srv/postgresql.deb";
+
+/// The test of this file that the default tier runs.
+mod smoke {
+    use super::*;
+
+    #[test]
+    fn a_live_server_becomes_a_pair_that_survives_its_primary() -> Result<()> {
+        if privileged::skip() {
+            return Ok(());
+        }
+        let mut pair = Databases::before()?;
+        let early = Writers::start(pair.machines.client()?, Ipv4Addr::new(10, 77, 0, 1))?;
+        early.speed_up()?;
+        early.wait_written(TIMEOUT)?;
+        let from_ns = clock::now_ns();
+        pair.follow_the_manual()?;
+        let shown = pair.machines.get(1)?.ask(&["xbeat", "status"])?;
+        ensure!(shown.contains("follows alpha"), "{shown}");
+        println!("while alpha got a replica, nobody could write for {:?}", early.pause(from_ns));
+        let writers = clients(&pair)?;
+        expect_nothing_lost(&pair, &early)?;
+        drop(early);
+
+        let fault_ns = pair.machines.cut_power(0)?;
+        pair.wait_holder(1)?;
+        writers.wait_written(TIMEOUT)?;
+        println!("the next row after {:?}", writers.pause(fault_ns));
+        pair.boot(0)?;
+        ensure!(pair.wait_whole()? == 1, "the group moved back: {}", pair.describe());
+        expect_nothing_lost(&pair, &writers)?;
+        drop(writers);
+        expect_a_stranger_learns_nothing(&mut pair)
+    }
+}

@@ -1,7 +1,6 @@
 //! `xbeat push` to machines with a real sshd, while a client asks all the time.
 
-use std::time::Duration;
-
+use agent_tests::lab::TIMEOUT;
 use agent_tests::lab::client::{Client, NOW_AND_THEN};
 use agent_tests::lab::clock;
 use agent_tests::lab::echo::Echo;
@@ -12,9 +11,6 @@ use agent_tests::privileged;
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 
-const LIMIT: Duration = Duration::from_secs(40);
-/// Longer than an answer takes.
-const ROUND_TRIP: Duration = Duration::from_millis(200);
 const NAMES: [&str; 3] = ["alpha", "beta", "gamma"];
 const FILE: &str = "/etc/xbeat/xbeat.toml";
 const CONFIG: &str = r#"
@@ -118,7 +114,7 @@ fn a_push_changes_all_machines_without_a_lost_request_or_none() -> Result<()> {
     let address = "10.77.0.100".parse()?;
     let _echoes = [Echo::start(network.host(0)?, 0, address)?, Echo::start(network.host(1)?, 1, address)?];
     let client = Client::start(network.host(3)?, address, NOW_AND_THEN)?;
-    clock::wait_for("an answer", LIMIT, || Ok(client.newest_answer(LIMIT)))?;
+    clock::wait_for("an answer", TIMEOUT, || Ok(client.newest_answer(TIMEOUT)))?;
 
     // gamma's own file is needed by the configuration, and is wrong there.
     let began = clock::now_ns();
@@ -142,7 +138,6 @@ fn a_push_changes_all_machines_without_a_lost_request_or_none() -> Result<()> {
 
     gamma.ask(&["chmod", "600", "/etc/xbeat/bmc.toml"])?;
     let (is_done, said) = push(alpha, &[])?;
-    let ended = clock::now_ns();
     ensure!(is_done, "{said}");
     let after = started(&machines)?;
     ensure!(
@@ -152,12 +147,7 @@ fn a_push_changes_all_machines_without_a_lost_request_or_none() -> Result<()> {
     for machine in [beta, gamma] {
         ensure!(machine.ask(&["cat", FILE])? == wrong.trim(), "the file is another");
     }
-    // The last answers are on their way.
-    clock::pause(Duration::from_millis(200))?;
-    let (asked, lost) = client.lost(began, ended);
-    println!("{lost} of {asked} requests were lost");
-    ensure!(lost == 0 && asked > 25, "{lost} of {asked} requests were lost");
-    client.newest_answer(LIMIT).context("nobody answers").map(drop)
+    client.expect_no_loss(began)
 }
 
 /// Nobody lacks anything, but the new service never starts.
@@ -211,16 +201,10 @@ enum Way {
     Reload,
 }
 
-/// `netns_pair` has the reloads with the other tie-breaks, in each order.
+/// `pair` has the reloads with the other tie-breaks, in each order.
 #[test]
 fn a_pair_gets_a_third_node_by_a_push_or_reloads_without_a_gap() -> Result<()> {
     grow(&[("always", "", Way::Push), ("fence", FENCES, Way::Reload), ("etcd", ETCD, Way::Reload)])
-}
-
-#[test]
-#[ignore = "takes over a minute, and a push only copies and reloads: run it with `--run-ignored all`"]
-fn a_pair_with_any_other_tie_break_gets_a_third_node_by_a_push_without_a_gap() -> Result<()> {
-    grow(&[("ping", PING, Way::Push), ("fence", FENCES, Way::Push), ("etcd", ETCD, Way::Push)])
 }
 
 /// Two nodes without a third get one, as docs/nodes.md says. Each case has a tie-break, the tables that it needs, and a way.
@@ -242,16 +226,11 @@ fn grow(cases: &[(&str, &str, Way)]) -> Result<()> {
     for &(tie_break, tables, way) in cases {
         let quorum = format!("[quorum]\ntie_break = \"{tie_break}\"\n");
         start_pair(&machines, &format!("{two}{quorum}policy = \"two-node\"\n{tables}"))?;
-        clock::wait_for("an answer", LIMIT, || Ok(client.newest_answer(ROUND_TRIP)))?;
-        let began = clock::now_ns();
+        let began = client.wait_answer()?.sent_ns;
         let kept = if tie_break == "etcd" { quorum.as_str() } else { "" };
         add_third(&machines, &format!("{config}{kept}{tables}"), way)
             .with_context(|| format!("{tie_break}, {way:?}"))?;
-        let ended = clock::now_ns();
-        clock::pause(ROUND_TRIP)?;
-        let (asked, lost) = client.lost(began, ended);
-        println!("{tie_break}, {way:?}: {lost} of {asked} requests were lost");
-        ensure!(lost == 0 && asked > 25, "{tie_break}, {way:?}: {lost} of {asked} requests were lost");
+        client.expect_no_loss(began).with_context(|| format!("{tie_break}, {way:?}"))?;
     }
     Ok(())
 }
@@ -287,8 +266,18 @@ fn add_third([alpha, beta, gamma]: &[Systemd; 3], file: &str, way: Way) -> Resul
         }
     }
     gamma.ask(&["systemctl", "start", "xbeat"])?;
-    clock::wait_for("gamma to vote", LIMIT, || {
+    clock::wait_for("gamma to vote", TIMEOUT, || {
         let status: Value = serde_json::from_str(&alpha.ask(&["xbeat", "status", "--json"])?)?;
         Ok((status["voters"]["names"] == serde_json::json!(NAMES)).then_some(()))
     })
+}
+
+/// The other tie-breaks: a push only copies and reloads, so these add little.
+mod tie_breaks {
+    use super::*;
+
+    #[test]
+    fn a_pair_with_any_other_tie_break_gets_a_third_node_by_a_push_without_a_gap() -> Result<()> {
+        grow(&[("ping", PING, Way::Push), ("fence", FENCES, Way::Push), ("etcd", ETCD, Way::Push)])
+    }
 }

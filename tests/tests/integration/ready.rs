@@ -7,7 +7,7 @@ use agent_tests::lab::echo::Echo;
 use agent_tests::lab::installation::{ALONE, WEB, install, wait_for_group};
 use agent_tests::lab::network::Network;
 use agent_tests::lab::systemd::Systemd;
-use agent_tests::lab::{Cluster, GROUP, SETTLE, Spec, clock, scenario};
+use agent_tests::lab::{Cluster, GROUP, Spec, TIMEOUT, clock, scenario};
 use agent_tests::privileged;
 use anyhow::{Context as _, Result, ensure};
 
@@ -21,52 +21,10 @@ unit = "web"
 exclusive = false
 "#;
 
-#[test]
-fn a_node_whose_unit_is_masked_is_not_called_ready_anywhere() -> Result<()> {
-    if privileged::skip() {
-        return Ok(());
-    }
-    let network = Network::new(&["alpha", "beta"], 1)?;
-    let config = [ALONE, WEB, SERVICE].concat().replace("10.0.0.", "10.77.0.");
-    let (mut echoes, mut machines) = (Vec::new(), Vec::new());
-    for (node, name) in [(0, "alpha"), (1, "beta")] {
-        let host = network.host(node)?;
-        echoes.push(Echo::start(host, u8::try_from(node)?, ADDRESS.into())?);
-        let machine = Systemd::boot_bare_on(host)?;
-        if name == "alpha" {
-            machine.write("/etc/systemd/system/web.service", "[Service]\nExecStart=sleep infinity\n")?;
-        }
-        install(&machine, &config.replace("node = \"alpha\"", &format!("node = \"{name}\"")))?;
-        machine.ask(&["systemctl", "start", "xbeat"])?;
-        machines.push(machine);
-        if name == "alpha" {
-            wait_for_group(&machines[0], "alpha to serve", |group| group["state"] == "serving")?;
-        }
-    }
-    let [alpha, beta] = &machines[..] else { return Ok(()) };
-    let says = |group: &serde_json::Value, words: &str| {
-        let obstacle = group["remarks"][0]["obstacle"].as_str();
-        group["ready"].as_array().is_some_and(Vec::is_empty) && obstacle.is_some_and(|it| it.contains(words))
-    };
-    wait_for_group(alpha, "what beta lacks", |group| says(group, "no unit web.service"))?;
-    let status = String::from_utf8(alpha.run(&["xbeat", "status"])?.stdout)?;
-    ensure!(status.contains("this machine has no unit web.service"), "{status}");
-    ensure!(
-        !status.contains("`xbeat status` on beta"),
-        "it sends people to beta for what it knows: {status}"
-    );
-
-    beta.write("/etc/systemd/system/web.service", "[Service]\nExecStart=sleep infinity\n")?;
-    beta.ask(&["systemctl", "daemon-reload"])?;
-    let is_ready = |group: &serde_json::Value| group["ready"][0] == "beta" && group["remarks"][0].is_null();
-    wait_for_group(alpha, "beta to be ready", is_ready)?;
-    Ok(())
-}
-
 /// Waits until a node says this among its problems.
 fn wait_told(cluster: &Cluster, node: usize, wanted: &str) -> Result<()> {
     let mut problems = String::new();
-    let told = clock::wait_for("a problem to be told", SETTLE, || {
+    let told = clock::wait_for("a problem to be told", TIMEOUT, || {
         problems = cluster.agent(node)?.status()?["problems"].to_string();
         Ok(problems.contains(wanted).then_some(()))
     });
@@ -79,16 +37,14 @@ fn is_ready(cluster: &Cluster, node: usize, other: &str) -> Result<bool> {
 }
 
 fn wait_ready(cluster: &Cluster, node: usize, other: &str) -> Result<()> {
-    clock::wait_for(
-        "the other node to be ready",
-        SETTLE,
-        || Ok(is_ready(cluster, node, other)?.then_some(())),
-    )
+    clock::wait_for("the other node to be ready", TIMEOUT, || {
+        Ok(is_ready(cluster, node, other)?.then_some(()))
+    })
 }
 
 #[test]
 fn an_address_that_a_node_cannot_add_is_told_in_peace_and_takes_no_other_away() -> Result<()> {
-    let spec = Spec { addresses: vec![ADDRESS.into(), ADDRESS_6], ..Spec::with_witness() };
+    let spec = Spec { addresses: vec![ADDRESS.into(), ADDRESS_6], time_scale: 10, ..Spec::with_witness() };
     scenario(spec, |cluster| {
         let holder = cluster.start()?;
         let standby = cluster.other(holder);
@@ -107,10 +63,10 @@ fn an_address_that_a_node_cannot_add_is_told_in_peace_and_takes_no_other_away() 
 
         // The other address comes there all the same, and both go back to the node that can have them.
         cluster.kill_agent(holder)?;
-        cluster.wait_service_from(standby, SETTLE)?;
+        cluster.wait_service_from(standby, TIMEOUT)?;
         wait_told(cluster, GAMMA, &format!("{name} serves web {why}"))?;
         cluster.start_agent(holder)?;
-        cluster.wait_service_from(holder, SETTLE)?;
+        cluster.wait_service_from(holder, TIMEOUT)?;
         ensure!(cluster.host(holder)?.has_address(ADDRESS_6)?);
 
         cluster.host(standby)?.sysctl("ipv6/conf/eth0/disable_ipv6", "0")?;
@@ -146,4 +102,53 @@ fn a_node_that_has_not_read_of_a_new_address_is_not_called_ready() -> Result<()>
         cluster.agent(standby)?.ask(&["reload"])?;
         wait_ready(cluster, holder, name)
     })
+}
+
+/// These boot machines with systemd.
+mod machines {
+    use super::*;
+
+    #[test]
+    fn a_node_whose_unit_is_masked_is_not_called_ready_anywhere() -> Result<()> {
+        if privileged::skip() {
+            return Ok(());
+        }
+        let network = Network::new(&["alpha", "beta"], 1)?;
+        let config = [ALONE, WEB, SERVICE].concat().replace("10.0.0.", "10.77.0.");
+        let (mut echoes, mut machines) = (Vec::new(), Vec::new());
+        for (node, name) in [(0, "alpha"), (1, "beta")] {
+            let host = network.host(node)?;
+            echoes.push(Echo::start(host, u8::try_from(node)?, ADDRESS.into())?);
+            let machine = Systemd::boot_bare_on(host)?;
+            if name == "alpha" {
+                machine.write("/etc/systemd/system/web.service", "[Service]\nExecStart=sleep infinity\n")?;
+            }
+            install(&machine, &config.replace("node = \"alpha\"", &format!("node = \"{name}\"")))?;
+            machine.ask(&["systemctl", "start", "xbeat"])?;
+            machines.push(machine);
+            if name == "alpha" {
+                wait_for_group(&machines[0], "alpha to serve", |group| group["state"] == "serving")?;
+            }
+        }
+        let [alpha, beta] = &machines[..] else { return Ok(()) };
+        let says = |group: &serde_json::Value, words: &str| {
+            let obstacle = group["remarks"][0]["obstacle"].as_str();
+            group["ready"].as_array().is_some_and(Vec::is_empty)
+                && obstacle.is_some_and(|it| it.contains(words))
+        };
+        wait_for_group(alpha, "what beta lacks", |group| says(group, "no unit web.service"))?;
+        let status = String::from_utf8(alpha.run(&["xbeat", "status"])?.stdout)?;
+        ensure!(status.contains("this machine has no unit web.service"), "{status}");
+        ensure!(
+            !status.contains("`xbeat status` on beta"),
+            "it sends people to beta for what it knows: {status}"
+        );
+
+        beta.write("/etc/systemd/system/web.service", "[Service]\nExecStart=sleep infinity\n")?;
+        beta.ask(&["systemctl", "daemon-reload"])?;
+        let is_ready =
+            |group: &serde_json::Value| group["ready"][0] == "beta" && group["remarks"][0].is_null();
+        wait_for_group(alpha, "beta to be ready", is_ready)?;
+        Ok(())
+    }
 }

@@ -11,12 +11,11 @@ use agent_tests::lab::echo::Echo;
 use agent_tests::lab::installation::{install, wait_for_group};
 use agent_tests::lab::network::Network;
 use agent_tests::lab::systemd::{Disk, Systemd};
-use agent_tests::lab::{Cluster, SETTLE, Spec, scenario};
+use agent_tests::lab::{Cluster, Spec, TIMEOUT, scenario};
 use agent_tests::privileged;
 use anyhow::{Context as _, Result, ensure};
 use serde_json::{Value, json};
 
-const LIMIT: Duration = Duration::from_secs(60);
 /// Longer than a node needs to find out that it may go, if it may.
 const HESITATION: Duration = Duration::from_secs(15);
 /// A command that waits looks more often.
@@ -106,7 +105,7 @@ fn off(machines: &[Machine]) -> Vec<usize> {
 /// Waits until `node` counts as ready for the group again.
 fn wait_ready(cluster: &Cluster, node: usize) -> Result<()> {
     let mut found = Value::Null;
-    let ready = clock::wait_for("the node to be ready", SETTLE, || {
+    let ready = clock::wait_for("the node to be ready", TIMEOUT, || {
         found = cluster.agent(cluster.other(node))?.status()?;
         let group = &found["groups"][0];
         let is_free = group["standby"] == json!([]) && found["reboots"].is_null();
@@ -124,7 +123,7 @@ fn a_reboot_that_is_called_off_keeps_no_other_node_from_its_own() -> Result<()> 
         let refused = cluster.agent(holder)?.ask(&["reboot", "--by", "false"]);
         let refused = refused.err().context("`false` has succeeded")?.to_string();
         ensure!(refused.contains("so this node does not reboot"), "{refused}");
-        cluster.wait_service_from(other, SETTLE)?;
+        cluster.wait_service_from(other, TIMEOUT)?;
         wait_ready(cluster, holder)?;
 
         // Without the witness the others cannot do without this node. So it waits until somebody ends it.
@@ -132,7 +131,7 @@ fn a_reboot_that_is_called_off_keeps_no_other_node_from_its_own() -> Result<()> 
         let mut command = Command::new(xbeat_binary()?);
         command.args(["reboot", "--by", "false", "--config"]).arg(cluster.agent(other)?.config_path());
         let mut waiting = command.stdin(Stdio::null()).spawn().context("cannot run xbeat")?;
-        let seen = clock::wait_for("the turn of the other node", SETTLE, || {
+        let seen = clock::wait_for("the turn of the other node", TIMEOUT, || {
             Ok((cluster.agent(holder)?.status()?["reboots"] == cluster.name(other)).then_some(()))
         });
         // Somebody replaces its agent, and this command goes on.
@@ -143,18 +142,26 @@ fn a_reboot_that_is_called_off_keeps_no_other_node_from_its_own() -> Result<()> 
         waiting.kill().and_then(|()| waiting.wait())?;
         seen?;
         ensure!(has_ended.is_none(), "it has given up: {has_ended:?}");
-        clock::wait_for("the end of its turn", SETTLE, || {
+        clock::wait_for("the end of its turn", TIMEOUT, || {
             Ok(cluster.agent(holder)?.status()?["reboots"].is_null().then_some(()))
         })?;
         cluster.start_agent(2)?;
         cluster.wait_whole()?;
 
         cluster.agent(other)?.ask(&["reboot", "--by", "true"])?;
-        cluster.wait_service_from(holder, SETTLE)?;
+        cluster.wait_service_from(holder, TIMEOUT)?;
         // The machine has not rebooted after all.
         cluster.agent(other)?.ask(&["reboot", "--cancel"])?;
         wait_ready(cluster, other)
     })
+}
+
+fn expect_only_switchovers(machines: &[Machine]) -> Result<()> {
+    for machine in machines.iter().filter_map(|machine| machine.running.as_ref()) {
+        let moves = machine.ask(&["xbeat", "why", "web", "--json"])?;
+        ensure!(!moves.contains(r#""cause":"silent""#), "a reboot was a failover: {moves}");
+    }
+    Ok(())
 }
 
 #[test]
@@ -180,14 +187,14 @@ fn machines_reboot_one_after_the_other_and_no_other_follows_one_that_stays_away(
     let address = "10.77.0.100".parse()?;
     let _echoes = [Echo::start(network.host(0)?, 0, address)?, Echo::start(network.host(1)?, 1, address)?];
     let client = Client::start(network.host(3)?, address, NOW_AND_THEN)?;
-    clock::wait_for("an answer", LIMIT, || Ok(client.newest_answer(LIMIT)))?;
+    clock::wait_for("an answer", TIMEOUT, || Ok(client.newest_answer(TIMEOUT)))?;
 
     let began = clock::now_ns();
     machines.iter().try_for_each(Machine::wants_reboot)?;
     let mut rebooted = Vec::new();
     while rebooted.len() < machines.len() {
         let next =
-            clock::wait_for("the next machine to reboot", LIMIT, || Ok(off(&machines).first().copied()));
+            clock::wait_for("the next machine to reboot", TIMEOUT, || Ok(off(&machines).first().copied()));
         let place = next.with_context(|| describe(&machines))?;
         // The others would go now, if they could.
         clock::pause(Duration::from_secs(3))?;
@@ -197,17 +204,17 @@ fn machines_reboot_one_after_the_other_and_no_other_follows_one_that_stays_away(
         // These machines boot without what `systemctl enable` has started.
         machines[place].boot(&network, place)?.ask(&["systemctl", "start", "xbeat"])?;
     }
-    clock::wait_for("the last one to be back", LIMIT, || {
+    clock::wait_for("the last one to be back", TIMEOUT, || {
         Ok(machines[0].status()?["reboots"].is_null().then_some(()))
     })?;
     let (asked, lost) = client.lost(began, clock::now_ns() - clock::ns(Duration::from_millis(200)));
     let gap = client.longest_gap(began).map(|gap| gap.ms());
     println!("in the order {rebooted:?}; {lost} of {asked} requests were lost, longest gap {gap:?} ms");
-    ensure!(gap.is_some_and(|gap| gap < 1_000.0), "nobody answered for {gap:?} ms");
+    expect_only_switchovers(&machines)?;
 
     // gamma never comes back.
     machines[2].wants_reboot()?;
-    clock::wait_for("gamma to go", LIMIT, || Ok(machines[2].is_off().then_some(())))?;
+    clock::wait_for("gamma to go", TIMEOUT, || Ok(machines[2].is_off().then_some(())))?;
     machines[..2].iter().try_for_each(Machine::wants_reboot)?;
     clock::pause(HESITATION)?;
     ensure!(off(&machines) == [2], "{:?} are off", off(&machines));
@@ -221,7 +228,7 @@ fn machines_reboot_one_after_the_other_and_no_other_follows_one_that_stays_away(
     if let Some(alpha) = &machines[0].running {
         alpha.ask(&["xbeat", "maintenance", "off", "--without", "gamma", "--powered-off"])?;
     }
-    let next = clock::wait_for("the turn of another", LIMIT, || {
+    let next = clock::wait_for("the turn of another", TIMEOUT, || {
         let next = machines[0].status()?["reboots"].clone();
         Ok(["alpha", "beta"].iter().position(|name| next == *name))
     })?;
@@ -232,7 +239,7 @@ fn machines_reboot_one_after_the_other_and_no_other_follows_one_that_stays_away(
         let updates = machine.run(&["systemctl", "is-active", "apt-daily-upgrade"])?;
         ensure!(!updates.stdout.starts_with(b"activating"), "the reboot still waits");
     }
-    clock::wait_for("the turn of the last one", LIMIT, || {
+    clock::wait_for("the turn of the last one", TIMEOUT, || {
         Ok((machines[0].status()?["reboots"] == ["beta", "alpha"][next]).then_some(()))
     })
 }

@@ -1,79 +1,11 @@
 //! A Redis pair whose machines and servers die, and are moved.
 
-use std::time::Duration;
-
+use agent_tests::lab::TIMEOUT;
 use agent_tests::lab::clock;
-use agent_tests::lab::postgresql::{GROUP, NODES, PATIENCE, SERVERS};
+use agent_tests::lab::postgresql::{GROUP, NODES, SERVERS};
 use agent_tests::lab::redis::{Cluster, Writer, expect_keys};
 use agent_tests::privileged;
 use anyhow::{Context as _, Result, ensure};
-
-const WRITE: Duration = Duration::from_secs(1);
-
-#[test]
-fn a_replica_takes_over_with_the_data_whatever_ends_the_primary() -> Result<()> {
-    if privileged::skip() {
-        return Ok(());
-    }
-    let mut cluster = Cluster::start()?;
-    let own = &cluster.group(1)?["databases"][0]["nodes"][1];
-    ensure!(own["state"] == "follows", "a healthy replica says of itself: {own}");
-    let writer = Writer::start(&cluster.machines)?;
-
-    // A planned move loses nothing.
-    for node in [1, 0] {
-        let from_ns = clock::now_ns();
-        cluster.machines.get(node)?.ask(&["xbeat", "takeover", GROUP])?;
-        writer.wait_written()?;
-        println!("moved to {}: away for {:?}", NODES[node], writer.pause(from_ns));
-        cluster.wait_whole(Some(node))?;
-        expect_keys(&cluster, &writer, node, u64::MAX)?;
-    }
-
-    // Somebody restarts a server that saves nothing.
-    let restart = "redis-cli config set save ''; systemctl restart redis-server";
-    let from_ns = clock::now_ns();
-    cluster.machines.get(0)?.ask(&["sh", "-ec", restart])?;
-    writer.wait_written()?;
-    println!("the server was restarted: away for {:?}", writer.pause(from_ns));
-    let holder = cluster.wait_whole(None)?;
-    expect_keys(&cluster, &writer, holder, from_ns - 100_000_000)?;
-
-    cluster.machines.get(0)?.ask(&["xbeat", "cleanup", GROUP])?;
-    cluster.machines.get(0)?.ask(&["xbeat", "takeover", GROUP])?;
-    cluster.wait_whole(Some(0))?;
-
-    // The server dies. Started again, it would have what it saved long ago.
-    let fault_ns = clock::now_ns();
-    cluster.machines.get(0)?.ask(&["systemctl", "kill", "-s", "KILL", "redis-server"])?;
-    writer.wait_written()?;
-    println!("the server was killed: away for {:?}", writer.pause(fault_ns));
-    cluster.wait_whole(Some(1))?;
-    expect_keys(&cluster, &writer, 1, fault_ns - 100_000_000)?;
-
-    // The machine dies, and returns.
-    clock::pause(WRITE)?;
-    let fault_ns = cluster.machines.cut_power(1)?;
-    writer.wait_written()?;
-    println!("beta died: away for {:?}", writer.pause(fault_ns));
-    expect_keys(&cluster, &writer, 0, fault_ns - 100_000_000)?;
-    cluster.machines.boot(1)?;
-    cluster.machines.get(1)?.ask(&["systemctl", "start", "redis-server", "xbeat"])?;
-    cluster.wait_whole(Some(0))?;
-    expect_keys(&cluster, &writer, 1, clock::now_ns() - 1_000_000_000)?;
-
-    // Both lose their power, and have only what they have saved.
-    for node in SERVERS {
-        cluster.machines.get(node)?.ask(&["redis-cli", "save"])?;
-        cluster.machines.cut_power(node)?;
-    }
-    for node in SERVERS {
-        cluster.machines.boot(node)?;
-        cluster.machines.get(node)?.ask(&["systemctl", "start", "xbeat"])?;
-    }
-    let holder = cluster.wait_whole(None)?;
-    expect_keys(&cluster, &writer, holder, fault_ns - 100_000_000)
-}
 
 /// A Redis that could not save its data refuses all writes from then on.
 #[test]
@@ -88,18 +20,14 @@ fn the_group_leaves_a_server_that_refuses_writes() -> Result<()> {
     let fault_ns = clock::now_ns();
     // Redis writes a new file, and cannot give it the name of a directory.
     alpha.ask(&["sh", "-ec", "cd /var/lib/redis; rm -f dump.rdb; mkdir dump.rdb; redis-cli bgsave"])?;
-    clock::wait_for(
-        "beta to serve",
-        PATIENCE,
-        || Ok((cluster.group(1)?["state"] == "serving").then_some(())),
-    )
-    .with_context(|| cluster.describe())?;
+    clock::wait_for("beta to serve", TIMEOUT, || Ok((cluster.group(1)?["state"] == "serving").then_some(())))
+        .with_context(|| cluster.describe())?;
     writer.wait_written()?;
     println!("the next key after {:?}", writer.pause(fault_ns));
 
     // As a replica that cannot save, Redis 7 ends itself at the first write. Older ones go on.
     cluster.ask(0, "systemctl kill -s KILL redis-server || true")?;
-    clock::wait_for("alpha to say that its server does not start", PATIENCE, || {
+    clock::wait_for("alpha to say that its server does not start", TIMEOUT, || {
         let obstacle = cluster.group(0)?["databases"][0]["nodes"][0]["obstacle"].to_string();
         Ok((obstacle.contains("does not start") && obstacle.contains("journalctl")).then_some(()))
     })
@@ -120,7 +48,7 @@ fn data_that_the_group_never_had_are_not_replaced() -> Result<()> {
     let beta = cluster.machines.get(1)?;
     let strange = "systemctl stop xbeat xbeat-executor; systemctl start redis-server; redis-cli replicaof no one; rm /var/lib/redis/xbeat; redis-cli set own 1; redis-cli replicaof 10.77.0.9 6379; systemctl start xbeat";
     beta.ask(&["sh", "-ec", strange])?;
-    clock::wait_for("beta to ask what to do", PATIENCE, || {
+    clock::wait_for("beta to ask what to do", TIMEOUT, || {
         let obstacle = cluster.group(1)?["databases"][0]["nodes"][1]["obstacle"].to_string();
         Ok(obstacle.contains("FLUSHALL").then_some(()))
     })
@@ -128,4 +56,78 @@ fn data_that_the_group_never_had_are_not_replaced() -> Result<()> {
     ensure!(cluster.keys(1)?.contains("own"));
     beta.ask(&["sh", "-ec", "redis-cli replicaof no one; redis-cli flushall"])?;
     cluster.wait_whole(Some(0)).map(drop)
+}
+
+/// The test of this file that the default tier runs.
+mod smoke {
+    use super::*;
+
+    #[test]
+    fn a_replica_takes_over_with_the_data_whatever_ends_the_primary() -> Result<()> {
+        if privileged::skip() {
+            return Ok(());
+        }
+        let mut cluster = Cluster::start()?;
+        let own = &cluster.group(1)?["databases"][0]["nodes"][1];
+        ensure!(own["state"] == "follows", "a healthy replica says of itself: {own}");
+        let writer = Writer::start(&cluster.machines)?;
+
+        // A planned move loses nothing.
+        for node in [1, 0] {
+            writer.speed_up()?;
+            let from_ns = clock::now_ns();
+            cluster.machines.get(node)?.ask(&["xbeat", "takeover", GROUP])?;
+            writer.wait_written()?;
+            println!("moved to {}: away for {:?}", NODES[node], writer.pause(from_ns));
+            cluster.wait_whole(Some(node))?;
+            expect_keys(&cluster, &writer, node, u64::MAX)?;
+        }
+
+        // Somebody restarts a server that saves nothing.
+        let restart = "redis-cli config set save ''; systemctl restart redis-server";
+        writer.speed_up()?;
+        let from_ns = cluster.wait_replicated(0)?;
+        cluster.machines.get(0)?.ask(&["sh", "-ec", restart])?;
+        writer.wait_written()?;
+        println!("the server was restarted: away for {:?}", writer.pause(from_ns));
+        let holder = cluster.wait_whole(None)?;
+        expect_keys(&cluster, &writer, holder, from_ns)?;
+
+        cluster.machines.get(0)?.ask(&["xbeat", "cleanup", GROUP])?;
+        cluster.machines.get(0)?.ask(&["xbeat", "takeover", GROUP])?;
+        cluster.wait_whole(Some(0))?;
+
+        // The server dies. Started again, it would have what it saved long ago.
+        writer.speed_up()?;
+        let fault_ns = cluster.wait_replicated(0)?;
+        cluster.machines.get(0)?.ask(&["systemctl", "kill", "-s", "KILL", "redis-server"])?;
+        writer.wait_written()?;
+        println!("the server was killed: away for {:?}", writer.pause(fault_ns));
+        cluster.wait_whole(Some(1))?;
+        expect_keys(&cluster, &writer, 1, fault_ns)?;
+
+        // The machine dies, and returns.
+        writer.speed_up()?;
+        let fault_ns = cluster.wait_replicated(1)?;
+        cluster.machines.cut_power(1)?;
+        writer.wait_written()?;
+        println!("beta died: away for {:?}", writer.pause(fault_ns));
+        expect_keys(&cluster, &writer, 0, fault_ns)?;
+        cluster.machines.boot(1)?;
+        cluster.machines.get(1)?.ask(&["systemctl", "start", "redis-server", "xbeat"])?;
+        cluster.wait_whole(Some(0))?;
+        expect_keys(&cluster, &writer, 1, cluster.wait_replicated(0)?)?;
+
+        // Both lose their power, and have only what they have saved.
+        for node in SERVERS {
+            cluster.machines.get(node)?.ask(&["redis-cli", "save"])?;
+            cluster.machines.cut_power(node)?;
+        }
+        for node in SERVERS {
+            cluster.machines.boot(node)?;
+            cluster.machines.get(node)?.ask(&["systemctl", "start", "xbeat"])?;
+        }
+        let holder = cluster.wait_whole(None)?;
+        expect_keys(&cluster, &writer, holder, fault_ns)
+    }
 }

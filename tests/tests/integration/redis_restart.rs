@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use agent_tests::lab::TIMEOUT;
 use agent_tests::lab::clock;
-use agent_tests::lab::postgresql::{PATIENCE, SERVERS};
+use agent_tests::lab::postgresql::SERVERS;
 use agent_tests::lab::redis::{Cluster, Writer, expect_keys};
 use agent_tests::privileged;
 use anyhow::{Context as _, Result, ensure};
@@ -16,8 +17,6 @@ echo 'repl-diskless-sync no' >>/etc/redis/redis.conf
 mount --bind /etc/redis/redis.conf /etc/redis/redis.conf
 mount -o remount,bind,ro /etc/redis/redis.conf";
 const KILL: &str = "systemctl kill -s KILL redis-server";
-/// Of what was acknowledged just before its server died, a replica may lack the last.
-const UNSENT_NS: u64 = 100_000_000;
 /// A server that says nothing is given up before that.
 const GIVEN_UP: Duration = Duration::from_secs(15);
 
@@ -35,7 +34,7 @@ systemctl start redis-server
 redis-cli set own 1
 systemctl start xbeat";
     cluster.ask(1, installed_anew)?;
-    clock::wait_for("beta to ask what to do, and alpha to know that it lacks the data", PATIENCE, || {
+    clock::wait_for("beta to ask what to do, and alpha to know that it lacks the data", TIMEOUT, || {
         let obstacle = cluster.group(1)?["databases"][0]["nodes"][1]["obstacle"].to_string();
         Ok((obstacle.contains("FLUSHALL") && !cluster.group(0)?["reserved"].is_null()).then_some(()))
     })
@@ -43,7 +42,7 @@ systemctl start xbeat";
 
     let before = cluster.ask(0, "redis-cli save >&2; redis-cli info server | grep run_id")?;
     cluster.ask(0, KILL)?;
-    let keys = clock::wait_for("alpha to serve again", PATIENCE, || {
+    let keys = clock::wait_for("alpha to serve again", TIMEOUT, || {
         let info = cluster.ask(0, "redis-cli info || true")?;
         let leads_anew = info.contains("role:master") && !info.contains(&before);
         if !leads_anew || cluster.group(0)?["state"] != "serving" {
@@ -66,12 +65,13 @@ fn a_configuration_that_cannot_be_written_costs_no_data() -> Result<()> {
     let writer = Writer::start(&cluster.machines)?;
     for fault in [KILL, "redis-cli config set save ''; systemctl restart redis-server"] {
         let holder = cluster.wait_whole(None)?;
-        let fault_ns = clock::now_ns();
+        writer.speed_up()?;
+        let fault_ns = cluster.wait_replicated(holder)?;
         cluster.ask(holder, fault)?;
         writer.wait_written().with_context(|| cluster.describe())?;
         println!("{fault}: away for {:?}", writer.pause(fault_ns));
         let holder = cluster.wait_whole(None)?;
-        expect_keys(&cluster, &writer, holder, fault_ns - UNSENT_NS).with_context(|| cluster.describe())?;
+        expect_keys(&cluster, &writer, holder, fault_ns).with_context(|| cluster.describe())?;
     }
     for node in SERVERS {
         let obstacle = cluster.group(node)?["databases"][0]["nodes"][node]["obstacle"].to_string();
@@ -93,11 +93,12 @@ fn the_node_with_the_newest_data_serves_although_its_server_died_before() -> Res
     let writer = Writer::start(&cluster.machines)?;
     for _ in 0..3 {
         let holder = cluster.wait_whole(None)?;
-        let fault_ns = clock::now_ns();
+        writer.speed_up()?;
+        let fault_ns = cluster.wait_replicated(holder)?;
         cluster.ask(holder, KILL)?;
         writer.wait_written().with_context(|| cluster.describe())?;
         println!("away for {:?}", writer.pause(fault_ns));
-        expect_keys(&cluster, &writer, 1 - holder, fault_ns - UNSENT_NS)?;
+        expect_keys(&cluster, &writer, 1 - holder, fault_ns)?;
     }
     Ok(())
 }

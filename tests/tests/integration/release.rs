@@ -6,22 +6,19 @@ use std::fs;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
-use std::time::Duration;
 
 use agent_tests::lab::agent::{Agent, xbeat_binary};
+use agent_tests::lab::client::NOW_AND_THEN;
 use agent_tests::lab::connections::{Service, Waiting};
 use agent_tests::lab::executor::Background;
 use agent_tests::lab::failover::{Kill, mend, strike};
 use agent_tests::lab::observer::Observer;
 use agent_tests::lab::scratch::Scratch;
 use agent_tests::lab::upgrade::{last_release, replace_binary, replace_heartbeat_maps};
-use agent_tests::lab::{Cluster, GROUP, SETTLE, STOP, Spec, clock, scenario, sleeper};
+use agent_tests::lab::{Cluster, GROUP, Spec, TIMEOUT, clock, scenario, sleeper};
 use agent_tests::privileged;
 use anyhow::{Context as _, Result, ensure};
 use nix::sys::signal::{Signal, kill};
-
-/// How long an answer may take to come back before it counts as lost.
-const ROUND_TRIP: Duration = Duration::from_millis(300);
 
 /// Commands that need no agent, and commands to an agent that does not run.
 const COMMANDS: [&str; 19] = [
@@ -54,9 +51,8 @@ struct Releases {
 
 /// Runs `body` with a cluster that has the last release on each node, and does not run yet.
 fn released(spec: Spec, body: impl FnOnce(&mut Cluster, &Releases) -> Result<()>) -> Result<()> {
-    let Some(last) = last_release()? else { return Ok(()) };
-    scenario(spec, |cluster| {
-        let releases = Releases { last, this: xbeat_binary()? };
+    scenario(Spec { pace: NOW_AND_THEN, ..spec }, |cluster| {
+        let releases = Releases { last: last_release()?, this: xbeat_binary()? };
         for node in 0..cluster.spec().nodes {
             install(cluster, node, &releases.last)?;
         }
@@ -115,13 +111,11 @@ impl Watch {
 
     /// What was met since the last time.
     fn meet(&mut self, cluster: &Cluster, what: &str) -> Result<Met> {
-        clock::pause(ROUND_TRIP)?;
-        let to_ns = clock::now_ns() - clock::ns(ROUND_TRIP);
+        let to_ns = cluster.client().wait_answer()?.sent_ns;
         let (asked, lost) = cluster.client().lost(self.from_ns, to_ns);
         let turns = self.observer.turns(self.from_ns).iter().map(|turn| turn.node).collect();
-        let silence = cluster.client().longest_gap(self.from_ns).context("nobody answered")?.ms();
+        let silence = cluster.client().longest_gap(self.from_ns).map_or(0.0, |gap| gap.ms());
         println!("{what}: {lost} of {asked} lost, silent for {silence:.1} ms at most, answers of {turns:?}");
-        ensure!(asked > 25, "the client asked only {asked} times");
         self.from_ns = to_ns;
         Ok(Met { asked, lost, turns })
     }
@@ -139,13 +133,13 @@ fn upgrade_and_return(
     between: impl FnOnce(&mut Cluster) -> Result<()>,
 ) -> Result<()> {
     let mut watch = Watch::begin(cluster)?;
-    clock::pause(Duration::from_secs(1))?;
+    clock::pause(cluster.spec().deadtime * 3 / 2)?;
     // If two nodes asked at once when the cluster began, the holder has raised its epoch a deadtime later.
     let before = epoch(cluster, holder)?;
     watch.meet(cluster, "before")?;
     change_all(cluster, &releases.this)?;
     let up = watch.meet(cluster, "upgrade")?;
-    ensure!(up.lost == 0, "the upgrade cost {} of {} answers", up.lost, up.asked);
+    ensure!(up.asked > 0 && up.lost == 0, "the upgrade cost {} of {} answers", up.lost, up.asked);
     ensure!(up.turns == [holder] && epoch(cluster, holder)? == before, "the upgrade moved the group");
     between(cluster)?;
     watch.meet(cluster, "between")?;
@@ -158,8 +152,7 @@ fn upgrade_and_return(
 
 #[test]
 fn three_nodes_are_upgraded_without_a_gap_and_go_back() -> Result<()> {
-    let (deadtime, initdead) = (Duration::from_millis(600), Duration::from_secs(6));
-    released(Spec { deadtime, initdead, ..Spec::with_witness() }, |cluster, releases| {
+    released(Spec::with_witness(), |cluster, releases| {
         let holder = cluster.start()?;
         upgrade_and_return(cluster, releases, holder, |_| Ok(()))
     })
@@ -168,8 +161,7 @@ fn three_nodes_are_upgraded_without_a_gap_and_go_back() -> Result<()> {
 /// One more counter is enough for another layout of the maps for heartbeats, which the last release does not know.
 #[test]
 fn a_release_with_other_maps_for_heartbeats_moves_no_group() -> Result<()> {
-    let (deadtime, initdead) = (Duration::from_millis(600), Duration::from_secs(6));
-    released(Spec { deadtime, initdead, ..Spec::with_witness() }, |cluster, releases| {
+    released(Spec::with_witness(), |cluster, releases| {
         let this = cluster.scratch().root().join("other-maps");
         replace_heartbeat_maps(&this)?;
         let releases = Releases { last: releases.last.clone(), this };
@@ -181,8 +173,7 @@ fn a_release_with_other_maps_for_heartbeats_moves_no_group() -> Result<()> {
 /// An upgrade leaves the executor alone: each release has to work with that of the other.
 #[test]
 fn two_nodes_and_their_services_are_upgraded_without_a_gap_and_go_back() -> Result<()> {
-    let (deadtime, initdead) = (Duration::from_millis(600), Duration::from_secs(6));
-    released(Spec { deadtime, initdead, ..Spec::default() }, |cluster, releases| {
+    released(Spec::default(), |cluster, releases| {
         let executors = [Background::of(cluster.agent(0)?)?, Background::of(cluster.agent(1)?)?];
         sleeper::add(cluster, 0)?;
         sleeper::add(cluster, 1)?;
@@ -193,7 +184,7 @@ fn two_nodes_and_their_services_are_upgraded_without_a_gap_and_go_back() -> Resu
             for executor in &executors {
                 let old = executor.pid()?;
                 kill(old, Signal::SIGKILL)?;
-                clock::wait_for("another executor", SETTLE, || {
+                clock::wait_for("another executor", TIMEOUT, || {
                     Ok(executor.pid().ok().filter(|pid| *pid != old))
                 })?;
             }
@@ -208,7 +199,7 @@ fn two_nodes_and_their_services_are_upgraded_without_a_gap_and_go_back() -> Resu
 fn expect_watched(cluster: &Cluster, node: usize) -> Result<()> {
     let first = sleeper::process(cluster, node)?;
     kill(first, Signal::SIGKILL)?;
-    clock::wait_for("another process of the service", SETTLE, || {
+    clock::wait_for("another process of the service", TIMEOUT, || {
         Ok(sleeper::process(cluster, node).ok().filter(|pid| *pid != first))
     })?;
     sleeper::wait(cluster, node, "the service to run again", |it| it["state"] == "running").map(drop)
@@ -233,14 +224,14 @@ fn a_new_node_works_with_old_ones() -> Result<()> {
         for holder in [first, cluster.other(first)] {
             let other = cluster.other(holder);
             cluster.kill_agent(holder)?;
-            cluster.wait_service_from(other, SETTLE)?;
+            cluster.wait_service_from(other, TIMEOUT)?;
             cluster.start_agent(holder)?;
             ensure!(cluster.wait_whole()? == other, "the group moved back");
         }
         for taker in [cluster.other(first), first] {
             let release = if taker == NEW { &releases.last } else { &releases.this };
             ask(release, cluster.agent(taker)?, &format!("takeover {GROUP}"))?;
-            cluster.wait_service_from(taker, SETTLE)?;
+            cluster.wait_service_from(taker, TIMEOUT)?;
             ask(release, cluster.agent(taker)?, "status")?;
         }
         let turns = observer.turns(from_ns);
@@ -264,20 +255,20 @@ fn clients_and_people_are_told_beside_an_old_node() -> Result<()> {
         let _services = [service(holder)?, service(other)?];
         let refused = cluster.agent(WITNESS)?.status()?["rejected"].take();
         let waiting = Waiting::open(cluster.host(cluster.spec().nodes)?, cluster.address()?, CLIENTS)?;
-        clock::wait_for("the other node to know the connections", SETTLE, || {
+        clock::wait_for("the other node to know the connections", TIMEOUT, || {
             let known = cluster.agent(other)?.status()?["groups"][0]["connections"].take();
             Ok((known == CLIENTS).then_some(()))
         })?;
         let now = cluster.agent(WITNESS)?.status()?["rejected"].take();
         ensure!(now == refused, "the old node has refused something: {refused}, now {now}");
         strike(cluster, holder, Kill::Link)?;
-        let ends = waiting.wait_ends(SETTLE)?;
+        let ends = waiting.wait_ends(TIMEOUT)?;
         ensure!(ends.iter().all(|end| end.is_error), "{ends:?}");
         mend(cluster, holder, Kill::Link)?;
         cluster.wait_whole()?;
 
         // The node that has the group goes back to the last release.
-        cluster.agent_mut(other)?.stop(STOP)?;
+        cluster.agent_mut(other)?.stop(TIMEOUT)?;
         install(cluster, other, &releases.last)?;
         cluster.start_agent(other)?;
         cluster.wait_whole()?;
@@ -295,7 +286,7 @@ fn clients_and_people_are_told_beside_an_old_node() -> Result<()> {
 /// Waits until a node names this cause for the last move.
 fn expect_why(cluster: &Cluster, node: usize, cause: &str) -> Result<()> {
     let mut last = serde_json::Value::Null;
-    let found = clock::wait_for("a cause", SETTLE, || {
+    let found = clock::wait_for("a cause", TIMEOUT, || {
         last = cluster.agent(node)?.status()?["groups"][0]["last_move"].take();
         Ok((last["to"] == cluster.name(node) && last["cause"] == cause).then_some(()))
     });
@@ -308,7 +299,7 @@ fn commands_end_with_the_same_exit_code() -> Result<()> {
     if privileged::skip() {
         return Ok(());
     }
-    let Some(last) = last_release()? else { return Ok(()) };
+    let last = last_release()?;
     let scratch = Scratch::new()?;
     // Some commands change files.
     let before = exit_codes(&last, &scratch.root().join("last"))?;

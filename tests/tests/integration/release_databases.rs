@@ -5,22 +5,21 @@ use std::net::Ipv4Addr;
 use std::path::Path;
 use std::time::Duration;
 
+use agent_tests::lab::agent::xbeat_binary;
 use agent_tests::lab::connections::{Asking, Service};
-use agent_tests::lab::postgresql::{ADDRESS, Databases, PATIENCE, SERVERS, Settings, Writers, numbers};
+use agent_tests::lab::postgresql::{ADDRESS, Databases, Settings, Writers, numbers};
 use agent_tests::lab::upgrade::{last_release, replace_binary};
-use agent_tests::lab::{clock, installation, redis};
+use agent_tests::lab::{TIMEOUT, clock, redis};
 use agent_tests::privileged;
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 
 const PATIENT: Settings = Settings { synchronous: true, keepalive_ms: 50, deadtime_ms: 1000 };
-/// The address of [`redis::GROUP_BESIDE`].
+/// The address of the group that [`redis::add_beside`] adds.
 const CACHE: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 110);
 /// Each look starts programs.
 const LOOK: Duration = Duration::from_millis(200);
 const ASK_EVERY: Duration = Duration::from_millis(5);
-/// How long clients work between two upgrades.
-const WORK: Duration = Duration::from_secs(1);
 
 /// Clients of both databases, and of a service beside them.
 struct Clients {
@@ -46,8 +45,9 @@ impl Clients {
     }
 
     fn work(&self) -> Result<()> {
-        clock::pause(WORK)?;
-        self.rows.wait_written(PATIENCE)?;
+        self.rows.speed_up()?;
+        self.keys.speed_up()?;
+        self.rows.wait_written(TIMEOUT)?;
         self.keys.wait_written()
     }
 
@@ -74,23 +74,8 @@ fn wait_whole(pair: &Databases) -> Result<()> {
         let follows = group["databases"][0]["nodes"][1]["state"] == "follows";
         follows && group["state"] == "serving" && group["reserved"].is_null()
     };
-    clock::wait_every(LOOK, "a Redis that follows alpha", PATIENCE, || {
+    clock::wait_every(LOOK, "a Redis that follows alpha", TIMEOUT, || {
         Ok(pair.groups(0)?.get(1).is_some_and(is_whole).then_some(()))
-    })
-    .with_context(|| pair.describe())
-}
-
-/// Has alpha serve the Redis. Which node takes a new group first depends on when each of them has read the file.
-fn give_redis_to_alpha(pair: &Databases) -> Result<()> {
-    let alpha = pair.machines.get(0)?;
-    clock::wait_every(LOOK, "a Redis on alpha", PATIENCE, || {
-        let groups = pair.groups(0)?;
-        let state = groups.get(1).and_then(|group| group["state"].as_str());
-        if state == Some("standby") {
-            // The agent refuses the takeover until alpha has the data.
-            let _ = alpha.ask(&["xbeat", "takeover", "cache"]);
-        }
-        Ok((state == Some("serving")).then_some(()))
     })
     .with_context(|| pair.describe())
 }
@@ -109,14 +94,14 @@ fn change_all(pair: &Databases, release: &Path) -> Result<()> {
 fn upgrade_and_return(pair: &Databases, last: &Path) -> Result<()> {
     pair.join_with(last)?;
     pair.wait_whole()?;
-    SERVERS.iter().try_for_each(|node| redis::open(pair.machines.get(*node)?))?;
-    pair.add(redis::GROUP_BESIDE)?;
-    give_redis_to_alpha(pair)?;
+    redis::add_beside(pair, "")?;
     wait_whole(pair)?;
     let clients = Clients::start(pair)?;
     let epoch = pair.group(0)?["epoch"].clone();
-    for release in [&installation::binary()?, last] {
+    for release in [&xbeat_binary()?, last] {
         let from_ns = clock::now_ns();
+        clients.rows.speed_up()?;
+        clients.keys.speed_up()?;
         change_all(pair, release)?;
         clients.work()?;
         println!("{}: a commit waited for {:?} at most", release.display(), clients.rows.pause(from_ns));
@@ -131,7 +116,7 @@ fn two_nodes_and_a_witness_are_upgraded_and_return_and_lose_nothing() -> Result<
     if privileged::skip() {
         return Ok(());
     }
-    let Some(last) = last_release()? else { return Ok(()) };
+    let last = last_release()?;
     upgrade_and_return(&Databases::single(PATIENT, 2)?, &last)
 }
 
@@ -140,7 +125,7 @@ fn two_nodes_alone_are_upgraded_and_return_and_lose_nothing() -> Result<()> {
     if privileged::skip() {
         return Ok(());
     }
-    let Some(last) = last_release()? else { return Ok(()) };
+    let last = last_release()?;
     // `synchronous` needs a third vote.
     let settings = Settings { synchronous: false, ..PATIENT };
     upgrade_and_return(&Databases::single(settings, 2)?.without_witness(), &last)

@@ -3,10 +3,9 @@
 use std::fs;
 use std::time::Duration;
 
-use agent_tests::lab::client::Answer;
 use agent_tests::lab::executor::Background;
 use agent_tests::lab::upgrade::{copy_binary, replace_binary};
-use agent_tests::lab::{Cluster, GROUP, SETTLE, Spec, clock, scenario, sleeper};
+use agent_tests::lab::{Cluster, GROUP, Spec, TIMEOUT, clock, scenario, sleeper};
 use anyhow::{Context as _, Result, ensure};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
@@ -33,7 +32,7 @@ fn hang_at_restart(cluster: &mut Cluster) -> Result<()> {
 }
 
 fn wait_status(cluster: &Cluster, what: &str, fits: impl Fn(&Value) -> bool) -> Result<Value> {
-    clock::wait_for(what, SETTLE, || Ok(Some(cluster.agent(0)?.status()?).filter(&fits)))
+    clock::wait_for(what, TIMEOUT, || Ok(Some(cluster.agent(0)?.status()?).filter(&fits)))
 }
 
 /// `gamma` had the same file until now. So it has yet to say what is in its own, and `alpha` takes its address up only then. By then the service has
@@ -66,13 +65,13 @@ fn a_group_whose_first_service_does_not_start_is_not_served_and_says_so() -> Res
             status["alarms"].as_array().is_some_and(|alarms| alarms.contains(&alarm))
         })?;
         ensure!(status["groups"][0]["state"] == "starting", "{status}");
-        clock::wait_for("clients to get no answer", SETTLE, || {
+        clock::wait_for("clients to get no answer", TIMEOUT, || {
             Ok(cluster.expect_service_from(0).is_err().then_some(()))
         })?;
 
         replace_binary(&script, sleeper::SCRIPT.as_bytes())?;
         cluster.agent(0)?.ask(&["cleanup", "web"])?;
-        cluster.wait_service_from(0, SETTLE)?;
+        cluster.wait_service_from(0, TIMEOUT)?;
         wait_status(cluster, "no alarm", |status| status["alarms"] == json!([]))?;
         Ok(())
     })
@@ -128,7 +127,7 @@ fn a_reload_that_waits_says_what_is_worse() -> Result<()> {
         let refused = refused.err().context("nothing is worse")?.to_string();
         let expected = format!("{} could not serve {GROUP} any more", cluster.name(holder));
         ensure!(refused.contains(&expected) && refused.contains("no such file"), "{refused}");
-        cluster.expect_service_from(cluster.other(holder))
+        cluster.wait_service_from(cluster.other(holder), TIMEOUT)
     })
 }
 
@@ -141,10 +140,12 @@ fn a_reload_moves_a_group_away_and_takes_it_back() -> Result<()> {
             cluster.edit_config(node, |text| text.replace("[control]", second))?;
         }
         let (first, holder) = (cluster.start()?, 0);
+        // Not `start_on`: the test shows that the group comes back without `takeover`.
         if first != holder {
             cluster.agent(first)?.ask(&["standby", GROUP])?;
+            cluster.wait_service_from(holder, TIMEOUT)?;
         }
-        let began = clock::now_ns();
+        let (events, began) = (cluster.events(cluster.other(holder))?, clock::now_ns());
         cluster.edit_config(holder, |text| text.replace(second, "[control]"))?;
         let refused = cluster.agent(holder)?.ask(&["reload"]).err().context("the address is served")?;
         ensure!(refused.to_string().contains("xbeat reload --move"), "{refused}");
@@ -157,12 +158,12 @@ fn a_reload_moves_a_group_away_and_takes_it_back() -> Result<()> {
         let group = &status["groups"][0];
         ensure!(group["owner"] == cluster.name(holder) && group["taken_over"] == false, "{group}");
         ensure!(group["addresses"].as_array().is_some_and(|addresses| addresses.len() == 1), "{group}");
-        cluster.expect_service_from(holder)?;
-        let other = u8::try_from(cluster.other(holder))?;
-        let is_from_other = |answer: &Answer| answer.node == other;
-        ensure!(cluster.client().answers_since(began).iter().any(is_from_other), "the group has not moved");
-        let gap = cluster.client().longest_gap(began).map(|gap| gap.ms());
-        ensure!(gap.is_some_and(|gap| gap < 1_000.0), "nobody answered for {gap:?} ms");
+        cluster.wait_service_from(holder, TIMEOUT)?;
+        let other = cluster.name(cluster.other(holder));
+        let served = [("event", "group"), ("to", "serving"), ("owner", other)];
+        events.wait(began, &served, TIMEOUT).context("the group has not moved")?;
+        let dead = events.find(began, &[("event", "peer"), ("to", "dead")]);
+        ensure!(dead.is_none(), "a move waited for a deadtime: {dead:?}");
         Ok(())
     })
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use agent_tests::lab::events::Events;
 use agent_tests::lab::inject::Injector;
-use agent_tests::lab::{Cluster, Port, SETTLE, STOP, Spec, clock, frame, scenario};
+use agent_tests::lab::{Cluster, Port, Spec, TIMEOUT, clock, frame, scenario};
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 
@@ -14,13 +14,9 @@ const SESSION_MIN: usize = 30;
 /// What a frame that came before is refused as.
 const COPIES: [&str; 2] = ["duplicate", "too_old"];
 
-fn spec() -> Spec {
-    Spec { deadtime: Duration::from_secs(1), ..Spec::default() }
-}
-
 /// Every heartbeat that `sender` sent over its first port until now.
 fn session(cluster: &Cluster, sender: usize) -> Result<Vec<Vec<u8>>> {
-    clock::wait_for("a session to replay", SETTLE, || {
+    clock::wait_for("a session to replay", TIMEOUT, || {
         let beats = cluster.heartbeats(sender, 0)?;
         Ok((beats.len() >= SESSION_MIN).then(|| beats.into_iter().map(|beat| beat.bytes).collect()))
     })
@@ -43,7 +39,7 @@ fn refused(cluster: &Cluster, node: usize, reasons: &[&str]) -> Result<u64> {
 }
 
 fn wait_refused(cluster: &Cluster, node: usize, reasons: &[&str], least: u64) -> Result<()> {
-    clock::wait_for(&format!("{least} refusals by {reasons:?}"), SETTLE, || {
+    clock::wait_for(&format!("{least} refusals by {reasons:?}"), TIMEOUT, || {
         Ok((refused(cluster, node, reasons)? >= least).then_some(()))
     })
 }
@@ -60,15 +56,15 @@ fn expect_unmoved(events: &Events, from_ns: u64) -> Result<()> {
 
 #[test]
 fn it_raises_nobody_after_the_receiver_started_anew() -> Result<()> {
-    scenario(spec(), |cluster| {
+    scenario(Spec::default(), |cluster| {
         let holder = cluster.start()?;
         let sender = cluster.other(holder);
         let session = session(cluster, sender)?;
-        cluster.agent_mut(sender)?.stop(STOP)?;
-        cluster.agent_mut(holder)?.stop(STOP)?;
+        cluster.agent_mut(sender)?.stop(TIMEOUT)?;
+        cluster.agent_mut(holder)?.stop(TIMEOUT)?;
         cluster.start_agent(holder)?;
         // Alone, and past its initdead: it knows that nobody else is there.
-        clock::wait_for("the sender to be given up", SETTLE, || {
+        clock::wait_for("the sender to be given up", TIMEOUT, || {
             // The agent may not answer yet.
             Ok(cluster.seen(holder, sender).ok().filter(|seen| seen["state"] == "dead"))
         })?;
@@ -77,7 +73,7 @@ fn it_raises_nobody_after_the_receiver_started_anew() -> Result<()> {
         let (from_ns, before) = (clock::now_ns(), received()?);
         replay(cluster, holder, &session)?;
         // The witness: its window is new, so they are authentic and new to it; the second round is refused.
-        clock::wait_for("the session to arrive", SETTLE, || {
+        clock::wait_for("the session to arrive", TIMEOUT, || {
             Ok((received()? >= before + session.len() as f64 * 0.9).then_some(()))
         })?;
         wait_refused(cluster, holder, &COPIES, session.len() as u64 / 2)?;
@@ -96,14 +92,14 @@ fn it_raises_nobody_after_the_receiver_started_anew() -> Result<()> {
 
 #[test]
 fn it_changes_nothing_after_the_sender_started_anew_and_keeps_no_dead_alive() -> Result<()> {
-    scenario(spec(), |cluster| {
+    scenario(Spec::default(), |cluster| {
         let holder = cluster.start()?;
         let sender = cluster.other(holder);
         let old = session(cluster, sender)?;
-        cluster.agent_mut(sender)?.stop(STOP)?;
+        cluster.agent_mut(sender)?.stop(TIMEOUT)?;
         cluster.start_agent(sender)?;
-        cluster.wait_state(holder, sender, "up", SETTLE)?;
-        clock::pause(Duration::from_millis(500))?;
+        cluster.wait_whole()?;
+        cluster.wait_link([holder, sender], 0, "up")?;
         let incarnation = cluster.seen(holder, sender)?["incarnation"].clone();
         let events = cluster.events(holder)?;
         let (from_ns, before) = (clock::now_ns(), refused(cluster, holder, &["incarnation"])?);
@@ -119,7 +115,7 @@ fn it_changes_nothing_after_the_sender_started_anew_and_keeps_no_dead_alive() ->
         let (whole, before) = (session(cluster, sender)?, refused(cluster, holder, &COPIES)?);
         // Again and again, for as long as its silence is to be noticed.
         let dead = [("event", "peer"), ("peer", cluster.name(sender)), ("to", "dead")];
-        let dead_ns = clock::wait_for("the sender to be dead", SETTLE, || {
+        let dead_ns = clock::wait_for("the sender to be dead", TIMEOUT, || {
             replay(cluster, holder, &whole)?;
             Ok(events.find(killed_ns, &dead).map(|event| event.at_ns))
         })?;

@@ -3,17 +3,16 @@
 
 use std::time::Duration;
 
+use agent_tests::lab::TIMEOUT;
 use agent_tests::lab::clock;
-use agent_tests::lab::postgresql::{
-    ADDRESS, Databases, GROUP, PATIENCE, Settings, Writers, numbers, query, replicas,
-};
+use agent_tests::lab::postgresql::{ADDRESS, Databases, GROUP, Settings, Writers, numbers, query, replicas};
 use agent_tests::privileged;
 use anyhow::{Context as _, Result, ensure};
 
 /// A busy machine may stand still for so long.
 const PATIENT: Settings = Settings { synchronous: true, keepalive_ms: 50, deadtime_ms: 1000 };
-/// How long clients write before a fault, and how long nobody serves at least who must not.
-const MOMENT: Duration = Duration::from_secs(1);
+/// How long a node that must not serve is watched.
+const WATCHED: Duration = Duration::from_secs(3);
 
 /// The data of beta get a disk of their own.
 const SMALL_DISK: &str = "\
@@ -37,23 +36,24 @@ const GO_ON: &str = "pkill -CONT -x pg_basebackup || true";
 
 /// Alpha's machine dies. Beta takes over only if it may, and then everything is as before.
 fn lose_alpha(pair: &mut Databases, writers: &Writers, may_take_over: bool, mend: &str) -> Result<()> {
+    writers.speed_up()?;
     let fault_ns = pair.machines.cut_power(0)?;
     if may_take_over {
         pair.wait_holder(1)?;
-        writers.wait_written(PATIENCE)?;
+        writers.wait_written(TIMEOUT)?;
         println!("away for {:?}", writers.pause(fault_ns));
     } else {
-        clock::wait_for("beta to say what it waits for", PATIENCE, || {
+        clock::wait_for("beta to say what it waits for", TIMEOUT, || {
             let said = pair.machines.get(1)?.ask(&["xbeat", "status"])?;
             Ok(said.contains("reserved for alpha, which alone has its newest data").then_some(()))
         })
         .with_context(|| pair.describe())?;
-        clock::pause(3 * MOMENT)?;
+        clock::pause(WATCHED)?;
         ensure!(pair.holder()?.is_none(), "beta serves old data: {}", pair.describe());
     }
     pair.machines.get(1)?.ask(&["sh", "-ec", mend])?;
     pair.boot(0)?;
-    writers.wait_written(PATIENCE)?;
+    writers.wait_written(TIMEOUT)?;
     let holder = pair.wait_whole()?;
     ensure!(holder == usize::from(may_take_over), "{}", pair.describe());
     let lost = writers.lost(|| numbers(pair.machines.get(holder)?))?;
@@ -63,8 +63,7 @@ fn lose_alpha(pair: &mut Databases, writers: &Writers, may_take_over: bool, mend
         pair.machines.get(0)?.ask(&["xbeat", "takeover", GROUP])?;
         pair.wait_whole()?;
     }
-    writers.wait_written(PATIENCE)?;
-    clock::pause(MOMENT)
+    writers.wait_written(TIMEOUT)
 }
 
 #[test]
@@ -77,16 +76,15 @@ fn no_acknowledged_row_is_lost_however_the_replica_is_when_its_primary_dies() ->
     pair.join()?;
     pair.wait_whole()?;
     let writers = Writers::start(pair.machines.client()?, ADDRESS)?;
-    writers.wait_written(PATIENCE)?;
+    writers.wait_written(TIMEOUT)?;
 
     println!("the replica reads nothing of what it gets");
     pair.machines.get(1)?.ask(&["sh", "-ec", PAUSE])?;
-    clock::pause(MOMENT)?;
     lose_alpha(&mut pair, &writers, true, "")?;
 
     println!("the replica has no space");
     pair.machines.get(1)?.ask(&["sh", "-ec", FILL])?;
-    clock::wait_for("beta to get nothing more", PATIENCE, || {
+    clock::wait_for("beta to get nothing more", TIMEOUT, || {
         let alpha = pair.machines.get(0)?;
         query(alpha, "SELECT pg_switch_wal()")?;
         Ok((replicas(alpha, true) == 0).then_some(()))
@@ -97,7 +95,8 @@ fn no_acknowledged_row_is_lost_however_the_replica_is_when_its_primary_dies() ->
     println!("the replica is being copied");
     let beta = pair.machines.get(1)?;
     beta.ask(&["sh", "-ec", REMOVE])?;
-    clock::wait_for("a copy that can be held up", PATIENCE, || {
+    // A copy of so few data is over soon.
+    clock::wait_every(Duration::from_millis(5), "a copy that can be held up", TIMEOUT, || {
         Ok(beta.run(&["pkill", "-STOP", "-x", "pg_basebackup"])?.status.success().then_some(()))
     })
     .with_context(|| pair.describe())?;
@@ -107,12 +106,11 @@ fn no_acknowledged_row_is_lost_however_the_replica_is_when_its_primary_dies() ->
 
 /// Alpha's clients write without beta.
 fn go_on_alone(pair: &Databases, writers: &Writers) -> Result<()> {
-    clock::wait_for("all nodes to know that only alpha may serve", PATIENCE, || {
+    clock::wait_for("all nodes to know that only alpha may serve", TIMEOUT, || {
         Ok((pair.group(2)?["reserved"] == "alpha").then_some(()))
     })
     .with_context(|| pair.describe())?;
-    writers.wait_written(PATIENCE)?;
-    clock::pause(MOMENT)
+    writers.wait_written(TIMEOUT)
 }
 
 /// Somebody demands a password from the role of the nodes, and beta has none.
@@ -129,7 +127,7 @@ fn every_node_says_why_the_replica_does_not_follow() -> Result<()> {
     let pair = Databases::pair(PATIENT)?;
     pair.machines.get(0)?.ask(&["sh", "-ec", DEMAND])?;
     for node in [1, 0, 2] {
-        let said = clock::wait_for("a node to name the password", PATIENCE, || {
+        let said = clock::wait_for("a node to name the password", TIMEOUT, || {
             let said = pair.machines.get(node)?.ask(&["xbeat", "status"])?;
             Ok(said.lines().find(|line| line.contains("password")).map(str::to_owned))
         });

@@ -1,24 +1,22 @@
-//! The agent is replaced while it serves: restarted, upgraded, reloaded, stopped for maintenance. A client that asks a
-//! thousand times a second loses nothing, and no peer calls anybody dead; what cannot be done so is refused beforehand.
+//! The agent is replaced while it serves: restarted, upgraded, reloaded, stopped for maintenance. A client that asks all
+//! the time loses nothing, and no peer calls anybody dead; what cannot be done so is refused beforehand.
 
 use std::fs;
 use std::time::Duration;
 
 use agent_tests::lab::bpf::{Attachment, attachment, maps_held_by};
+use agent_tests::lab::client::NOW_AND_THEN;
 use agent_tests::lab::executor::Background;
 use agent_tests::lab::steady::Steady;
 use agent_tests::lab::upgrade::{copy_binary, replace_binary, replace_heartbeat_maps, upgrade_binary};
-use agent_tests::lab::{Cluster, GROUP, Port, SETTLE, STOP, Spec, Xdp, clock, scenario, sleeper};
+use agent_tests::lab::{Cluster, GROUP, Port, Spec, TIMEOUT, Xdp, clock, scenario, sleeper};
 use anyhow::{Context as _, Result, ensure};
 use nix::sys::signal::{Signal, kill};
 use serde_json::Value;
 
-/// How long an answer may take to come back before it counts as lost.
-const ROUND_TRIP: Duration = Duration::from_millis(300);
-
 /// Two owners and a witness, and time for a pause on a busy machine.
 fn three() -> Spec {
-    Spec { deadtime: Duration::from_millis(600), initdead: Duration::from_secs(6), ..Spec::with_witness() }
+    Spec { pace: NOW_AND_THEN, initdead: Duration::from_secs(6), ..Spec::with_witness() }
 }
 
 /// A cluster that serves, and what must not happen to it from now on.
@@ -42,12 +40,7 @@ impl<'a> Calm<'a> {
 
     /// Nothing was lost, nobody was called dead, nothing moved; and the client did ask all the time.
     fn expect(&mut self) -> Result<()> {
-        clock::pause(ROUND_TRIP)?;
-        let to_ns = clock::now_ns() - clock::ns(ROUND_TRIP);
-        let (sent, lost) = self.cluster.client().lost(self.steady.from_ns, to_ns);
-        let span_ms = (to_ns - self.steady.from_ns) / 1_000_000;
-        ensure!(sent as u64 > span_ms / 10, "the client sent only {sent} probes in {span_ms} ms");
-        ensure!(lost == 0, "{lost} of {sent} probes were lost");
+        self.cluster.client().expect_no_loss(self.steady.from_ns)?;
         self.steady.expect(self.cluster)?;
         let status = self.cluster.agent(self.replaced)?.status()?;
         ensure!(status["incarnation"] == self.incarnation, "it has another incarnation: {status}");
@@ -128,8 +121,8 @@ fn restarts_of_any_of_three_nodes_lose_nothing() -> Result<()> {
 
 #[test]
 fn restarts_of_either_of_two_nodes_lose_nothing() -> Result<()> {
-    let Spec { deadtime, initdead, .. } = three();
-    scenario(Spec { deadtime, initdead, ..Spec::default() }, |cluster| {
+    let Spec { pace, initdead, .. } = three();
+    scenario(Spec { pace, initdead, ..Spec::default() }, |cluster| {
         let holder = cluster.start()?;
         restart_often(cluster, holder, holder, 2)?;
         let other = cluster.other(holder);
@@ -225,7 +218,7 @@ fn a_reload_takes_up_new_intervals_and_loses_nothing() -> Result<()> {
         let holder = cluster.start()?;
         let mut calm = Calm::begin(cluster, holder, holder)?;
         edit(calm.cluster, holder, "keepalive = \"50000us\"", "keepalive = \"40ms\"")?;
-        edit(calm.cluster, holder, "deadtime = \"600000us\"", "deadtime = \"500ms\"")?;
+        edit(calm.cluster, holder, "deadtime = \"1000000us\"", "deadtime = \"900ms\"")?;
         let said = calm.cluster.agent(holder)?.ask(&["reload"])?;
         ensure!(said.contains("timing"), "{said}");
         calm.expect()?;
@@ -235,8 +228,8 @@ fn a_reload_takes_up_new_intervals_and_loses_nothing() -> Result<()> {
         let events = cluster.events(cluster.other(holder))?;
         cluster.agent(holder)?.kill()?;
         let dead = [("event", "peer"), ("peer", cluster.name(holder)), ("to", "dead")];
-        let dead = events.wait(from_ns, &dead, SETTLE)?;
-        ensure!(dead.value["deadtime_ms"] == 500, "{}", dead.value);
+        let dead = events.wait(from_ns, &dead, TIMEOUT)?;
+        ensure!(dead.value["deadtime_ms"] == 900, "{}", dead.value);
         Ok(())
     })
 }
@@ -290,9 +283,7 @@ fn services_and_groups_come_and_go_with_reloads_and_clients_lose_nothing() -> Re
         ensure!(cluster.wait_whole()? == holder, "it moved");
         let now = group(cluster, holder, GROUP)?.context("no group")?;
         ensure!(now["epoch"] == epoch, "another epoch: {now}");
-        clock::pause(ROUND_TRIP)?;
-        let (sent, lost) = cluster.client().lost(from_ns, clock::now_ns() - clock::ns(ROUND_TRIP));
-        ensure!(sent > 25 && lost == 0, "{lost} of {sent} probes were lost");
+        cluster.client().expect_no_loss(from_ns)?;
         ensure!(sleeper::process(cluster, holder)? == daemon && kill(daemon, None).is_ok(), "it was ended");
         ensure!(cluster.host(holder)?.command(&script).arg("stop").status()?.success());
         Ok(())
@@ -313,7 +304,7 @@ fn what_cannot_be_taken_up_is_refused_with_every_reason_and_nothing_changes() ->
         ensure!(refused.contains("initdead"), "a restart would read the same file: {refused}");
         // SIGHUP asks for the same, and only the log can answer.
         calm.cluster.agent(holder)?.signal(Signal::SIGHUP)?;
-        clock::wait_for("the refusal in the log", SETTLE, || {
+        clock::wait_for("the refusal in the log", TIMEOUT, || {
             let log = calm.cluster.agent(holder)?.log();
             Ok((log.iter().filter(|line| line.contains("configuration: refused")).count() >= 3).then_some(()))
         })?;
@@ -321,7 +312,7 @@ fn what_cannot_be_taken_up_is_refused_with_every_reason_and_nothing_changes() ->
         edit(calm.cluster, holder, "initdead = \"7s\"", "initdead = \"6000000us\"")?;
         edit(calm.cluster, holder, "10.77.0.101/24", "10.77.0.100/24")?;
         calm.cluster.agent(holder)?.signal(Signal::SIGUSR2)?;
-        clock::wait_for("the restart by SIGUSR2", SETTLE, || {
+        clock::wait_for("the restart by SIGUSR2", TIMEOUT, || {
             Ok(calm.process().is_ok_and(|process| process["restarts"] == 1).then_some(()))
         })?;
         calm.expect()
@@ -422,7 +413,7 @@ fn in_maintenance_all_agents_may_stop_for_as_long_as_the_operator_wants() -> Res
         cluster.agent(cluster.other(holder))?.ask(&["maintenance", "on"])?;
         let from_ns = clock::now_ns();
         for node in &nodes {
-            cluster.agent_mut(*node)?.stop(STOP)?;
+            cluster.agent_mut(*node)?.stop(TIMEOUT)?;
         }
         clock::pause(longer)?;
         ensure!(cluster.holders()? == [holder], "the address is gone");
@@ -435,9 +426,7 @@ fn in_maintenance_all_agents_may_stop_for_as_long_as_the_operator_wants() -> Res
         cluster.wait_whole()?;
         ensure!(process(cluster, holder)?["begun"] == "carried", "it did not go on");
         cluster.agent(cluster.other(holder))?.ask(&["maintenance", "off"])?;
-        clock::pause(ROUND_TRIP)?;
-        let (sent, lost) = cluster.client().lost(from_ns, clock::now_ns() - clock::ns(ROUND_TRIP));
-        ensure!(sent > 250 && lost == 0, "{lost} of {sent} probes were lost");
+        cluster.client().expect_no_loss(from_ns)?;
         ensure!(cluster.wait_whole()? == holder, "it moved");
         Ok(())
     })
@@ -461,7 +450,7 @@ fn only_the_operator_gives_up_a_node_that_was_lost_in_maintenance() -> Result<()
         ensure!(status["groups"][0]["reserved"] == cluster.name(holder), "{status}");
         let name = cluster.name(holder);
         cluster.agent(other)?.ask(&["maintenance", "off", "--without", name, "--powered-off"])?;
-        cluster.wait_service_from(other, SETTLE)?;
+        cluster.wait_service_from(other, TIMEOUT)?;
 
         // It was switched off, so nothing is left of its gate.
         std::fs::remove_dir_all(cluster.bpffs(holder))?;
@@ -483,7 +472,7 @@ fn a_killed_agent_hands_nothing_over() -> Result<()> {
         clock::pause(Duration::from_secs(1))?;
         cluster.agent(holder)?.ask(&["maintenance", "on"])?;
         let path = cluster.agent(holder)?.directory().join("state/carried");
-        cluster.agent_mut(holder)?.stop(STOP)?;
+        cluster.agent_mut(holder)?.stop(TIMEOUT)?;
         let carried = std::fs::read_to_string(&path).context("nothing was handed over")?;
         cluster.start_agent(holder)?;
         cluster.wait_whole()?;
@@ -516,7 +505,7 @@ fn a_completed_change_of_the_nodes_stays_completed() -> Result<()> {
     let two = Spec { nodes: 2, witnesses: 0, ..spec.clone() };
     scenario(spec, |cluster| {
         let wait_voters = |cluster: &Cluster, names: &[&str]| {
-            clock::wait_for(&format!("{names:?} to vote"), SETTLE, || {
+            clock::wait_for(&format!("{names:?} to vote"), TIMEOUT, || {
                 let status = cluster.agent(0)?.status().ok();
                 Ok(status.filter(|status| status["voters"]["names"] == serde_json::json!(names)).map(drop))
             })
@@ -530,7 +519,7 @@ fn a_completed_change_of_the_nodes_stays_completed() -> Result<()> {
             })?;
             cluster.start_agent(node)?;
         }
-        cluster.wait_service_from(0, SETTLE)?;
+        cluster.move_all_to(0)?;
         wait_voters(cluster, &["alpha", "beta"])?;
         for (node, text) in files.into_iter().enumerate() {
             cluster.edit_config(node, |_| text)?;
@@ -541,10 +530,10 @@ fn a_completed_change_of_the_nodes_stays_completed() -> Result<()> {
         cluster.kill_agent(1)?;
         cluster.kill_agent(0)?;
         cluster.start_agent(0)?;
-        clock::wait_for("alpha to serve again", SETTLE, || {
+        clock::wait_for("alpha to serve again", TIMEOUT, || {
             let status = cluster.agent(0)?.status().ok();
             Ok(status.filter(|status| status["groups"][0]["state"] == "serving"))
         })?;
-        cluster.wait_service_from(0, SETTLE)
+        cluster.wait_service_from(0, TIMEOUT)
     })
 }

@@ -6,10 +6,11 @@ use std::time::Duration;
 
 use agent_tests::lab::agent::Agent;
 use agent_tests::lab::inject::Injector;
-use agent_tests::lab::{Cast, Cluster, LinkSpec, Policy, Port, SETTLE, STOP, Spec, Xdp, clock, scenario};
+use agent_tests::lab::{Cast, Cluster, LinkSpec, Policy, Port, Spec, TIMEOUT, Xdp, clock, scenario};
 use anyhow::{Context as _, Result, ensure};
 
-/// Whose id is used twice. Not the owner, who is the first.
+const HOLDER: usize = 0;
+/// The node whose id is used twice.
 const TWICE: usize = 1;
 /// The host of the second machine: that of the observer, which these tests do without.
 const NEWCOMER: usize = 4;
@@ -19,6 +20,8 @@ fn spec() -> Spec {
     Spec {
         nodes: 3,
         policy: Policy::Majority,
+        // A node is the incumbent once it has run for this long.
+        initdead: Duration::from_secs(3),
         links: vec![LinkSpec { bridge: 0, cast: Cast::Multicast, ipv6: false }],
         ..Spec::default()
     }
@@ -46,13 +49,13 @@ fn remember(directory: &std::path::Path, generation: u64) -> Result<()> {
 
 /// The newcomer ends, and names the incumbent's address.
 fn gives_way(cluster: &Cluster, mut agent: Agent) -> Result<()> {
-    let ended = agent.reap(SETTLE)?;
+    let ended = agent.reap(TIMEOUT)?;
     ensure!(ended.code() == Some(1), "the newcomer ended with {ended}");
     let address = Port { host: TWICE, bridge: 0 }.ipv4();
     let node = cluster.name(TWICE);
     let said = format!("another node already runs as {node} (id {TWICE}) at {address}");
     // Its last line may come after its end.
-    clock::wait_for(&said, SETTLE, || Ok(agent.has_logged(&said).then_some(())))
+    clock::wait_for(&said, TIMEOUT, || Ok(agent.has_logged(&said).then_some(())))
         .with_context(|| format!("{:#?}", agent.log()))?;
     Ok(())
 }
@@ -62,17 +65,17 @@ fn gives_way(cluster: &Cluster, mut agent: Agent) -> Result<()> {
 fn a_fresh_copy_changes_nothing(spec: Spec) -> Result<()> {
     scenario(spec, |cluster| {
         remember(&cluster.scratch().root().join(cluster.name(TWICE)), 500)?;
-        let holder = cluster.start()?;
+        cluster.start_on(HOLDER)?;
         clock::pause(cluster.spec().initdead + Duration::from_millis(500))?;
-        let incarnation = cluster.seen(holder, TWICE)?["incarnation"].clone();
+        let incarnation = cluster.seen(HOLDER, TWICE)?["incarnation"].clone();
         for generation in [None, Some(500)] {
             let from_ns = clock::now_ns();
             let agent = newcomer(cluster, generation)?;
             gives_way(cluster, agent)?;
-            ensure!(cluster.owner_if_whole()? == holder);
-            ensure!(cluster.seen(holder, TWICE)?["incarnation"] == incarnation, "the incumbent started anew");
+            ensure!(cluster.owner_if_whole()? == HOLDER);
+            ensure!(cluster.seen(HOLDER, TWICE)?["incarnation"] == incarnation, "the incumbent started anew");
             let answers = cluster.client().answers_since(from_ns);
-            ensure!(answers.iter().all(|answer| usize::from(answer.node) == holder), "the address moved");
+            ensure!(answers.iter().all(|answer| usize::from(answer.node) == HOLDER), "the address moved");
         }
         Ok(())
     })
@@ -93,23 +96,23 @@ fn a_fresh_copy_gives_way_on_the_socket_path() -> Result<()> {
 #[test]
 fn a_copy_with_a_later_generation_gives_way_too() -> Result<()> {
     scenario(spec(), |cluster| {
-        let holder = cluster.start()?;
+        cluster.start_on(HOLDER)?;
         // Who has run for as long was here first.
         clock::pause(cluster.spec().initdead + Duration::from_millis(500))?;
         let events = cluster.events(TWICE)?;
         let from_ns = clock::now_ns();
         let agent = newcomer(cluster, Some(5000))?;
         gives_way(cluster, agent)?;
-        ensure!(cluster.wait_whole()? == holder, "the service moved");
+        ensure!(cluster.wait_whole()? == HOLDER, "the service moved");
         ensure!(cluster.agent_mut(TWICE)?.has_ended()?.is_none(), "the incumbent ended");
         let address = Port { host: NEWCOMER, bridge: 0 }.ipv4().to_string();
-        let told = events.wait(from_ns, &[("event", "self"), ("to", "rival")], SETTLE)?;
+        let told = events.wait(from_ns, &[("event", "self"), ("to", "rival")], TIMEOUT)?;
         ensure!(told.text("address") == Some(address.as_str()), "{told:?}");
         ensure!(told.text("interface") == Some("eth0"), "{told:?}");
         let warning = format!("another node uses this node's id at {address} on eth0");
         ensure!(cluster.agent(TWICE)?.has_logged(&warning), "{:#?}", cluster.agent(TWICE)?.log());
         let counted = |node| cluster.count(node, "xbeat_rival_heartbeats_total", &[]);
-        ensure!(counted(TWICE)? >= 1.0 && counted(holder)? == 0.0, "only one node has a rival");
+        ensure!(counted(TWICE)? >= 1.0 && counted(HOLDER)? == 0.0, "only one node has a rival");
         Ok(())
     })
 }
@@ -119,11 +122,11 @@ fn a_copy_with_a_later_generation_gives_way_too() -> Result<()> {
 #[test]
 fn a_replay_of_an_earlier_life_keeps_nobody_from_starting() -> Result<()> {
     scenario(spec(), |cluster| {
-        let holder = cluster.start()?;
-        clock::pause(Duration::from_secs(1))?;
-        let beats = cluster.heartbeats(TWICE, 0)?;
-        ensure!(beats.len() > 10, "only {} heartbeats were captured", beats.len());
-        cluster.agent_mut(TWICE)?.stop(STOP)?;
+        cluster.start_on(HOLDER)?;
+        let beats = clock::wait_for("heartbeats to replay", TIMEOUT, || {
+            Ok(Some(cluster.heartbeats(TWICE, 0)?).filter(|beats| beats.len() >= 20))
+        })?;
+        cluster.agent_mut(TWICE)?.stop(TIMEOUT)?;
         let injector = Injector::new(cluster.network(), Port { host: TWICE, bridge: 0 })?;
         cluster.start_agent(TWICE)?;
         let replay = || -> Result<()> {
@@ -134,7 +137,7 @@ fn a_replay_of_an_earlier_life_keeps_nobody_from_starting() -> Result<()> {
             Ok(())
         };
         // From the moment at which its program is attached; the first of each as its own, all others as copies.
-        clock::wait_for("the replay to be counted", SETTLE, || {
+        clock::wait_for("the replay to be counted", TIMEOUT, || {
             replay()?;
             let Ok(metrics) = cluster.metrics(TWICE) else { return Ok(None) };
             let refused = |reason: &&str| metrics.sum("xbeat_heartbeats_rejected_total", &[reason]);
@@ -142,7 +145,7 @@ fn a_replay_of_an_earlier_life_keeps_nobody_from_starting() -> Result<()> {
             Ok((heard >= 10.0).then_some(()))
         })?;
         (0..40).try_for_each(|_| replay())?;
-        ensure!(cluster.wait_whole()? == holder, "the service moved");
+        ensure!(cluster.wait_whole()? == HOLDER, "the service moved");
         Ok(())
     })
 }

@@ -8,7 +8,7 @@ use agent_common::wire::{HEADER_LEN, at};
 use agent_tests::lab::agent::new_keys;
 use agent_tests::lab::inject::Injector;
 use agent_tests::lab::steady::Steady;
-use agent_tests::lab::{Cluster, Port, SETTLE, Spec, Xdp, clock, frame, scenario};
+use agent_tests::lab::{Cluster, Port, Spec, TIMEOUT, Xdp, clock, frame, scenario};
 use anyhow::{Context as _, Result, ensure};
 
 /// How often each forgery is sent.
@@ -46,7 +46,7 @@ impl<'c> Attack<'c> {
     }
 
     fn wait_for_refusals(&self, reason: Reject, count: u64) -> Result<()> {
-        clock::wait_for(&format!("{count} refusals: {}", reason.label()), SETTLE, || {
+        clock::wait_for(&format!("{count} refusals: {}", reason.label()), TIMEOUT, || {
             Ok((self.cluster.rejected(self.target, reason)? >= count).then_some(()))
         })
         .with_context(|| format!("{:?}", self.cluster.agent(self.target).and_then(|agent| agent.status())))
@@ -82,7 +82,7 @@ fn forge_everything(attack: &Attack<'_>) -> Result<()> {
     attack.expect(Reject::Screen, put(at::INCARNATION, &[0xff; 8]))?;
     // Sent already, a moment ago and long ago.
     attack.expect(Reject::Duplicate, |_| ())?;
-    let beats = clock::wait_for("a hundred heartbeats", SETTLE, || {
+    let beats = clock::wait_for("a hundred heartbeats", TIMEOUT, || {
         let beats = attack.cluster.heartbeats(attack.holder, attack.steady.from_ns)?;
         Ok((beats.len() > 100).then_some(beats))
     })?;
@@ -125,7 +125,7 @@ fn a_header_that_was_not_heard_yet_is_good_for_no_other_frame() -> Result<()> {
         let port = Port { host: attack.target, bridge: 0 };
         let cut_ns = clock::now_ns();
         cluster.network().cut(port)?;
-        let unheard = clock::wait_for("heartbeats that the target does not hear", SETTLE, || {
+        let unheard = clock::wait_for("heartbeats that the target does not hear", TIMEOUT, || {
             let beats = cluster.heartbeats(holder, cut_ns + 20_000_000)?;
             Ok((beats.len() >= 5).then_some(beats))
         })?;
@@ -136,7 +136,7 @@ fn a_header_that_was_not_heard_yet_is_good_for_no_other_frame() -> Result<()> {
             attack.injector.send(&forged.context("not a UDP frame")?)?;
         }
         attack.wait_for_refusals(Reject::Screen, before + unheard.len() as u64)?;
-        cluster.wait_state(attack.target, holder, "up", SETTLE)?;
+        cluster.wait_state(attack.target, holder, "up", TIMEOUT)?;
         let dead = attack.steady.events[0].find(attack.steady.from_ns, &[("event", "peer"), ("to", "dead")]);
         ensure!(dead.is_none(), "{dead:?}");
         Ok(())
@@ -150,7 +150,7 @@ fn a_node_with_another_key_is_nobody() -> Result<()> {
         cluster.agent(1)?.write_keys(&keys)?;
         cluster.start_agent(0)?;
         cluster.start_agent(1)?;
-        clock::wait_for("refusals by the screen", SETTLE, || {
+        clock::wait_for("refusals by the screen", TIMEOUT, || {
             // The agent may not answer yet.
             Ok((cluster.rejected(0, Reject::Screen).unwrap_or(0) > 20).then_some(()))
         })?;

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use agent_tests::lab::serial::{SerialSpec, Shape, Side};
-use agent_tests::lab::{Cluster, LinkSpec, Policy, Port, SETTLE, Spec, clock, scenario};
+use agent_tests::lab::{Cluster, LinkSpec, Policy, Port, Spec, TIMEOUT, clock, scenario};
 use anyhow::{Context as _, Result, ensure};
 
 /// The network of the heartbeats; the service is on another.
@@ -77,7 +77,7 @@ fn a_line_alone_keeps_both_nodes_up_and_bears_a_restart_in_place() -> Result<()>
         ensure!(text.contains("ucast:eth1 dead"), "{text}");
 
         cluster.agent(holder)?.ask(&["restart"])?;
-        clock::wait_for("the next process to open the line", SETTLE, || {
+        clock::wait_for("the next process to open the line", TIMEOUT, || {
             Ok((cluster.agent(holder)?.status()?["lines"][0]["state"] == "open").then_some(()))
         })?;
         cluster.wait_link(nodes, LINE, "up")?;
@@ -86,9 +86,9 @@ fn a_line_alone_keeps_both_nodes_up_and_bears_a_restart_in_place() -> Result<()>
 
         // The last words of a node that leaves go over the line, too.
         let from_ns = clock::now_ns();
-        cluster.agent_mut(holder)?.stop(SETTLE)?;
+        cluster.agent_mut(holder)?.stop(TIMEOUT)?;
         let leaving = [("event", "peer"), ("peer", cluster.name(holder)), ("to", "leaving")];
-        steady.events[0].wait(from_ns, &leaving, SETTLE).map(drop)
+        steady.events[0].wait(from_ns, &leaving, TIMEOUT).map(drop)
     })
 }
 
@@ -106,14 +106,14 @@ fn a_line_that_is_cut_or_unplugged_is_a_dead_link_and_nothing_else() -> Result<(
         let device = cluster.cable(0)?.device(side(other)).display().to_string();
         cluster.cable(0)?.unplug(side(other));
         let lost = [("event", "line"), ("device", device.as_str()), ("to", "lost")];
-        let event = steady.events[1].wait(steady.from_ns, &lost, SETTLE)?;
+        let event = steady.events[1].wait(steady.from_ns, &lost, TIMEOUT)?;
         ensure!(event.text("reason").is_some_and(|reason| reason.contains("hung up")), "{event:?}");
         cluster.wait_link(nodes, LINE, "dead")?;
         let state = || -> Result<_> { Ok(cluster.agent(other)?.status()?["lines"][0]["state"].clone()) };
         assert_eq!(state()?, "lost");
         ensure!(cluster.count(other, "xbeat_serial_open", &[])? < 0.5);
         cluster.cable(0)?.plug(side(other))?;
-        steady.events[1].wait(steady.from_ns, &[("event", "line"), ("to", "open")], SETTLE)?;
+        steady.events[1].wait(steady.from_ns, &[("event", "line"), ("to", "open")], TIMEOUT)?;
         cluster.wait_link(nodes, LINE, "up")?;
         assert_eq!(state()?, "open");
         assert_eq!(count(cluster, other, "reopened", &[])?, 1);
@@ -129,11 +129,11 @@ fn noise_is_counted_and_recovered_from() -> Result<()> {
         // Half of a frame, somebody's login prompt, and more than any frame has.
         let cable = cluster.cable(0)?;
         cable.inject(side(other), b"\0\x05XB\0\r\nlogin: \0")?;
-        clock::wait_for("noise to be counted", SETTLE, || {
+        clock::wait_for("noise to be counted", TIMEOUT, || {
             Ok((count(cluster, other, "noise", &[])? >= 2).then_some(()))
         })?;
         cable.inject(side(other), &[0xff; 3_000])?;
-        clock::wait_for("the flood to be counted", SETTLE, || {
+        clock::wait_for("the flood to be counted", TIMEOUT, || {
             Ok((count(cluster, other, "overlong", &[])? >= 1).then_some(()))
         })?;
         // Every second frame is damaged somewhere; none of that counts, and the rest does.
@@ -143,7 +143,7 @@ fn noise_is_counted_and_recovered_from() -> Result<()> {
         };
         let (before, heard) = (spoiled()?, received(cluster, other)?);
         cable.damage(271);
-        clock::wait_for("damaged frames and whole ones", SETTLE, || {
+        clock::wait_for("damaged frames and whole ones", TIMEOUT, || {
             Ok((spoiled()? >= before + 5 && received(cluster, other)? >= heard + 5).then_some(()))
         })?;
         cable.damage(0);
@@ -172,7 +172,7 @@ fn a_line_that_takes_nothing_delays_nothing() -> Result<()> {
         let sent = || cluster.count(holder, "xbeat_heartbeats_sent_total", &["link=\"ucast:eth1\""]);
         cluster.cable(0)?.hold(side(holder), true)?;
         let (before, from_ns) = (sent()?, clock::now_ns());
-        clock::wait_for("the line to be dead", SETTLE, || {
+        clock::wait_for("the line to be dead", TIMEOUT, || {
             Ok((cluster.link(other, holder, LINE)?["state"] == "dead").then_some(()))
         })?;
         clock::pause(Duration::from_secs(1))?;
@@ -236,7 +236,7 @@ fn a_ring_survives_each_of_its_cables() -> Result<()> {
         cluster.cable(alone)?.cut();
         cluster.cable((alone + 2) % 3)?.cut();
         for observer in [holder, third] {
-            cluster.wait_state(observer, alone, "dead", SETTLE)?;
+            cluster.wait_state(observer, alone, "dead", TIMEOUT)?;
         }
         assert_eq!(cluster.seen(holder, third)?["state"], "up");
         cluster.expect_service_from(holder).context("two failures of three lines")

@@ -1,18 +1,15 @@
-//! A quick part of the cluster simulator: fixed seeds and random ones without a violation, rules broken on purpose that are
+//! A quick part of the cluster simulator: seeds without a violation, rules broken on purpose that are
 //! noticed, the model of the kernel's counting against the code that the kernel runs.
-
-#![allow(clippy::unwrap_used, reason = "tests")]
-
-use std::collections::hash_map::RandomState;
-use std::hash::BuildHasher;
 
 use agent_tests::cluster::campaign::{catch, run_all};
 use agent_tests::cluster::{How, run};
 
 /// Seeds that once found something.
 const FIXED: [u64; 8] = [1, 2, 3, 5, 8, 13, 21, 34];
-/// Random seeds, others at each run. `cargo xtask sim` runs thousands.
-const RANDOM: u64 = 60;
+/// The length of a series of seeds. `cargo xtask sim` runs thousands.
+const SERIES: u64 = 60;
+/// Names the first seed of the series. Only `cargo xtask test --all` changes it.
+const SEED_VARIABLE: &str = "XBEAT_TEST_SEED";
 
 fn threads() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
@@ -27,17 +24,17 @@ fn fixed_seeds_hold_every_invariant() {
 }
 
 #[test]
-fn random_seeds_hold_every_invariant() {
-    let first = RandomState::new().hash_one(0) >> 8;
+fn a_series_of_seeds_holds_every_invariant() {
+    let first = std::env::var(SEED_VARIABLE).map_or(1000, |seed| seed.parse().unwrap());
     let how = How { short: true, ..How::default() };
-    let sum = run_all(first, RANDOM, how, threads(), |_| {});
+    let sum = run_all(first, SERIES, how, threads(), |_| {});
     for (seed, violation) in &sum.failed {
         println!("cargo xtask sim --seed {seed} -- --short: {}", violation.text);
     }
     assert!(sum.failed.is_empty(), "{} of {} seeds", sum.failed.len(), sum.runs);
     // A run that never serves tests nothing.
     assert!(sum.share() > 30.0, "served {} % of the time", sum.share());
-    assert!(sum.witness.handovers > RANDOM && sum.witness.deaths > RANDOM, "{:?}", sum.witness);
+    assert!(sum.witness.handovers > SERIES && sum.witness.deaths > SERIES, "{:?}", sum.witness);
     assert!(sum.witness.restarts_in_lease > 0 && sum.witness.replays_taken > 0, "{:?}", sum.witness);
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use agent_tests::lab::executor::Background;
 use agent_tests::lab::sleeper::{self, SCRIPT, process, script, wait};
 use agent_tests::lab::upgrade::replace_binary;
-use agent_tests::lab::{Cluster, GROUP, SETTLE, Spec, clock, scenario};
+use agent_tests::lab::{Cluster, GROUP, Spec, TIMEOUT, clock, scenario};
 use anyhow::{Result, bail, ensure};
 use nix::sys::signal::{Signal, kill};
 
@@ -49,7 +49,7 @@ fn a_service_lives_with_its_address() -> Result<()> {
         cluster.agent(holder)?.ask(&["restart"])?;
         let executor = executors[holder].pid()?;
         kill(executor, Signal::SIGKILL)?;
-        clock::wait_for("another executor", SETTLE, || {
+        clock::wait_for("another executor", TIMEOUT, || {
             Ok(executors[holder].pid().ok().filter(|pid| *pid != executor))
         })?;
         wait(cluster, holder, "the service", |it| it["state"] == "running")?;
@@ -61,7 +61,7 @@ fn a_service_lives_with_its_address() -> Result<()> {
         replace_binary(&script(cluster, holder)?, busy.replace("status)", "status) exit 0;").as_bytes())?;
         let refused = refused(cluster, holder, "standby")?;
         ensure!(refused.contains("it stays here and goes on") && refused.contains("it is busy"), "{refused}");
-        cluster.wait_service_from(holder, SETTLE)?;
+        cluster.wait_service_from(holder, TIMEOUT)?;
         let said = cluster.agent(holder)?.ask(&["status"])?;
         ensure!(said.contains("did not stop when it was to move (sleeper: it is busy"), "{said}");
         let refused = self::refused(cluster, other, "takeover")?;
@@ -71,13 +71,13 @@ fn a_service_lives_with_its_address() -> Result<()> {
 
         cluster.agent(holder)?.ask(&["standby", GROUP])?;
         wait(cluster, other, "the service on the other node", |it| it["state"] == "running")?;
-        cluster.wait_service_from(other, SETTLE)?;
+        cluster.wait_service_from(other, TIMEOUT)?;
         ensure!(process(cluster, holder).is_err(), "it was stopped first");
 
         // It cannot start there any more, so the node on standby is better.
         replace_binary(&script(cluster, other)?, SCRIPT.replace("start)", "start) exit 5;").as_bytes())?;
         kill(process(cluster, other)?, Signal::SIGKILL)?;
-        cluster.wait_service_from(holder, SETTLE)?;
+        cluster.wait_service_from(holder, TIMEOUT)?;
         wait(cluster, holder, "the service on the node on standby", |it| it["state"] == "running")?;
         Ok(())
     })

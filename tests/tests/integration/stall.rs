@@ -9,8 +9,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use agent_tests::lab::cgroups::cgroup2;
+use agent_tests::lab::client::NOW_AND_THEN;
 use agent_tests::lab::executor::Background;
-use agent_tests::lab::{Cluster, SETTLE, STOP, Spec, clock, rounds, scenario};
+use agent_tests::lab::{Cluster, Spec, TIMEOUT, clock, rounds, scenario};
 use anyhow::{Context as _, Result, ensure};
 use nix::sys::signal::Signal;
 
@@ -67,11 +68,11 @@ impl<'a> Lab<'a> {
     }
 
     fn wait_for_database(&self, node: usize) -> Result<()> {
-        clock::wait_for("the database", SETTLE, || {
+        clock::wait_for("the database", TIMEOUT, || {
             let services = self.cluster.agent(node)?.status()?["groups"][0]["services"].take();
             Ok((services["state"] == "running").then_some(()))
         })?;
-        self.cluster.wait_service_from(node, SETTLE)
+        self.cluster.wait_service_from(node, TIMEOUT)
     }
 
     /// All processes of a node but its agent are in this cgroup: that of its executor.
@@ -108,7 +109,7 @@ impl<'a> Lab<'a> {
     /// not frozen with it.
     fn outage(&self, node: usize, (stopped, went_on): (u64, u64)) -> Result<f64> {
         let is_frozen = |sent_ns| (stopped..went_on).contains(&sent_ns);
-        clock::wait_for("an answer", SETTLE, || {
+        clock::wait_for("an answer", TIMEOUT, || {
             let answers = self.cluster.client().answers_since(stopped);
             let first = answers.iter().find(|it| usize::from(it.node) != node || !is_frozen(it.sent_ns));
             Ok(first.map(|first| clock::ms_between(stopped, first.sent_ns)))
@@ -136,7 +137,7 @@ fn summary(what: &str, mut outages: Vec<f64>) {
 fn spec(keepalive_ms: u64) -> Spec {
     let keepalive = Duration::from_millis(keepalive_ms);
     let (deadtime, initdead) = (keepalive * if keepalive_ms == 10 { 5 } else { 10 }, Duration::from_secs(2));
-    Spec { keepalive, deadtime, initdead, ..Spec::with_witness() }
+    Spec { keepalive, deadtime, initdead, pace: NOW_AND_THEN, ..Spec::with_witness() }
 }
 
 /// The holder goes on with the same database, and nobody has it switched off.
@@ -183,12 +184,12 @@ fn a_node_that_stands_still_for_long_is_switched_off_and_followed() -> Result<()
             lab.wait_for_database(next)?;
             outages.push(lab.outage(holder, frozen)?);
             let name = lab.cluster.name(holder);
-            clock::wait_for("the node to be switched on again", SETTLE, || {
+            clock::wait_for("the node to be switched on again", TIMEOUT, || {
                 Ok(lab.orders().ends_with(&format!("off {name}\non {name}\n")).then_some(()))
             })?;
             ensure!(lab.orders().matches("off").count() == round, "once each: {}", lab.orders());
             // It has its power again.
-            lab.cluster.agent_mut(holder)?.reap(STOP)?;
+            lab.cluster.agent_mut(holder)?.reap(TIMEOUT)?;
             lab.cluster.start_agent(holder)?;
             ensure!(lab.cluster.wait_whole()? == next, "it moved back");
             holder = next;

@@ -3,8 +3,8 @@
 use std::fs;
 use std::io::Write as _;
 use std::process::{Child, Stdio};
-use std::time::Duration;
 
+use agent_tests::lab::TIMEOUT;
 use agent_tests::lab::clock;
 use agent_tests::lab::installation::{ALONE, WEB, install, wait_for_group};
 use agent_tests::lab::systemd::Systemd;
@@ -16,7 +16,6 @@ const WARNING: &str = "xbeat: nobody serves web while alpha is stopped: no other
 const TERMINALS: &str = "mkdir -p /dev/pts
     mount -t devpts -o newinstance,ptmxmode=0666,mode=0620 devpts /dev/pts
     ln -sf pts/ptmx /dev/ptmx";
-const LIMIT: Duration = Duration::from_secs(20);
 
 /// Ends with the test.
 struct Terminal<'m> {
@@ -43,7 +42,7 @@ impl<'m> Terminal<'m> {
     }
 
     fn wait_for(&self, text: &str) -> Result<()> {
-        clock::wait_for(text, LIMIT, || Ok(self.read().contains(text).then_some(())))
+        clock::wait_for(text, TIMEOUT, || Ok(self.read().contains(text).then_some(())))
     }
 }
 
@@ -98,7 +97,7 @@ fn the_end_of_the_last_server_is_told_where_somebody_stops_it() -> Result<()> {
     let inhibit = ["systemd-inhibit", "--what=shutdown", "--mode=delay", "sleep", "1000"];
     let mut lock = machine.command(&inhibit).stdin(Stdio::null()).spawn().context("no systemd-inhibit")?;
     let locks = || machine.ask(&["systemd-inhibit", "--list", "--no-pager", "--no-legend"]);
-    clock::wait_for("both locks", LIMIT, || {
+    clock::wait_for("both locks", TIMEOUT, || {
         let locks = locks()?;
         Ok((locks.contains("xbeat") && locks.contains("sleep")).then_some(()))
     })?;

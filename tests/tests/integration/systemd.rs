@@ -3,6 +3,7 @@
 use std::process::Stdio;
 use std::time::Duration;
 
+use agent_tests::lab::TIMEOUT;
 use agent_tests::lab::clock;
 use agent_tests::lab::installation::{ALONE, WEB, install, wait_for_group};
 use agent_tests::lab::network::Network;
@@ -32,7 +33,6 @@ user = "nobody"
 "#;
 /// A socket does not listen for a service that runs already.
 const START: &str = "systemctl start web.socket; systemctl start web.service web.timer";
-const LIMIT: Duration = Duration::from_secs(20);
 
 /// Installs the service, which starts at boot and in three other ways, and the agent.
 fn prepare(machine: &Systemd, config: &str) -> Result<()> {
@@ -86,7 +86,7 @@ fn shown(machine: &Systemd) -> Result<Value> {
 }
 
 fn wait_shown(machine: &Systemd, state: &str, note: &str) -> Result<()> {
-    clock::wait_for(&format!("a service that is {state}: {note}"), LIMIT, || {
+    clock::wait_for(&format!("a service that is {state}: {note}"), TIMEOUT, || {
         let shown = shown(machine)?;
         let is_so = shown["state"] == state && shown["note"].as_str().unwrap_or_default().contains(note);
         Ok(is_so.then_some(()))
@@ -95,7 +95,7 @@ fn wait_shown(machine: &Systemd, state: &str, note: &str) -> Result<()> {
 
 /// Waits until so many daemons of the hook run, and `status` knows of them.
 fn wait_daemons(machine: &Systemd, count: usize) -> Result<()> {
-    clock::wait_for(&format!("{count} daemons of the hook"), LIMIT, || {
+    clock::wait_for(&format!("{count} daemons of the hook"), TIMEOUT, || {
         let status: Value = serde_json::from_str(&machine.ask(&["xbeat", "status", "--json"])?)?;
         let running = shell(machine, "pgrep -u nobody -fx 'sleep 12345' | wc -l")?;
         Ok((status["hooks"][0]["background"] == count && running == count.to_string()).then_some(()))
@@ -103,74 +103,10 @@ fn wait_daemons(machine: &Systemd, count: usize) -> Result<()> {
 }
 
 fn wait_failure(machine: &Systemd, reason: &str) -> Result<()> {
-    clock::wait_for(reason, LIMIT, || {
+    clock::wait_for(reason, TIMEOUT, || {
         let shown = shown(machine)?["failure"].to_string();
         Ok(shown.contains(reason).then_some(()))
     })
-}
-
-#[test]
-fn a_service_starts_only_where_its_group_is_whoever_starts_it() -> Result<()> {
-    if privileged::skip() {
-        return Ok(());
-    }
-    let network = Network::new(&["alpha", "beta"], 1)?;
-    let config = [ALONE, WEB, RESOURCE].concat().replace("10.0.0.", "10.77.0.");
-    let boot = |host, name: &str| -> Result<Systemd> {
-        let machine = Systemd::boot_bare_on(network.host(host)?)?;
-        prepare(&machine, &config.replace("node = \"alpha\"", &format!("node = \"{name}\"")))?;
-        machine.ask(&["systemctl", "start", "xbeat"])?;
-        Ok(machine)
-    };
-    let alpha = boot(0, "alpha")?;
-    wait_running(&alpha)?;
-    let beta = boot(1, "beta")?;
-    wait_for_group(&alpha, "a second node", |group| group["ready"][0] == "beta")?;
-    wait_shown(&beta, "stopped", "")?;
-
-    let here = |machine: &Systemd, other: &Systemd| -> Result<()> {
-        wait_running(machine)?;
-        ensure!(states(machine)? == "active active active" && listens(machine)?, "{}", states(machine)?);
-        ensure!(states(other)? == "inactive inactive inactive" && !listens(other)?, "{}", states(other)?);
-        Ok(())
-    };
-    here(&alpha, &beta)?;
-    pack(&beta, "2")?;
-    shell(&beta, &format!("{START}; dpkg --install /srv/web.deb; systemctl restart {UNITS}"))?;
-    here(&alpha, &beta)?;
-
-    alpha.ask(&["xbeat", "standby", "web"])?;
-    here(&beta, &alpha)?;
-    alpha.ask(&["xbeat", "takeover", "web"])?;
-    here(&alpha, &beta)?;
-
-    // In maintenance people start what they want, and hear of it afterwards. xbeat restarts nothing, so systemd does.
-    let restart = "systemctl show --value -p Restart web";
-    ensure!(shell(&alpha, restart)? == "no", "systemd hides failures");
-    alpha.ask(&["xbeat", "maintenance", "on"])?;
-    clock::wait_for("systemd to restart it", LIMIT, || {
-        Ok((shell(&alpha, restart)? == "always").then_some(()))
-    })?;
-    shell(&alpha, "systemctl kill -s KILL web")?;
-    clock::wait_for("the service to run again", LIMIT, || {
-        let restarts = shell(&alpha, "systemctl show --value -p NRestarts -p ActiveState web | xargs")?;
-        Ok((restarts == "1 active").then_some(()))
-    })?;
-    clock::wait_for("beta to allow it", LIMIT, || {
-        shell(&beta, "systemctl start web")?;
-        Ok(states(&beta)?.starts_with("active").then_some(()))
-    })?;
-    let way_out = "Run `systemctl stop web.service`";
-    wait_shown(&beta, "running", way_out)?;
-    alpha.ask(&["xbeat", "maintenance", "off"])?;
-    wait_running(&alpha)?;
-    clock::wait_for("xbeat to restart it", LIMIT, || Ok((shell(&alpha, restart)? == "no").then_some(())))?;
-    wait_shown(&beta, "running", way_out)?;
-    let told = beta.ask(&["xbeat", "status"])?;
-    ensure!(told.contains(way_out), "{told}");
-    shell(&beta, "systemctl stop web")?;
-    wait_shown(&beta, "stopped", "")?;
-    here(&alpha, &beta)
 }
 
 #[test]
@@ -209,7 +145,7 @@ fn a_boot_starts_no_service_and_what_leaves_the_file_is_free_again() -> Result<(
         said.contains("web runs on here without xbeat") && said.contains("`systemctl stop web`"),
         "{said}"
     );
-    clock::wait_for("the units to be free", LIMIT, || {
+    clock::wait_for("the units to be free", TIMEOUT, || {
         let left = machine.run(&["sh", "-c", "ls /run/systemd/system /etc/xbeat/at-boot | grep web"])?;
         Ok((!left.status.success()).then_some(()))
     })?;
@@ -290,12 +226,13 @@ fn a_job_runs_only_while_its_timer_belongs_to_a_group_that_is_served() -> Result
     machine.ask(&["systemctl", "start", "xbeat"])?;
     let count =
         || Ok::<_, anyhow::Error>(shell(&machine, "cat /run/jobs 2>/dev/null | wc -l")?.parse::<u32>()?);
-    let wait_more =
-        |than: u32| clock::wait_for("another run of the job", LIMIT, || Ok((count()? > than).then_some(())));
+    let wait_more = |than: u32| {
+        clock::wait_for("another run of the job", TIMEOUT, || Ok((count()? > than).then_some(())))
+    };
     wait_running(&machine)?;
     wait_more(1)?;
     machine.ask(&["systemctl", "stop", "xbeat"])?;
-    clock::wait_for("the timer to stop", LIMIT, || {
+    clock::wait_for("the timer to stop", TIMEOUT, || {
         Ok((shell(&machine, "systemctl is-active job.timer || true")? == "inactive").then_some(()))
     })?;
     let before = count()?;
@@ -303,4 +240,75 @@ fn a_job_runs_only_while_its_timer_belongs_to_a_group_that_is_served() -> Result
     ensure!(count()? <= before + 1, "the job runs on");
     machine.ask(&["systemctl", "start", "xbeat"])?;
     wait_more(before + 1)
+}
+
+/// The test of this file that the default tier runs.
+mod smoke {
+    use super::*;
+
+    #[test]
+    fn a_service_starts_only_where_its_group_is_whoever_starts_it() -> Result<()> {
+        if privileged::skip() {
+            return Ok(());
+        }
+        let network = Network::new(&["alpha", "beta"], 1)?;
+        let config = [ALONE, WEB, RESOURCE].concat().replace("10.0.0.", "10.77.0.");
+        let boot = |host, name: &str| -> Result<Systemd> {
+            let machine = Systemd::boot_bare_on(network.host(host)?)?;
+            prepare(&machine, &config.replace("node = \"alpha\"", &format!("node = \"{name}\"")))?;
+            machine.ask(&["systemctl", "start", "xbeat"])?;
+            Ok(machine)
+        };
+        let alpha = boot(0, "alpha")?;
+        wait_running(&alpha)?;
+        let beta = boot(1, "beta")?;
+        wait_for_group(&alpha, "a second node", |group| group["ready"][0] == "beta")?;
+        wait_shown(&beta, "stopped", "")?;
+
+        let here = |machine: &Systemd, other: &Systemd| -> Result<()> {
+            wait_running(machine)?;
+            ensure!(states(machine)? == "active active active" && listens(machine)?, "{}", states(machine)?);
+            ensure!(states(other)? == "inactive inactive inactive" && !listens(other)?, "{}", states(other)?);
+            Ok(())
+        };
+        here(&alpha, &beta)?;
+        pack(&beta, "2")?;
+        shell(&beta, &format!("{START}; dpkg --install /srv/web.deb; systemctl restart {UNITS}"))?;
+        here(&alpha, &beta)?;
+
+        alpha.ask(&["xbeat", "standby", "web"])?;
+        here(&beta, &alpha)?;
+        alpha.ask(&["xbeat", "takeover", "web"])?;
+        here(&alpha, &beta)?;
+
+        // In maintenance people start what they want, and hear of it afterwards. xbeat restarts nothing, so systemd does.
+        let restart = "systemctl show --value -p Restart web";
+        ensure!(shell(&alpha, restart)? == "no", "systemd hides failures");
+        alpha.ask(&["xbeat", "maintenance", "on"])?;
+        clock::wait_for("systemd to restart it", TIMEOUT, || {
+            Ok((shell(&alpha, restart)? == "always").then_some(()))
+        })?;
+        shell(&alpha, "systemctl kill -s KILL web")?;
+        clock::wait_for("the service to run again", TIMEOUT, || {
+            let restarts = shell(&alpha, "systemctl show --value -p NRestarts -p ActiveState web | xargs")?;
+            Ok((restarts == "1 active").then_some(()))
+        })?;
+        clock::wait_for("beta to allow it", TIMEOUT, || {
+            shell(&beta, "systemctl start web")?;
+            Ok(states(&beta)?.starts_with("active").then_some(()))
+        })?;
+        let way_out = "Run `systemctl stop web.service`";
+        wait_shown(&beta, "running", way_out)?;
+        alpha.ask(&["xbeat", "maintenance", "off"])?;
+        wait_running(&alpha)?;
+        clock::wait_for("xbeat to restart it", TIMEOUT, || {
+            Ok((shell(&alpha, restart)? == "no").then_some(()))
+        })?;
+        wait_shown(&beta, "running", way_out)?;
+        let told = beta.ask(&["xbeat", "status"])?;
+        ensure!(told.contains(way_out), "{told}");
+        shell(&beta, "systemctl stop web")?;
+        wait_shown(&beta, "stopped", "")?;
+        here(&alpha, &beta)
+    }
 }

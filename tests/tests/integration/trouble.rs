@@ -1,6 +1,6 @@
 //! An everyday mistake, and whether `status` names it on the node that has it.
 
-use agent_tests::lab::{SETTLE, Spec, clock, scenario};
+use agent_tests::lab::{Spec, TIMEOUT, clock, scenario};
 use anyhow::{Result, ensure};
 
 const FIREWALL: &str = "add table ip f; add chain ip f o { type filter hook output priority 0; }; add rule ip f o udp dport 694 drop";
@@ -16,7 +16,7 @@ fn a_node_whose_own_firewall_drops_its_heartbeats_says_so() -> Result<()> {
         let output = cluster.host(other)?.command("nft").arg(FIREWALL).output()?;
         ensure!(output.status.success(), "{output:?}");
         let deaf = format!("{} does not hear this node: open UDP port 694", cluster.name(holder));
-        clock::wait_for("both problems", SETTLE, || {
+        clock::wait_for("both problems", TIMEOUT, || {
             let problems = cluster.agent(other)?.status()?["problems"].to_string();
             let is_named = problems.contains(&deaf) && problems.contains("Heartbeats cannot be sent on ");
             Ok(is_named.then_some(()))

@@ -7,7 +7,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use agent_tests::lab::serial::{SerialSpec, Shape};
-use agent_tests::lab::{Cluster, LinkSpec, Port, SETTLE, STOP, Spec, Xdp, clock, scenario};
+use agent_tests::lab::{Cluster, LinkSpec, Port, Spec, TIMEOUT, Xdp, clock, scenario};
 use anyhow::{Context as _, Result, ensure};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
@@ -117,7 +117,7 @@ fn false_alarms(cluster: &mut Cluster, lines: &[String]) -> Result<usize> {
         [("sender", stall as fn(&Cluster, u64) -> _, STALL_MS), ("link", lose, LOSS_MS)]
     {
         replay(cluster, ms)?;
-        events.wait(from_ns, &[("event", "late"), ("node", "beta"), ("cause", cause)], SETTLE)?;
+        events.wait(from_ns, &[("event", "late"), ("node", "beta"), ("cause", cause)], TIMEOUT)?;
     }
     Ok(events.since(from_ns).iter().filter(|it| it.has(&[("event", "peer"), ("to", "dead")])).count())
 }
@@ -190,7 +190,7 @@ fn a_lossy_link_is_named_and_a_node_that_is_late_again_and_again_is_a_problem() 
             "late {late} times, which is no pattern: {status}"
         );
 
-        cluster.agent_mut(ALPHA)?.stop(STOP)?;
+        cluster.agent_mut(ALPHA)?.stop(TIMEOUT)?;
         let log = cluster.agent(ALPHA)?.log();
         ensure!(log.iter().filter(|line| line.contains("silences.json is damaged")).count() == 1);
         fs::write(&file, with_earlier_minutes(&fs::read_to_string(&file)?)?)?;

@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Duration;
 
+use agent_tests::lab::TIMEOUT;
 use agent_tests::lab::clock;
 use agent_tests::lab::installation::{ALONE, WEB, install, wait_for_group};
 use agent_tests::lab::systemd::Systemd;
@@ -11,7 +11,6 @@ use agent_tests::privileged;
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 
-const LIMIT: Duration = Duration::from_secs(20);
 /// `systemd-analyze security` rates exposure from 0 to 10; this is 4.0.
 const EXPOSURE_MAX: &str = "--threshold=40";
 const CONFIGURATION: &str = include_str!("../../../docs/configuration.md");
@@ -90,7 +89,7 @@ fn a_second_agent_runs_beside_the_first() -> Result<()> {
     let [make, start, status] = steps[..] else { anyhow::bail!("{steps:?}") };
     systemd.ask(&["sh", "-ec", make])?;
     systemd.ask(&["sh", "-ec", start])?;
-    clock::wait_for("the second agent to say what is wrong", LIMIT, || {
+    clock::wait_for("the second agent to say what is wrong", TIMEOUT, || {
         let said = String::from_utf8(systemd.run(&["sh", "-ec", status])?.stdout)?;
         Ok(said.contains("has the same `state_dir`").then_some(()))
     })?;
@@ -108,7 +107,7 @@ fn the_log_has_fields_in_the_journal_and_moves_to_syslog_and_to_a_file() -> Resu
     systemd.ask(&["systemctl", "start", "xbeat"])?;
     wait_serving(&systemd)?;
     let journal = |filter: &str| {
-        clock::wait_for(filter, LIMIT, || {
+        clock::wait_for(filter, TIMEOUT, || {
             let lines = systemd.ask(&["sh", "-c", &format!("journalctl -q -o cat -u xbeat {filter}")])?;
             Ok((!lines.is_empty()).then_some(lines))
         })
@@ -124,7 +123,7 @@ fn the_log_has_fields_in_the_journal_and_moves_to_syslog_and_to_a_file() -> Resu
     systemd.write("/etc/xbeat/xbeat.toml", &(config + file))?;
     systemd.ask(&["xbeat", "reload"])?;
     systemd.ask(&["systemctl", "kill", "-s", "KILL", "xbeat"])?;
-    clock::wait_for("a warning in the file", LIMIT, || {
+    clock::wait_for("a warning in the file", TIMEOUT, || {
         let text = systemd.ask(&["cat", "/var/log/xbeat/log"])?;
         ensure!(!text.contains(" INFO "), "{text}");
         Ok(text.contains(" WARN ").then_some(()))
@@ -140,7 +139,7 @@ fn property(systemd: &Systemd, name: &str) -> Result<String> {
 }
 
 fn wait_property(systemd: &Systemd, name: &str, value: &str) -> Result<()> {
-    clock::wait_for(&format!("{name}={value}"), LIMIT, || {
+    clock::wait_for(&format!("{name}={value}"), TIMEOUT, || {
         Ok((property(systemd, name)? == value).then_some(()))
     })
 }

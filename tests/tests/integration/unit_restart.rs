@@ -2,8 +2,8 @@
 //! and a client that asks a thousand times a second loses nothing. If no process comes, another node serves.
 
 use std::net::Ipv4Addr;
-use std::time::Duration;
 
+use agent_tests::lab::TIMEOUT;
 use agent_tests::lab::client::{Client, NOW_AND_THEN};
 use agent_tests::lab::clock;
 use agent_tests::lab::echo::Echo;
@@ -16,11 +16,8 @@ use serde_json::Value;
 
 const NODES: [&str; 2] = ["alpha", "beta"];
 const ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 100);
-/// How long an answer may take to come back before it counts as lost.
-const ROUND_TRIP: Duration = Duration::from_millis(300);
 /// Far longer than a move on purpose takes, and shorter than the others wait for a node that restarts.
 const MOVE_MOST_MS: f64 = 3000.0;
-const LIMIT: Duration = Duration::from_secs(20);
 const INITDEAD: &str = "initdead = \"6s\"";
 
 const SERVICE: &str = r#"
@@ -61,26 +58,16 @@ impl Pair {
         }
         wait_for_group(&machines[0], "a second node", |group| group["ready"][0] == "beta")?;
         let client = Client::start(network.host(2)?, ADDRESS.into(), NOW_AND_THEN)?;
-        clock::wait_for("an answer", LIMIT, || Ok(client.newest_answer(ROUND_TRIP)))?;
+        client.wait_answer()?;
         Ok(Self { client, _echoes: echoes, machines, _network: network })
     }
 
     fn status(&self, node: usize) -> Result<Value> {
         // An agent that has just started may not answer yet.
-        clock::wait_for("the agent to answer", LIMIT, || {
+        clock::wait_for("the agent to answer", TIMEOUT, || {
             let output = self.machines[node].run(&["xbeat", "status", "--json"])?;
             Ok(serde_json::from_slice(&output.stdout).ok())
         })
-    }
-
-    fn expect_nothing_lost(&self, from_ns: u64) -> Result<()> {
-        clock::pause(ROUND_TRIP)?;
-        let to_ns = clock::now_ns() - clock::ns(ROUND_TRIP);
-        let (sent, lost) = self.client.lost(from_ns, to_ns);
-        ensure!(sent as u64 > (to_ns - from_ns) / 10_000_000, "the client sent only {sent} probes");
-        ensure!(lost == 0, "{lost} of {sent} probes were lost");
-        println!("{sent} probes, none lost");
-        Ok(())
     }
 }
 
@@ -114,14 +101,14 @@ fn a_restart_by_systemd_moves_nothing_and_a_stop_behind_it_does() -> Result<()> 
         ensure!(now["groups"][0]["epoch"] == before["groups"][0]["epoch"], "another epoch: {now}");
     }
     ensure!(alpha.ask(&service)? == served_by, "the service was started anew");
-    pair.expect_nothing_lost(from_ns)?;
+    pair.client.expect_no_loss(from_ns)?;
 
     // Nobody comes to go on from the process that ends.
     let from_ns = clock::now_ns();
     alpha.ask(&["sh", "-c", "systemctl restart --no-block xbeat; systemctl stop xbeat"])?;
     wait_for_group(&pair.machines[1], "beta to serve", |group| group["state"] == "serving")?;
-    clock::wait_for("an answer of beta", LIMIT, || {
-        Ok(pair.client.newest_answer(ROUND_TRIP).filter(|answer| answer.node == 1))
+    clock::wait_for("an answer of beta", TIMEOUT, || {
+        Ok(Some(pair.client.wait_answer()?).filter(|answer| answer.node == 1))
     })?;
     let gap = pair.client.longest_gap(from_ns).context("the client got no answer")?.ms();
     println!("a stop right behind a restart: nobody answered for {gap:.1} ms");

@@ -12,7 +12,7 @@ use agent_tests::lab::executor::Background;
 use agent_tests::lab::installation::{ALONE, WEB, install};
 use agent_tests::lab::misdeeds::{self, behave, kill_service, misbehave};
 use agent_tests::lab::systemd::Systemd;
-use agent_tests::lab::{Cluster, GROUP, LinkSpec, Port, SETTLE, STOP, Spec, clock, scenario};
+use agent_tests::lab::{Cluster, GROUP, LinkSpec, Port, Spec, TIMEOUT, clock, scenario};
 use agent_tests::privileged;
 use anyhow::{Context as _, Result, ensure};
 
@@ -110,7 +110,7 @@ fn a_page_shows_what_happens_without_being_loaded_again() -> Result<()> {
         maintenance(cluster, &mut shown)?;
         services_fail(cluster, &mut shown)?;
 
-        cluster.agent_mut(BETA)?.stop(STOP)?;
+        cluster.agent_mut(BETA)?.stop(TIMEOUT)?;
         shown.browser.wait_text(".problems", "systemctl start xbeat")?;
         shown.expect("no-agent", "No news for")?;
         cluster.start_agent(BETA)?;
@@ -185,7 +185,7 @@ fn the_unit_serves_the_page() -> Result<()> {
     systemd.copy(&unit, "/etc/systemd/system/xbeat-web.service")?;
     systemd.ask(&["systemctl", "daemon-reload"])?;
     systemd.ask(&["systemctl", "start", "xbeat", "xbeat-web"])?;
-    let news = clock::wait_for("the page to show the group", SETTLE, || {
+    let news = clock::wait_for("the page to show the group", TIMEOUT, || {
         let news = String::from_utf8(systemd.run(&["python3", "-c", ASK])?.stdout)?;
         Ok(news.contains("served by alpha").then_some(news))
     });

@@ -8,11 +8,12 @@ use std::thread;
 use std::time::Duration;
 
 use agent_tests::lab::agent::xbeat_binary;
-use agent_tests::lab::config::PingSpec;
+use agent_tests::lab::client::NOW_AND_THEN;
+use agent_tests::lab::config::{self, PingSpec};
 use agent_tests::lab::executor::Background;
 use agent_tests::lab::misdeeds::{self, behave, kill_service, misbehave, signal_service};
 use agent_tests::lab::web_hook::{Hook, Mood};
-use agent_tests::lab::{Cluster, GROUP, Port, SETTLE, STOP, Spec, clock, scenario, sleeper};
+use agent_tests::lab::{Cluster, GROUP, Port, Spec, TIMEOUT, clock, scenario, sleeper};
 use anyhow::{Context as _, Result, anyhow, ensure};
 use nix::sys::signal::Signal;
 use serde_json::Value;
@@ -33,6 +34,9 @@ const ORDERS: [&str; 4] = ["standby", "takeover", "stopped", "rebooted"];
 const DARK: Duration = Duration::from_secs(5);
 /// How long alpha's agent is not scheduled.
 const STALL: Duration = Duration::from_millis(840);
+
+/// For the notifications.
+const TIME_SCALE: u32 = 3;
 
 type Act = fn(&mut Cluster) -> Result<()>;
 
@@ -149,9 +153,9 @@ const HARMLESS: [(&str, Act); 4] = [
     ("the cable of beta is pulled", |it| {
         let port = Port { host: BETA, bridge: 0 };
         it.network().cut(port)?;
-        it.wait_state(GAMMA, BETA, "dead", SETTLE)?;
+        it.wait_state(GAMMA, BETA, "dead", TIMEOUT)?;
         it.network().heal(port)?;
-        it.wait_state(GAMMA, BETA, "up", SETTLE)
+        it.wait_state(GAMMA, BETA, "up", TIMEOUT)
     }),
 ];
 
@@ -232,6 +236,10 @@ fn begin(is_exclusive: bool, happens: Act) -> Result<()> {
         reachtime: Duration::from_millis(200),
         pings: vec![PingSpec { bridge: 0, ipv6: false, deadtime: Duration::from_millis(500) }],
         watched: false,
+        pace: NOW_AND_THEN,
+        time_scale: TIME_SCALE,
+        // Shorter than `STALL`, and than the time for which a lost carrier counts.
+        deadtime: Duration::from_millis(400),
         ..Spec::with_witness()
     };
     scenario(spec, |cluster| {
@@ -302,6 +310,7 @@ impl Drop for Program {
 
 fn run_beside(cluster: &Cluster, node: usize, command: &str, config: &Path) -> Result<Program> {
     let mut program = cluster.host(node)?.command(xbeat_binary()?);
+    program.env(config::TIME_SCALE, cluster.spec().time_scale()?.to_string());
     program.args([command, "--config"]).arg(config).stdin(Stdio::null()).stdout(Stdio::null());
     Ok(Program(program.stderr(Stdio::null()).spawn()?))
 }
@@ -334,7 +343,7 @@ fn show(cluster: &mut Cluster, fault: &Fault, hook: &Hook) -> Result<()> {
     // The nodes say the same soon, and an agent that has just started does not answer yet.
     let agreed = |cluster: &Cluster, nodes: &[usize], cause: &str| -> Result<Told> {
         let mut said = Vec::new();
-        let found = clock::wait_every(LOOK, &format!("all nodes to say {cause}"), SETTLE, || {
+        let found = clock::wait_every(LOOK, &format!("all nodes to say {cause}"), TIMEOUT, || {
             said = nodes.iter().filter_map(|node| last_of_alpha(cluster, *node).ok()).collect();
             let is_it = |(it, node): (&Value, &usize)| {
                 let stays = it["to"] == "alpha";
@@ -354,7 +363,7 @@ fn show(cluster: &mut Cluster, fault: &Fault, hook: &Hook) -> Result<()> {
     (fault.breaks)(cluster)?;
     let alive: &[usize] = if fault.moves { &[BETA, GAMMA] } else { &[ALPHA, BETA, GAMMA] };
     let seen = agreed(cluster, alive, fault.seen)?;
-    clock::wait_every(LOOK, "an answer", SETTLE, || {
+    clock::wait_every(LOOK, "an answer", TIMEOUT, || {
         Ok(cluster.client().newest_answer(Duration::from_millis(100)))
     })?;
     let gap_ms = waited_ms(cluster, from_ns - 100_000_000);
@@ -404,7 +413,7 @@ fn in_status(cluster: &Cluster, nodes: &[usize]) -> Result<String> {
     let mut said = Vec::new();
     for node in nodes {
         let agent = cluster.agent(*node)?;
-        clock::wait_every(LOOK, "status to say the same as why", SETTLE, || {
+        clock::wait_every(LOOK, "status to say the same as why", TIMEOUT, || {
             let last = moves(cluster, *node)?.into_iter().next().unwrap_or_default();
             let shown = &agent.status()?["groups"][0]["last_move"];
             Ok(["why", "outage_ms", "to"].iter().all(|key| shown[key] == last[key]).then_some(()))
@@ -421,7 +430,7 @@ fn is_on_the_page(cluster: &Cluster, node: usize, told: &Told) -> Result<()> {
     let outage =
         if *outage_ms < 10_000 { format!("{outage_ms} ms") } else { format!("{} s", outage_ms / 1000) };
     let mut page = Value::Null;
-    let found = clock::wait_every(LOOK, &format!("the page of {}", cluster.name(node)), SETTLE, || {
+    let found = clock::wait_every(LOOK, &format!("the page of {}", cluster.name(node)), TIMEOUT, || {
         let output = cluster.host(node)?.command("python3").args(["-c", ASK]).output()?;
         page = serde_json::from_slice::<Value>(&output.stdout).unwrap_or_default()["view"].take();
         let moves = page["moves"].as_array().into_iter().flatten();
@@ -476,7 +485,7 @@ fn pull_all(cluster: &mut Cluster) -> Result<()> {
     clock::pause(DARK)?;
     // The group goes to the node that hears gamma first.
     [ALPHA, GAMMA].into_iter().try_for_each(|host| cluster.network().heal(port(host)))?;
-    clock::wait_for("alpha to have the group again", SETTLE, || {
+    clock::wait_for("alpha to have the group again", TIMEOUT, || {
         Ok((cluster.agent(ALPHA)?.status()?["groups"][0]["owner"] == "alpha").then_some(()))
     })?;
     cluster.network().heal(port(BETA))
@@ -484,7 +493,7 @@ fn pull_all(cluster: &mut Cluster) -> Result<()> {
 
 /// Alpha comes first in `prefer`, so that the group goes back by itself.
 fn wait_for_alpha(cluster: &mut Cluster) -> Result<()> {
-    clock::wait_every(LOOK, "alpha to have the group", SETTLE, || {
+    clock::wait_every(LOOK, "alpha to have the group", TIMEOUT, || {
         let is_whole = cluster.owner_if_whole().is_ok_and(|owner| owner == ALPHA);
         let serves = is_whole && cluster.agent(ALPHA)?.status()?["groups"][0]["state"] == "serving";
         Ok(serves.then_some(()))
@@ -543,7 +552,7 @@ fn clean_up(cluster: &mut Cluster) -> Result<()> {
 
 fn die_and_confirm(cluster: &mut Cluster) -> Result<()> {
     cluster.kill_agent(ALPHA)?;
-    clock::wait_every(LOOK, "beta to wait for alpha's end", SETTLE, || {
+    clock::wait_every(LOOK, "beta to wait for alpha's end", TIMEOUT, || {
         Ok(run(cluster, BETA, &["confirm-down", "alpha", "--powered-off"]).ok())
     })
 }
@@ -555,7 +564,7 @@ fn stall(cluster: &mut Cluster) -> Result<()> {
 }
 
 fn stop(cluster: &mut Cluster) -> Result<()> {
-    cluster.agent_mut(ALPHA)?.stop(STOP)
+    cluster.agent_mut(ALPHA)?.stop(TIMEOUT)
 }
 
 fn start(cluster: &mut Cluster) -> Result<()> {
@@ -588,7 +597,7 @@ fn two_nodes_say_whether_both_were_alive() -> Result<()> {
         let other = cluster.other(holder);
         cluster.network().filter(&IN_AND_OUT)?;
         let newest = |cluster: &Cluster, node, cause: &str| {
-            clock::wait_every(LOOK, cause, SETTLE, || {
+            clock::wait_every(LOOK, cause, TIMEOUT, || {
                 Ok(moves(cluster, node)?.into_iter().next().filter(|it| it["cause"] == cause))
             })
         };
@@ -621,7 +630,7 @@ fn two_nodes_say_whether_both_were_alive() -> Result<()> {
         let holder = cluster.start()?;
         let other = cluster.other(holder);
         cluster.kill_agent(holder)?;
-        let last = clock::wait_every(LOOK, "the other node to be switched off", SETTLE, || {
+        let last = clock::wait_every(LOOK, "the other node to be switched off", TIMEOUT, || {
             Ok(moves(cluster, other)?.into_iter().next().filter(|it| it["cause"] == "off"))
         })?;
         println!("it is switched off by a device            {}", last["why"]);

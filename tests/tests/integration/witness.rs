@@ -4,11 +4,12 @@ use std::fs::{self, File};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::Command;
+use std::time::Duration;
 
 use agent_tests::lab::agent::xbeat_binary;
 use agent_tests::lab::clock;
 use agent_tests::lab::netns::Netns;
-use agent_tests::lab::{Cluster, Port, SETTLE, Spec, scenario};
+use agent_tests::lab::{Cluster, Port, Spec, TIMEOUT, scenario};
 use anyhow::{Context as _, Result, ensure};
 use nix::mount::{MsFlags, mount};
 
@@ -52,7 +53,7 @@ fn use_port(cluster: &Cluster, port: u16) -> Result<()> {
 /// Until each node says that all is well.
 fn wait_well(cluster: &Cluster) -> Result<()> {
     let mut said = String::new();
-    let well = clock::wait_for("all nodes to say that all is well", SETTLE, || {
+    let well = clock::wait_for("all nodes to say that all is well", TIMEOUT, || {
         said.clear();
         for node in 0..=WITNESS {
             said += cluster.agent(node)?.ask(&["status"])?.lines().next().unwrap_or_default();
@@ -79,7 +80,7 @@ fn votes(cluster: &mut Cluster, place: Option<&Netns>) -> Result<()> {
     ensure!(only.ends_with("no realtime: under load this node may be late"), "{only}");
 
     cluster.kill_agent(owner)?;
-    cluster.wait_service_from(cluster.other(owner), SETTLE)?;
+    cluster.wait_service_from(cluster.other(owner), TIMEOUT)?;
     cluster.start_agent(owner)?;
     cluster.wait_whole()?;
     wait_well(cluster)
@@ -87,7 +88,9 @@ fn votes(cluster: &mut Cluster, place: Option<&Netns>) -> Result<()> {
 
 #[test]
 fn a_witness_votes_as_an_ordinary_user() -> Result<()> {
-    scenario(Spec::with_witness(), |cluster| {
+    // Below the deadtime that `check` advises for a node without realtime scheduling.
+    let spec = Spec { deadtime: Duration::from_millis(490), ..Spec::with_witness() };
+    scenario(spec, |cluster| {
         run_witness_by(cluster, AS_USER)?;
         give_to_user(cluster.agent(WITNESS)?.directory())?;
         let config = cluster.agent(WITNESS)?.config_path();
@@ -125,6 +128,9 @@ fn a_witness_votes_as_an_ordinary_user() -> Result<()> {
             .args(["check", "--complete", "--config", "relative.toml"])
             .output()?;
         ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
+        for node in 0..=WITNESS {
+            cluster.edit_config(node, |text| text.replace("deadtime = \"490000us\"", "deadtime = \"1s\""))?;
+        }
         votes(cluster, None)
     })
 }
@@ -173,7 +179,7 @@ fn a_witness_whose_address_comes_late_receives_by_a_program_then() -> Result<()>
         cluster.host(WITNESS)?.ip(&format!("addr del {own}/24 dev eth0"))?;
         (0..=WITNESS).try_for_each(|node| cluster.start_agent(node))?;
         let receives = |how: &str| {
-            clock::wait_for(&format!("the witness to receive by {how}"), SETTLE, || {
+            clock::wait_for(&format!("the witness to receive by {how}"), TIMEOUT, || {
                 let interface = cluster.interface(WITNESS, "eth0").ok();
                 Ok(interface.filter(|it| it["receives"] == how).map(drop))
             })

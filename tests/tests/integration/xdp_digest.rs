@@ -1,6 +1,5 @@
 //! SHA-256 and HMAC where the kernel computes them, against userspace, which has them from sha2 and hmac.
 //! The program takes padded blocks from the packet; the padding is made here, by FIPS 180-4, 5.1.1.
-#![allow(clippy::unwrap_used, clippy::expect_used, reason = "tests")]
 
 use agent_common::{
     auth::{hmac::hmac, sha256},

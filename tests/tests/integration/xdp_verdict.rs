@@ -1,6 +1,5 @@
 //! What the programs of arriving packets, XDP and classifier, make of them by `BPF_PROG_TEST_RUN`: the verdict that each must
 //! have, and that userspace, running the same validation over the same bytes, comes to the same verdict and slots.
-#![allow(clippy::unwrap_used, clippy::expect_used, reason = "tests")]
 
 use std::{
     collections::BTreeMap,

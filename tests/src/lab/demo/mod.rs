@@ -15,6 +15,7 @@ use nix::unistd::{getegid, geteuid};
 pub use report::Report;
 pub use service::run as run_service;
 
+use super::client;
 use super::cluster::Cluster;
 use super::config::{Spec, Xdp};
 use super::failover::{Kill, Stages, fail_over, mend};
@@ -73,6 +74,7 @@ fn spec(options: &Options) -> Spec {
         keepalive: options.keepalive,
         deadtime: options.deadtime,
         initdead: options.initdead(),
+        pace: client::NOW_AND_THEN,
         xdp: if options.unprivileged { Xdp::Off } else { Xdp::Auto },
         ..Spec::default()
     }

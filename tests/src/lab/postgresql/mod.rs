@@ -18,15 +18,14 @@ use serde_json::Value;
 pub use self::impostor::Impostor;
 pub use self::machines::{Machines, NODES, SERVERS};
 pub use self::rows::{Database, Row, TABLE, USER, Writers};
-use super::clock;
+use super::agent::xbeat_binary;
+use super::clock::{self, TIMEOUT};
 use super::installation;
 use super::systemd::Systemd;
 
 /// The address at which clients find the database.
 pub const ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 100);
 pub const GROUP: &str = "db";
-/// The limit for everything here, on a busy machine.
-pub const PATIENCE: Duration = Duration::from_secs(60);
 /// The pause between two checks that start programs.
 const LOOK: Duration = Duration::from_millis(200);
 
@@ -83,7 +82,7 @@ impl Databases {
 
     /// Starts a server on alpha. The others follow it after [`Databases::join`].
     pub fn single(settings: Settings, count: usize) -> Result<Self> {
-        let layer = |node| Some("services").filter(|_| node < count);
+        let layer = |node| Some("databases").filter(|_| node < count);
         let machines = Machines::boot_all([0, 1, 2].map(layer))?;
         single_server(machines.get(0)?)?;
         Ok(Self { machines, settings, count, nodes: NODES.len() })
@@ -98,7 +97,7 @@ impl Databases {
 
     /// Boots machines as they were before xbeat was installed: alpha has a server that is in use.
     pub fn before() -> Result<Self> {
-        let machines = Machines::boot_all([Some("services"); 3])?;
+        let machines = Machines::boot_all([Some("databases"); 3])?;
         page::open_ssh(&machines)?;
         single_server(machines.get(0)?)?;
         (0..NODES.len()).try_for_each(|node| installation::install_package(machines.get(node)?))?;
@@ -124,7 +123,7 @@ impl Databases {
 
     /// Installs xbeat on all machines. Alpha has a server with data, and the others get copies.
     pub fn join(&self) -> Result<()> {
-        self.join_with(&installation::binary()?)
+        self.join_with(&xbeat_binary()?)
     }
 
     /// Like [`Databases::join`], with another release.
@@ -211,8 +210,7 @@ synchronous = {synchronous}
 
     /// The groups in a node's `xbeat status`. Empty while no agent answers.
     pub fn groups(&self, node: usize) -> Result<Vec<Value>> {
-        let output = self.machines.get(node)?.run(&["xbeat", "status", "--json"])?;
-        let status: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
+        let status = self.machines.get(node)?.status();
         Ok(status["groups"].as_array().cloned().unwrap_or_default())
     }
 
@@ -232,7 +230,7 @@ synchronous = {synchronous}
     }
 
     pub fn wait_holder(&self, node: usize) -> Result<()> {
-        clock::wait_every(LOOK, &format!("{} to serve", NODES[node]), PATIENCE, || {
+        clock::wait_every(LOOK, &format!("{} to serve", NODES[node]), TIMEOUT, || {
             Ok((self.holder()? == Some(node)).then_some(()))
         })
         .with_context(|| self.describe())
@@ -240,7 +238,7 @@ synchronous = {synchronous}
 
     /// Waits until a node serves, all others follow, and each of them may take over. Returns the serving node.
     pub fn wait_whole(&self) -> Result<usize> {
-        clock::wait_every(LOOK, "a primary and a replica", PATIENCE, || self.whole())
+        clock::wait_every(LOOK, "a primary and a replica", TIMEOUT, || self.whole())
             .with_context(|| self.describe())
     }
 
@@ -303,8 +301,10 @@ pub fn numbers(machine: &Systemd) -> Result<BTreeSet<i64>> {
 
 /// Runs a query as the administrator of the server on this machine.
 pub fn query(machine: &Systemd, sql: &str) -> Result<String> {
-    let psql = ["setpriv", "--reuid=postgres", "--regid=postgres", "--init-groups", "psql", "-XAtqc", sql];
-    machine.ask(&psql)
+    // Debian's /usr/bin/psql is a Perl script, which costs ten times as much as the query.
+    const PSQL: &str = "for psql in /usr/lib/postgresql/*/bin/psql; do :; done
+        exec setpriv --reuid=postgres --regid=postgres --init-groups $psql -XAtqc \"$0\"";
+    machine.ask(&["sh", "-c", PSQL, sql])
 }
 
 /// Where Debian stores the data.

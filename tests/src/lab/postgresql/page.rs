@@ -6,7 +6,8 @@ use std::sync::mpsc::{Receiver, channel};
 
 use anyhow::{Context as _, Result, ensure};
 
-use super::{Machines, NODES, PATIENCE};
+use super::{Machines, NODES};
+use crate::lab::clock::TIMEOUT;
 use crate::lab::systemd::Systemd;
 
 /// What the shell prints after each command, before its exit code.
@@ -132,7 +133,7 @@ impl Shell {
     fn read_until(&mut self, is_last: impl Fn(&str) -> bool) -> Result<String> {
         let mut said = String::new();
         loop {
-            let line = self.output.recv_timeout(PATIENCE).with_context(|| format!("it said only: {said}"))?;
+            let line = self.output.recv_timeout(TIMEOUT).with_context(|| format!("it said only: {said}"))?;
             eprintln!("{line}");
             said += &format!("{line}\n");
             if is_last(&line) {

@@ -19,12 +19,13 @@ use tokio_postgres::{Config, NoTls};
 use crate::lab::clock;
 use crate::lab::mariadb_client;
 use crate::lab::netns::Netns;
+use crate::lab::pace::Pace;
 use crate::lab::worker::{Stop, Workers};
 
 /// The table that the clients write to, and their role.
 pub const TABLE: &str = "written";
 pub const USER: &str = "shop";
-/// The pause between two new connections.
+/// The interval between two new connections at full speed.
 const EVERY: Duration = Duration::from_millis(30);
 /// The client gives a row up after this time.
 const LIMIT: Duration = Duration::from_secs(1);
@@ -83,6 +84,7 @@ pub struct Writers {
 
 struct Log {
     database: Database,
+    pace: Pace,
     next: AtomicI64,
     rows: Mutex<Vec<Row>>,
     error: Mutex<Option<String>>,
@@ -98,7 +100,7 @@ impl Writers {
     pub fn start_with(database: Database, netns: &Netns, address: Ipv4Addr, fast: usize) -> Result<Self> {
         let first = GROUPS.fetch_add(1, Ordering::Relaxed) * NUMBERS;
         let (rows, error) = (Mutex::default(), Mutex::default());
-        let log = Arc::new(Log { database, next: AtomicI64::new(first), rows, error });
+        let log = Arc::new(Log { database, pace: Pace::default(), next: AtomicI64::new(first), rows, error });
         let mut workers = Workers::default();
         for connection in std::iter::repeat_n(Connection::Kept, fast).chain([Connection::New]) {
             let (network, log) = (File::open(netns.path())?, Arc::clone(&log));
@@ -117,13 +119,32 @@ impl Writers {
         lock(&self.log.rows).iter().filter(|row| row.sent_ns >= from_ns).copied().collect()
     }
 
-    /// Waits until a new connection has written a row.
+    /// Keeps the clients at full speed, for a benchmark.
+    #[must_use]
+    pub fn always_fast(self) -> Self {
+        self.log.pace.stay_fast();
+        self
+    }
+
+    /// Brings the clients to full speed for a fault that follows, until [`Writers::wait_written`].
+    pub fn speed_up(&self) -> Result<()> {
+        self.log.pace.speed_up(|| self.count()).with_context(|| self.newest_error())
+    }
+
+    /// Waits until a new connection has written a row. The clients are idle from then on.
     pub fn wait_written(&self, limit: Duration) -> Result<()> {
-        let from_ns = clock::now_ns();
+        let (from_ns, known) = (clock::now_ns(), self.count());
+        let is_new = |row: &Row| row.connection == Connection::New && row.sent_ns >= from_ns;
         clock::wait_for("a row to be acknowledged", limit, || {
-            Ok(self.since(from_ns).iter().any(|row| row.connection == Connection::New).then_some(()))
+            Ok(lock(&self.log.rows)[known..].iter().any(is_new).then_some(()))
         })
-        .with_context(|| format!("the newest error: {:?}", lock(&self.log.error)))
+        .with_context(|| self.newest_error())?;
+        self.log.pace.slow_down();
+        Ok(())
+    }
+
+    fn newest_error(&self) -> String {
+        format!("the newest error: {:?}", lock(&self.log.error))
     }
 
     /// The longest time in which no new connection had a row acknowledged. Only the part after `from_ns` counts.
@@ -187,8 +208,14 @@ fn write_on(connection: Connection, address: Ipv4Addr, log: &Arc<Log>, stop: &St
 async fn write_often(server: SocketAddrV4, log: &Arc<Log>, stop: &Stop) {
     let mut ticks = interval(EVERY);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
+    let mut waited = Duration::MAX;
     while !stop.is_set() {
         ticks.tick().await;
+        waited = waited.saturating_add(EVERY);
+        if waited < log.pace.interval(EVERY) {
+            continue;
+        }
+        waited = Duration::ZERO;
         let log = Arc::clone(log);
         spawn_local(async move {
             let write =
@@ -204,12 +231,12 @@ async fn write_fast(server: SocketAddrV4, log: &Log, stop: &Stop) {
         let write = connected(log.database, server, async |client| {
             while !stop.is_set() {
                 log.write(client, Connection::Kept).await?;
-                sleep(BREATH).await;
+                sleep(log.pace.interval(BREATH)).await;
             }
             Ok(())
         });
         log.note(write.await);
-        sleep(RETRY).await;
+        sleep(log.pace.interval(RETRY)).await;
     }
 }
 

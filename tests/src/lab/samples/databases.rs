@@ -9,39 +9,23 @@ use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 
 use super::Samples;
+use super::machine::{SERVICES, STATE, handed_over, restart, tap_executor};
 use super::text::{hex, lines};
+use crate::lab::TIMEOUT;
 use crate::lab::capture::{Captured, Direction};
 use crate::lab::clock;
 use crate::lab::frame::{Kind, payload};
-use crate::lab::postgresql::{ADDRESS, Databases, PATIENCE, SERVERS, Settings, Writers};
+use crate::lab::postgresql::{ADDRESS, Databases, Settings, Writers};
 use crate::lab::redis;
-use crate::lab::systemd::Systemd;
-use crate::lab::tap::{Side, Tap};
-use crate::lab::upgrade::replace_binary;
+use crate::lab::tap::Side;
 
 /// Nobody listens at this address.
 const NOTICE: &str = "[[notice]]\nurl = \"http://10.77.0.2:9/nobody\"\n";
-const STATE: &str = "/var/lib/xbeat";
-/// Runs in place of the next process: it keeps the state that this process would take, and then becomes the process.
-const KEEP: &str = "#!/bin/sh
-cd /var/lib/xbeat
-mkdir -p kept
-cp carried connections kept/ 2>/dev/null
-exec /srv/xbeat \"$@\"
-";
-/// Makes the executor listen on another socket. The daemon finds a tap in its place.
-const LISTEN_BESIDE: &str = "\
-mkdir -p /etc/systemd/system/xbeat-executor.service.d
-printf '[Service]\\nExecStart=\\nExecStart=/usr/sbin/xbeat executor --config /etc/xbeat/xbeat.toml --socket /run/xbeat/heard.sock\\n' \
-    >/etc/systemd/system/xbeat-executor.service.d/heard.conf
-systemctl daemon-reload
-systemctl restart xbeat-executor
-rm -f /run/xbeat/xbeat.executor";
 /// Files that the executor and the daemon write, and the names of their samples.
 const FILES: [(&str, &str); 6] = [
     ("/etc/xbeat/xbeat.toml", "databases.toml"),
     ("/etc/xbeat/keys.toml", "databases-keys.toml"),
-    ("/run/xbeat/heard.services", "databases.services"),
+    (SERVICES, "databases.services"),
     ("/etc/postgresql/15/main/conf.d/xbeat.conf", "postgresql.conf"),
     ("/etc/redis/redis.conf", "redis.conf"),
     ("/var/lib/redis/xbeat", "redis.kept"),
@@ -52,30 +36,30 @@ const LOOK: Duration = Duration::from_millis(500);
 pub(super) fn take(samples: &mut Samples) -> Result<()> {
     let pair = Databases::pair(Settings { synchronous: true, keepalive_ms: 50, deadtime_ms: 1000 })?;
     let [alpha, beta] = [pair.machines.get(0)?, pair.machines.get(1)?];
-    SERVERS.iter().try_for_each(|node| redis::open(pair.machines.get(*node)?))?;
-    alpha.ask(&["sh", "-ec", LISTEN_BESIDE])?;
-    let socket = |name| alpha.path("/run/xbeat").join(name);
-    let tap = Tap::listen(&socket("xbeat.executor"), &socket("heard.executor"))?;
+    let tap = tap_executor(alpha)?;
     let capture = pair.machines.capture(0)?;
-    pair.add(&format!("{}{NOTICE}", redis::GROUP_BESIDE))?;
-    clock::wait_every(LOOK, "a Redis that follows", PATIENCE, || {
-        Ok((status(alpha)?["groups"][1]["databases"][0]["nodes"][1]["state"] == "follows").then_some(()))
+    redis::add_beside(&pair, NOTICE)?;
+    clock::wait_every(LOOK, "a Redis that follows", TIMEOUT, || {
+        let group = alpha.status()["groups"][1].clone();
+        Ok((group["databases"][0]["nodes"][1]["state"] == "follows" && group["reserved"].is_null())
+            .then_some(()))
     })
     .with_context(|| pair.describe())?;
     let _clients = Writers::start(pair.machines.client()?, ADDRESS)?;
-    clock::wait_every(LOOK, "beta to know the clients", PATIENCE, || {
-        Ok((status(beta)?["groups"][0]["connections"].as_u64() > Some(0)).then_some(()))
+    clock::wait_every(LOOK, "beta to know the clients", TIMEOUT, || {
+        Ok((beta.status()["groups"][0]["connections"].as_u64() > Some(0)).then_some(()))
+    })?;
+    // A client becomes a regular after two minutes.
+    clock::wait_every(LOOK, "a regular client", 2 * TIMEOUT, || {
+        Ok(alpha.ask(&["xbeat", "clients", "db", "--json"])?.contains("regular").then_some(()))
     })?;
 
-    for (machine, file, sample) in
-        [(alpha, "carried", "databases.carried"), (beta, "connections", "connections.hex")]
-    {
-        let kept = restart(machine, file).with_context(|| pair.describe())?;
-        let text = if sample.ends_with("hex") { hex(&kept) + "\n" } else { String::from_utf8(kept)? };
-        samples.insert(sample.to_owned(), text);
-    }
+    [alpha, beta].into_iter().try_for_each(restart).with_context(|| pair.describe())?;
+    samples.insert("databases.carried".into(), String::from_utf8(handed_over(alpha, "carried")?)?);
+    samples.insert("clients.json".into(), String::from_utf8(handed_over(alpha, "clients.json")?)?);
+    samples.insert("connections.hex".into(), hex(&handed_over(beta, "connections")?) + "\n");
     pair.wait_whole()?;
-    samples.insert("databases-status.json".into(), status(alpha)?.to_string());
+    samples.insert("databases-status.json".into(), alpha.status().to_string());
     for (path, name) in FILES {
         let text = fs::read_to_string(alpha.path(path)).with_context(|| path.to_owned())?;
         // Debian's redis.conf is mostly comments.
@@ -87,7 +71,7 @@ pub(super) fn take(samples: &mut Samples) -> Result<()> {
 
     // Nobody has ordered this failure.
     beta.ask(&["sh", "-ec", "rm /usr/sbin/xbeat; systemctl kill --signal=KILL xbeat"])?;
-    let waiting = clock::wait_every(LOOK, "a notice that waits", PATIENCE, || {
+    let waiting = clock::wait_every(LOOK, "a notice that waits", TIMEOUT, || {
         let kept = fs::read_to_string(alpha.path(STATE).join("notices.json")).unwrap_or_default();
         let read: Value = serde_json::from_str(&kept).unwrap_or_default();
         let mut queues = read["outbox"].as_object().into_iter().flat_map(|it| it.values());
@@ -100,18 +84,6 @@ pub(super) fn take(samples: &mut Samples) -> Result<()> {
     let is_message = |frame: &&Captured| frame.kind == Kind::Connections;
     samples.insert("clients.hex".into(), kinds(frames.iter().filter(is_message))?);
     Ok(())
-}
-
-fn status(machine: &Systemd) -> Result<Value> {
-    Ok(serde_json::from_slice(&machine.run(&["xbeat", "status", "--json"])?.stdout).unwrap_or_default())
-}
-
-/// Restarts the daemon. Returns a file that one process has left for the next.
-fn restart(machine: &Systemd, file: &str) -> Result<Vec<u8>> {
-    machine.ask(&["cp", "/usr/sbin/xbeat", "/srv/xbeat"])?;
-    replace_binary(&machine.path("/usr/sbin/xbeat"), KEEP.as_bytes())?;
-    machine.ask(&["/srv/xbeat", "restart"])?;
-    fs::read(machine.path(STATE).join("kept").join(file)).context("nothing was handed over")
 }
 
 /// One frame of each kind. The kinds differ in their state, sections and length, or in what they say about connections.

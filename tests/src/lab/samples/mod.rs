@@ -2,6 +2,8 @@
 //! able to read them (`agent/cli/tests/releases.rs`).
 
 mod databases;
+mod machine;
+mod mariadb;
 mod text;
 
 use std::collections::BTreeMap;
@@ -17,17 +19,19 @@ use std::time::Duration;
 use agent_common::wire::{Names, TAG_LEN, at, decode};
 use anyhow::{Context as _, Result, ensure};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
 use self::text::{hex, lines};
 use super::agent::xbeat_binary;
-use super::cluster::{Cluster, SETTLE, STOP};
+use super::cluster::Cluster;
 use super::config::{Cast, GROUP, LinkSpec, Policy, Spec, Xdp};
 use super::executor::Background;
 use super::frame::payload;
 use super::tap::{Side, Tap};
 use super::upgrade::{copy_binary, replace_binary};
 use super::{clock, network::Port};
+use crate::lab::TIMEOUT;
 
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 /// The boot id in the samples, instead of that of the machine where they are taken.
@@ -126,6 +130,7 @@ pub fn take(directory: &Path) -> Result<()> {
         pair.take(&mut samples, &mut frames)?;
     }
     databases::take(&mut samples)?;
+    mariadb::take(&mut samples)?;
     samples.insert("heartbeats.hex".into(), lines(frames.values().map(|frame| hex(frame))));
     samples.insert("help.txt".into(), help(&[])?);
     fs::create_dir_all(directory)?;
@@ -186,10 +191,11 @@ fn with_majority(samples: &mut Samples, frames: &mut BTreeMap<Vec<u8>, Vec<u8>>)
             let words: Vec<&str> = words.split(' ').chain(["--socket", &socket]).collect();
             cluster.agent(0)?.ask(&words)
         };
-        clock::wait_for("the service to run", SETTLE, || {
+        clock::wait_for("the service to run", TIMEOUT, || {
             let status = cluster.agent(0)?.status()?;
             Ok((status["groups"][0]["services"]["state"] == "running").then_some(()))
         })?;
+        make_late(&cluster, 1)?;
         ask("node add delta --id 9 --address ucast:eth0=10.77.0.99")?;
         ask("standby mail")?;
         ask("takeover mail")?;
@@ -210,9 +216,11 @@ fn with_majority(samples: &mut Samples, frames: &mut BTreeMap<Vec<u8>, Vec<u8>>)
     }
     outcome?;
     for node in 0..cluster.spec().nodes {
-        cluster.agent_mut(node)?.stop(STOP)?;
+        cluster.agent_mut(node)?.stop(TIMEOUT)?;
     }
-    samples.insert("events.jsonl".into(), fs::read_to_string(directory.join("state/events.jsonl"))?);
+    for file in ["events.jsonl", "silences.json"] {
+        samples.insert(file.into(), fs::read_to_string(directory.join("state").join(file))?);
+    }
     samples
         .insert("executor.services".into(), fs::read_to_string(executor.socket.with_extension("services"))?);
     samples.insert("executor-requests.jsonl".into(), lines(executor_tap.said_by(Side::Client)));
@@ -221,6 +229,15 @@ fn with_majority(samples: &mut Samples, frames: &mut BTreeMap<Vec<u8>, Vec<u8>>)
     samples.insert("control-answers.jsonl".into(), lines(control_tap.said_by(Side::Server)));
     samples.insert("hook.txt".into(), fs::read_to_string(root.join("hooked"))?);
     collect(&cluster, frames)
+}
+
+/// Stalls a node for longer than warntime and shorter than deadtime, so that the first node records a silence.
+fn make_late(cluster: &Cluster, node: usize) -> Result<()> {
+    let (events, from_ns) = (cluster.events(0)?, clock::now_ns());
+    cluster.agent(node)?.signal(Signal::SIGSTOP)?;
+    clock::pause(cluster.spec().deadtime * 2 / 3)?;
+    cluster.agent(node)?.signal(Signal::SIGCONT)?;
+    events.wait(from_ns, &[("event", "late")], TIMEOUT).map(drop)
 }
 
 /// Creates the files that the clusters use, and a boot id that belongs to no machine.
@@ -376,7 +393,7 @@ impl Pair {
 fn written(asked: &Receiver<Value>) -> Result<String> {
     let is_write = |request: &Value| request["compare"][0]["result"] == "EQUAL";
     let request =
-        clock::wait_for("the agent to write to the etcd", SETTLE, || Ok(asked.try_iter().find(is_write)))?;
+        clock::wait_for("the agent to write to the etcd", TIMEOUT, || Ok(asked.try_iter().find(is_write)))?;
     Ok(format!("{request}\n"))
 }
 

@@ -24,7 +24,7 @@ use serde_json::{Value, json};
 
 use self::writer::Writer;
 use super::config::FILES;
-use super::initramfs::{KEYS, OBJECTS};
+use super::initramfs::{KEYS, OBJECTS, TESTS};
 use super::load;
 use super::protocol::{INTERFACE, ORDERS, Order, Reply, Request, Tested, Watched};
 use crate::lab::agent::Agent;
@@ -32,7 +32,7 @@ use crate::lab::events::Events;
 use crate::lab::netns::Netns;
 use crate::lab::observer::{self, Answer, By, Observer};
 use crate::lab::worker::Workers;
-use crate::lab::{SETTLE, clock};
+use crate::lab::{TIMEOUT, clock};
 
 /// Lines of a test binary's output that are told.
 const TAIL_LINES: usize = 40;
@@ -114,7 +114,7 @@ impl Guest {
             }
             Order::Now => Ok(json!(clock::now_ns())),
             Order::Stop => {
-                self.agent.take().context("no agent runs")?.0.stop(SETTLE)?;
+                self.agent.take().context("no agent runs")?.0.stop(TIMEOUT)?;
                 Ok(Value::Null)
             }
             // It is killed when it is dropped.
@@ -207,7 +207,7 @@ fn start(config: &str) -> Result<(Agent, Events)> {
     let mut agent =
         Agent::new("the agent", Path::new(FILES), config, &fs::read_to_string(Path::new("/").join(KEYS))?)?;
     agent.start(&netns)?;
-    clock::wait_for("the agent's answer", SETTLE, || {
+    clock::wait_for("the agent's answer", TIMEOUT, || {
         let ended = agent.has_ended()?;
         ensure!(ended.is_none(), "the agent ended: {ended:?}: {}", agent.log().join(" / "));
         Ok(agent.status().ok())
@@ -238,8 +238,8 @@ fn shell(script: &str, limit_s: u64) -> Result<String> {
 fn test(name: &str, limit: Duration) -> Result<Tested> {
     let output = format!("/tmp/{name}.out");
     let file = File::create(&output)?;
-    let mut child = Command::new(format!("/tests/{name}"))
-        .arg("--test-threads=1")
+    let mut child = Command::new(format!("/tests/{TESTS}"))
+        .args([&format!("{name}::"), "--test-threads=1"])
         .env("XBEAT_EBPF_OBJECT", format!("/{}", OBJECTS[0]))
         .env(crate::privileged::REQUIRE, "1")
         .stdin(Stdio::null())

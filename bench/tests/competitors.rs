@@ -1,5 +1,4 @@
-//! The drivers of other cluster software: a pair of each comes up, loses the node that serves, and the other node takes over. What
-//! is not installed is skipped, also where the privileged tests must run. With `XBEAT_REQUIRE_PEERS=1` it fails instead.
+//! The drivers of other cluster software: a pair of each comes up, loses the node that serves, and the other node takes over.
 
 use std::time::Duration;
 
@@ -12,12 +11,11 @@ fn takes_over(competitor: Competitor) -> Result<()> {
     if privileged::skip() {
         return Ok(());
     }
-    if !competitor.is_installed() {
-        let must_run = std::env::var_os("XBEAT_REQUIRE_PEERS").is_some_and(|value| value == "1");
-        ensure!(!must_run, "{} is not installed", competitor.name());
-        println!("SKIP: {}: not installed (cargo xtask bench --install-peers)", competitor.name());
-        return Ok(());
-    }
+    ensure!(
+        competitor.is_installed(),
+        "{} is not installed: run `cargo xtask setup peers`",
+        competitor.name()
+    );
     // Slow enough for a machine that is busy with other tests.
     let setup = Setup::new(Software::Other(competitor), 100, 300);
     let mut rig = Rig::start(setup)?;
@@ -26,7 +24,7 @@ fn takes_over(competitor: Competitor) -> Result<()> {
     // A few heartbeats are captured.
     clock::pause(Duration::from_millis(500))?;
     let fault_ns = rig.strike(Fault::Cut, holder)?;
-    rig.cluster.wait_service_from(survivor, Duration::from_secs(5))?;
+    rig.cluster.wait_service_from(survivor, clock::TIMEOUT)?;
     ensure!(!rig.verdicts(survivor, fault_ns).is_empty(), "the survivor serves without a verdict");
     ensure!(!rig.heartbeats(holder, survivor)?.is_empty(), "nothing was heard of the node that served");
     rig.mend()?;

@@ -1,0 +1,48 @@
+//! Takes samples on a machine with systemd.
+
+use std::fs;
+
+use anyhow::{Context as _, Result};
+
+use crate::lab::systemd::Systemd;
+use crate::lab::tap::Tap;
+use crate::lab::upgrade::replace_binary;
+
+pub(super) const STATE: &str = "/var/lib/xbeat";
+/// The executor's state file, after [`tap_executor`].
+pub(super) const SERVICES: &str = "/run/xbeat/heard.services";
+/// Runs in place of the next process: it keeps the state that this process would take, and then becomes the process.
+const KEEP: &str = "#!/bin/sh
+cd /var/lib/xbeat
+mkdir -p kept
+cp carried connections clients.json kept/ 2>/dev/null
+exec /srv/xbeat \"$@\"
+";
+/// Makes the executor listen on another socket. The daemon finds a tap in its place.
+const LISTEN_BESIDE: &str = "\
+mkdir -p /etc/systemd/system/xbeat-executor.service.d
+printf '[Service]\\nExecStart=\\nExecStart=/usr/sbin/xbeat executor --config /etc/xbeat/xbeat.toml --socket /run/xbeat/heard.sock\\n' \
+    >/etc/systemd/system/xbeat-executor.service.d/heard.conf
+systemctl daemon-reload
+systemctl restart xbeat-executor
+rm -f /run/xbeat/xbeat.executor";
+
+/// Records what the agent and the executor send to each other from now on.
+pub(super) fn tap_executor(machine: &Systemd) -> Result<Tap> {
+    machine.ask(&["sh", "-ec", LISTEN_BESIDE])?;
+    let directory = machine.path("/run/xbeat");
+    Tap::listen(&directory.join("xbeat.executor"), &directory.join("heard.executor"))
+}
+
+/// Restarts the agent, and keeps the handover state for [`handed_over`].
+pub(super) fn restart(machine: &Systemd) -> Result<()> {
+    machine.ask(&["cp", "/usr/sbin/xbeat", "/srv/xbeat"])?;
+    replace_binary(&machine.path("/usr/sbin/xbeat"), KEEP.as_bytes())?;
+    machine.ask(&["/srv/xbeat", "restart"]).map(drop)
+}
+
+/// Returns a file that one process has left for the next at [`restart`].
+pub(super) fn handed_over(machine: &Systemd, file: &str) -> Result<Vec<u8>> {
+    fs::read(machine.path(STATE).join("kept").join(file))
+        .with_context(|| format!("{file} was not handed over"))
+}
