@@ -7,7 +7,7 @@ use std::time::Duration;
 use agent_tests::lab::agent::new_keys;
 use agent_tests::lab::executor::Background;
 use agent_tests::lab::misdeeds::{self, kill_service, misbehave};
-use agent_tests::lab::{Cluster, GROUP, Policy, Port, SETTLE, STOP, Spec, clock};
+use agent_tests::lab::{Cluster, GROUP, Policy, Port, Spec, TIMEOUT, clock};
 use anyhow::{Result, ensure};
 
 const ALPHA: usize = 0;
@@ -48,7 +48,7 @@ const FAULTS: [Fault; 15] = [
     fault("holder-in-standby", 5, |cluster| cluster.agent(ALPHA)?.ask(&["standby", GROUP]).map(drop)),
     fault("maintenance-and-the-holder-off", 5, |cluster| {
         cluster.agent(BETA)?.ask(&["maintenance", "on"])?;
-        cluster.agent_mut(ALPHA)?.stop(STOP)?;
+        cluster.agent_mut(ALPHA)?.stop(TIMEOUT)?;
         cluster.network().cut(Port { host: ALPHA, bridge: 0 })
     }),
     fault("service-does-not-stop", 8, |cluster| {
@@ -60,7 +60,7 @@ const FAULTS: [Fault; 15] = [
         cluster.kill_agent(GAMMA)
     }),
     fault("keys-differ", 5, |cluster| {
-        cluster.agent_mut(BETA)?.stop(STOP)?;
+        cluster.agent_mut(BETA)?.stop(TIMEOUT)?;
         let keys = new_keys(cluster.scratch().root())?;
         cluster.agent(BETA)?.write_keys(&keys)?;
         cluster.start_agent(BETA)
@@ -110,7 +110,7 @@ fn show(fault: &Fault) -> Result<()> {
     if cluster.start()? != ALPHA {
         cluster.agent(ALPHA)?.ask(&["takeover", GROUP])?;
     }
-    clock::wait_for("alpha to serve", SETTLE, || {
+    clock::wait_for("alpha to serve", TIMEOUT, || {
         Ok((cluster.agent(ALPHA)?.status()?["groups"][0]["state"] == "serving").then_some(()))
     })?;
     (fault.breaks)(&mut cluster)?;

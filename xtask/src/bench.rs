@@ -5,12 +5,11 @@ use std::{ffi::OsString, process::Command};
 use anyhow::Result;
 
 use crate::{
-    build, build_ebpf,
+    binaries, build_ebpf,
     privilege::Privilege,
     progress,
     setup::{self, Need},
-    shell,
-    test::{self, Mode},
+    shell, skips,
     workspace::Workspace,
 };
 
@@ -36,12 +35,12 @@ pub(crate) struct Args {
 
 pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
     if args.install_peers {
-        progress::found("peers", &Need::Peers.ensure(workspace)?);
+        setup::ensure(workspace, &[Need::Peers])?;
     }
     let Some(name) = args.benchmark.first() else { return Ok(()) };
-    build_ebpf::build(workspace)?;
+    build_ebpf::update_all(workspace)?;
     let mut command = if name == "guard" {
-        guard_command(workspace, Mode::Developer)?
+        guard_command(workspace)?
     } else {
         setup::ensure(workspace, &[Need::NetTools])?;
         let has_peers = args.benchmark.iter().any(|word| word == "--peers");
@@ -51,7 +50,7 @@ pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
         if name == "databases" {
             let names =
                 |database: &str| args.benchmark.iter().any(|word| word.to_string_lossy().contains(database));
-            setup::ensure(workspace, &[Need::Services])?;
+            setup::ensure(workspace, &[Need::Databases, Need::Services])?;
             if names("mysql") {
                 setup::ensure(workspace, &[Need::Mysql])?;
             } else if !names("mariadb") {
@@ -61,35 +60,33 @@ pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
         if name == "etcd" || name == "backlog" {
             setup::ensure(workspace, &[Need::Services])?;
         }
-        build::release(workspace, &[("xbeat", "xbeat"), (BENCH, BENCH)])?;
-        privilege(Mode::Developer).command_or_user(&workspace.release_binary(BENCH))
+        binaries::release(workspace, &[("xbeat", "xbeat"), (BENCH, BENCH)])?;
+        privilege().command_or_user(&workspace.release_binary(BENCH))
     };
     shell::become_program(command.current_dir(workspace.root()).args(&args.benchmark))
 }
 
-/// Compares costs with their budgets, as part of `ci`. The eBPF object must have been built.
+/// Compares costs with their budgets, as part of `ci`.
 pub(crate) fn guard(workspace: &Workspace) -> Result<()> {
-    let mut command = guard_command(workspace, Mode::Judge)?;
-    // Where the programs can be loaded, none of their budgets may be skipped.
-    if test::is_loadable(workspace, privilege(Mode::Judge)) {
-        command.env(test::REQUIRE_PRIVILEGED, "1");
-    }
-    shell::run_inherited(command.current_dir(workspace.root()).args(["guard", "--brief"]))
+    let mut command = guard_command(workspace)?;
+    command.current_dir(workspace.root()).args(["guard", "--brief"]);
+    skips::run_and_record("bench guard", command)
 }
 
 /// Builds the guard as the tests are built. Only the core is built for release, as its instructions are counted.
-fn guard_command(workspace: &Workspace, mode: Mode) -> Result<Command> {
-    test::build_binaries(workspace, mode)?;
-    setup::ensure(workspace, &[Need::Valgrind])?;
-    build::release(workspace, &[(SUBJECT, SUBJECT)])?;
-    let mut command = privilege(mode).command_or_user(&workspace.debug_binary(BENCH));
+fn guard_command(workspace: &Workspace) -> Result<Command> {
+    binaries::debug(workspace, &[(BENCH, BENCH)])?;
+    if let Err(error) = setup::ensure(workspace, &[Need::Valgrind]) {
+        progress::warn("valgrind", &format!("{error:#}"));
+    }
+    binaries::release(workspace, &[(SUBJECT, SUBJECT)])?;
+    let mut command = privilege().command_or_user(&workspace.debug_binary(BENCH));
     command.env("CARGO_TARGET_DIR", workspace.target());
     Ok(command)
 }
 
-/// Root where that is possible. Only a developer is asked for a password.
-fn privilege(mode: Mode) -> Privilege {
+/// Root where that is possible.
+fn privilege() -> Privilege {
     let found = Privilege::detect();
-    let may_ask = mode == Mode::Developer || found != Privilege::SudoAsks;
-    if may_ask && found.ready() { found } else { Privilege::None }
+    if found.ready() { found } else { Privilege::None }
 }

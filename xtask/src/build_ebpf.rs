@@ -1,5 +1,5 @@
-//! `cargo xtask build-ebpf`: the eBPF objects, with BTF, for kernels from 5.10 on. The product's stays in the tree, so that
-//! everybody else can build xbeat without the compiler and the linker that this takes.
+//! `cargo xtask build-ebpf`: the eBPF objects, with BTF, for kernels from 5.10 on. They stay in the tree, so that
+//! everybody else can build and test xbeat without the compiler and the linker that this takes.
 
 mod origin;
 
@@ -13,127 +13,179 @@ use anyhow::{Context as _, Result, bail};
 
 use self::origin::{Difference, Origin};
 use crate::{
+    binaries,
     privilege::Privilege,
     progress,
-    setup::{self, Linker, Route, TARGET},
-    shell,
+    setup::{self, Linker, Need, Route, TARGET},
+    shell, skips,
     workspace::Workspace,
 };
 
-/// The product's program; its object is `xbeat.bpf.o`.
-const PRODUCT: &str = "agent-ebpf";
-/// Programs for tests and benchmarks, each with an object of its own name.
-const EXTRAS: [&str; 3] = ["xbeat-selftest", "xbeat-bench", "xbeat-loss"];
+/// A binary of the package `agent-ebpf`, and where the tree keeps its object.
+#[derive(Clone, Copy)]
+struct Program {
+    binary: &'static str,
+    object: &'static str,
+}
+
+const PACKAGE: &str = "agent-ebpf";
+const PRODUCT: Program = Program { binary: PACKAGE, object: "agent/kernel/ebpf/xbeat.bpf.o" };
+/// The product's, and those for tests and benchmarks.
+const PROGRAMS: [Program; 4] = [
+    PRODUCT,
+    Program { binary: "xbeat-selftest", object: "tests/ebpf/xbeat-selftest.bpf.o" },
+    Program { binary: "xbeat-bench", object: "tests/ebpf/xbeat-bench.bpf.o" },
+    Program { binary: "xbeat-loss", object: "tests/ebpf/xbeat-loss.bpf.o" },
+];
 /// BTF for maps, functions and lines; the instruction set of 5.10 kernels on every architecture. One codegen unit and no panics:
 /// more units, and LLVM spills past the 512-byte BPF stack.
 const FLAGS: &str = "-Clink-arg=--btf -Cdebuginfo=2 -Ctarget-cpu=v3 -Copt-level=3 -Ccodegen-units=1 -Coverflow-checks=off -Cstrip=none";
-const RENEW: &str = "run: cargo xtask build-ebpf, and commit agent/kernel/ebpf";
+const RENEW: &str = "run: cargo xtask build-ebpf, and commit agent/kernel/ebpf and tests/ebpf";
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
     /// Do not load the object to ask the kernel about it
     #[arg(long)]
     no_load: bool,
+    /// Change nothing: lint the programs, build them again, and fail if an object in the tree differs
+    #[arg(long, conflicts_with = "no_load")]
+    check: bool,
 }
 
 pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
-    build(workspace)?;
+    if args.check {
+        return compare(workspace).and_then(|()| lint(workspace));
+    }
+    rebuild(workspace, &PROGRAMS)?;
     if args.no_load {
         return Ok(());
     }
-    let mut command = workspace.cargo();
-    progress::step(
-        "building objinfo",
-        command.args(["build", "--package", "agent-tests", "--bin", "objinfo"]),
-    )?;
+    binaries::debug(workspace, &[("agent-tests", "objinfo")])?;
     let mut objinfo = Privilege::detect().command_or_user(&workspace.debug_binary("objinfo"));
     shell::run_inherited(objinfo.arg(workspace.object()))
 }
 
-/// Builds the objects of the tests and the benchmarks, and renews the product's.
-pub(crate) fn build(workspace: &Workspace) -> Result<()> {
-    let built = build_objects(workspace, &EXTRAS)?;
-    renew(workspace, &built)
+/// Rebuilds the objects whose sources have changed. Only that takes a compiler for the kernel.
+pub(crate) fn update_all(workspace: &Workspace) -> Result<()> {
+    update(workspace, &PROGRAMS)
 }
 
-/// Renews what the daemon embeds. That takes a compiler only if its sources have changed.
-pub(crate) fn build_product(workspace: &Workspace) -> Result<()> {
-    if outdated(workspace)?.is_none() {
-        return Ok(());
-    }
-    let built = build_objects(workspace, &[])?;
-    renew(workspace, &built)
+/// Like [`update_all`], for the object that the daemon embeds.
+pub(crate) fn update_product(workspace: &Workspace) -> Result<()> {
+    update(workspace, &[PRODUCT])
 }
 
-/// Builds the same as `build`, and fails if the object in the tree is not that of its sources.
-pub(crate) fn judge(workspace: &Workspace) -> Result<()> {
-    if let Some(changed) = outdated(workspace)? {
-        bail!("the eBPF object is outdated, because of {changed}; {RENEW}");
-    }
-    let built = build_objects(workspace, &EXTRAS)?;
-    let kept = Origin::read(&workspace.object_origin());
-    match kept.difference(&built.origin) {
-        Difference::None => progress::found("eBPF object", "built again, it is the same"),
-        Difference::Tools => {
-            progress::warn("eBPF object", &format!("SKIP: only {} can compare it", kept.tools()))
+/// Fails if the sources of an object have changed since it was built.
+pub(crate) fn require_current(workspace: &Workspace) -> Result<()> {
+    for program in PROGRAMS {
+        if let Some(changed) = program.outdated(workspace)? {
+            bail!("{} is outdated, because of {changed}; {RENEW}", program.object);
         }
-        Difference::Content => bail!("the eBPF object is not what its sources give; {RENEW}"),
     }
     Ok(())
 }
 
-/// What has changed since the object in the tree was built.
-fn outdated(workspace: &Workspace) -> Result<Option<String>> {
-    let object = fs::read(workspace.object()).unwrap_or_default();
-    Origin::read(&workspace.object_origin()).outdated(workspace, FLAGS, &object)
+/// Copies all objects into one directory.
+pub(crate) fn copy_all(workspace: &Workspace, directory: &Path) -> Result<()> {
+    for program in PROGRAMS {
+        let object = workspace.root().join(program.object);
+        fs::copy(&object, directory.join(object.file_name().context("an object has a name")?))?;
+    }
+    Ok(())
 }
 
-/// The product's object.
+fn update(workspace: &Workspace, programs: &[Program]) -> Result<()> {
+    for program in programs {
+        if program.outdated(workspace)?.is_some() {
+            return rebuild(workspace, programs);
+        }
+    }
+    Ok(())
+}
+
+fn compare(workspace: &Workspace) -> Result<()> {
+    require_current(workspace)?;
+    for (program, built) in PROGRAMS.iter().zip(build_objects(workspace, &PROGRAMS)?) {
+        let kept = program.origin(workspace);
+        match kept.difference(&built.origin) {
+            Difference::None => progress::found(program.object, "built again, it is the same"),
+            Difference::Tools => {
+                skips::skip(program.object, &format!("another compiler built it: {}", kept.tools()))
+            }
+            Difference::Content => bail!("{} is not what its sources give; {RENEW}", program.object),
+        }
+    }
+    Ok(())
+}
+
+impl Program {
+    /// The file that records what the object was built from.
+    fn origin_file(self, workspace: &Workspace) -> PathBuf {
+        workspace.root().join(self.object).with_extension("txt")
+    }
+
+    fn origin(self, workspace: &Workspace) -> Origin {
+        Origin::read(&self.origin_file(workspace))
+    }
+
+    /// Returns what has changed since the object in the tree was built.
+    fn outdated(self, workspace: &Workspace) -> Result<Option<String>> {
+        let object = fs::read(workspace.root().join(self.object)).unwrap_or_default();
+        self.origin(workspace).outdated(workspace, FLAGS, &object)
+    }
+}
+
 struct Built {
     object: Vec<u8>,
     origin: Origin,
 }
 
-fn renew(workspace: &Workspace, built: &Built) -> Result<()> {
-    let path = workspace.object();
-    if outdated(workspace)?.is_none()
-        && Origin::read(&workspace.object_origin()).difference(&built.origin) != Difference::Content
-    {
-        progress::found("eBPF object", &format!("{} is up to date", path.display()));
-        return Ok(());
+fn rebuild(workspace: &Workspace, programs: &[Program]) -> Result<()> {
+    for (program, built) in programs.iter().zip(build_objects(workspace, programs)?) {
+        let is_same = program.origin(workspace).difference(&built.origin) != Difference::Content;
+        if is_same && program.outdated(workspace)?.is_none() {
+            progress::found(program.object, "up to date");
+            continue;
+        }
+        write(&workspace.root().join(program.object), &built.object)?;
+        write(&program.origin_file(workspace), built.origin.text().as_bytes())?;
+        progress::found(program.object, &format!("{} bytes", built.object.len()));
     }
-    write(&path, &built.object)?;
-    write(&workspace.object_origin(), built.origin.text().as_bytes())?;
-    progress::found("eBPF object", &format!("{}, {} bytes", path.display(), built.object.len()));
     Ok(())
 }
 
-fn build_objects(workspace: &Workspace, extras: &[&str]) -> Result<Built> {
+fn build_objects(workspace: &Workspace, programs: &[Program]) -> Result<Vec<Built>> {
+    setup::announce(workspace, &[Need::EbpfRust, Need::BpfLinker]);
     let (route, linker) = setup::ebpf(workspace)?;
-    let built = compile(workspace, (&route, &linker), extras)?;
-    for extra in extras {
-        write(&workspace.target().join(format!("{extra}.bpf.o")), &stripped(&linker, &built.join(extra))?)?;
-    }
-    let program = built.join(PRODUCT);
-    let object = stripped(&linker, &program)?;
+    let directory = compile(workspace, (&route, &linker), programs)?;
     let tools = format!("{}, {}", route.version(workspace)?, linker.version(workspace)?);
-    let origin = Origin::of_build(workspace, &object, tools, FLAGS, &program.with_extension("d"))?;
-    Ok(Built { object, origin })
+    let mut built = Vec::new();
+    for program in programs {
+        let file = directory.join(program.binary);
+        let object = stripped(&linker, &file)?;
+        let origin = Origin::of_build(workspace, &object, tools.clone(), FLAGS, &file.with_extension("d"))?;
+        built.push(Built { object, origin });
+    }
+    Ok(built)
 }
 
 /// The product's object of a release that does not keep it in its tree.
 pub(crate) fn build_of_release(workspace: &Workspace, release: &Workspace) -> Result<PathBuf> {
     let (route, linker) = setup::ebpf(workspace)?;
-    let built = compile(release, (&route, &linker), &[])?.join(PRODUCT);
+    let built = compile(release, (&route, &linker), &[PRODUCT])?.join(PRODUCT.binary);
     let object = built.with_extension("o");
     write(&object, &stripped(&linker, &built)?)?;
     Ok(object)
 }
 
 /// Returns where the programs are.
-fn compile(workspace: &Workspace, (route, linker): (&Route, &Linker), extras: &[&str]) -> Result<PathBuf> {
+fn compile(
+    workspace: &Workspace,
+    (route, linker): (&Route, &Linker),
+    programs: &[Program],
+) -> Result<PathBuf> {
     let mut command = ebpf_cargo(workspace, route, "build");
-    command.args(["--bin", PRODUCT]).args(extras.iter().flat_map(|extra| ["--bin", extra]));
+    command.args(programs.iter().flat_map(|program| ["--bin", program.binary]));
     let flags = FLAGS.split(' ').map(str::to_owned).chain(remapped(workspace)?);
     // It separates them by a character that no path has.
     command.env("CARGO_ENCODED_RUSTFLAGS", flags.collect::<Vec<_>>().join("\u{1f}"));
@@ -154,14 +206,14 @@ fn remapped(workspace: &Workspace) -> Result<Vec<String>> {
 
 /// Lints the crate for the kernel's target; other targets do not compile it. Where the sources of `core` cannot be had, this
 /// says so and goes on: the crate is built and its programs are tested all the same.
-pub(crate) fn lint(workspace: &Workspace) -> Result<()> {
+fn lint(workspace: &Workspace) -> Result<()> {
     match setup::ebpf_lints(workspace) {
         Ok(route) => {
             let mut command = ebpf_cargo(workspace, &route, "clippy");
             progress::step("lints of the eBPF crate", command.args(["--locked", "--", "-D", "warnings"]))
         }
         Err(error) => {
-            progress::warn("lints of the eBPF crate", &format!("SKIP: {error:#}"));
+            skips::skip("lints of the eBPF crate", &format!("no rust-src: {error:#}"));
             Ok(())
         }
     }
@@ -171,7 +223,7 @@ pub(crate) fn lint(workspace: &Workspace) -> Result<()> {
 fn ebpf_cargo(workspace: &Workspace, route: &Route, verb: &str) -> Command {
     let mut command = route.cargo(verb);
     command.current_dir(workspace.root()).env("CARGO_TARGET_DIR", workspace.target().join("bpf"));
-    command.args(["--release", "--package", PRODUCT, "--features", "kernel"]);
+    command.args(["--release", "--package", PACKAGE, "--features", "kernel"]);
     command
 }
 

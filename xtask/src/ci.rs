@@ -1,17 +1,28 @@
-//! `cargo xtask ci`: everything that a change must pass, what fails soonest first. If all is well, the last line is the test
-//! runner's own summary.
+//! `cargo xtask ci`: everything that a change must pass, what fails soonest first. The last line is the test runner's summary.
 
-use std::{fs, process::Command, thread};
+use std::{
+    path::{Path, PathBuf},
+    process::Command,
+};
 
-use anyhow::{Context, Result, anyhow};
+use anyhow::{Context, Result};
 
 use crate::{
-    bench, build_ebpf, docs, last_release, layers, progress,
-    setup::{self, Need},
-    shell, summary,
-    test::{self, Mode},
+    bench, build_ebpf, docs,
+    full_run::{self, FullRun},
+    git, layers,
+    phases::Phases,
+    progress,
+    setup::Need,
+    shell, skips,
+    suites::{self, SUITES, Suite},
+    test::{self, Plan, Strictness},
     workspace::Workspace,
 };
+
+/// What the checks need beside the tests.
+const TOOLS: [Need; 6] =
+    [Need::Valgrind, Need::Deny, Need::Mdbook, Need::Promtool, Need::Actionlint, Need::Ansible];
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
@@ -21,75 +32,82 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
-    let host = |name: &str, words: &str| progress::step(name, workspace.cargo().args(words.split(' ')));
-    host("format", "fmt --all -- --check").context("run: cargo fmt --all")?;
+    let mut phases = Phases::start();
+    progress::step("format", workspace.cargo().args(["fmt", "--all", "--", "--check"]))
+        .context("run: cargo fmt --all")?;
     layers::run(workspace)?;
-    thread::scope(|scope| {
-        // Both wait much: for the network and the disk, or for the one crate that others need.
-        let object = scope.spawn(|| {
-            build_ebpf::judge(workspace)?;
-            setup::ensure(
-                workspace,
-                &[
-                    Need::NetTools,
-                    Need::Browser,
-                    Need::Services,
-                    Need::Mysql,
-                    Need::Repositories,
-                    Need::Ansible,
-                ],
-            )
-        });
-        host("lints", "clippy --locked --workspace --all-targets --keep-going -- -D warnings")?;
-        object.join().map_err(|_| anyhow!("the check of the eBPF object has panicked"))?
-    })?;
-    build_ebpf::lint(workspace)?;
+    build_ebpf::require_current(workspace)?;
+    let share = choose_share(workspace);
+    phases.end("format and layers");
+
+    let lints = "clippy --workspace --all-targets --keep-going -- -D warnings";
+    progress::step("lints", workspace.cargo().args(lints.split(' ')))?;
+    phases.end("clippy");
+
+    let prepared =
+        test::prepare(workspace, Plan::for_ci(&share), &TOOLS, || check_files(workspace, args), &mut phases)?;
+    document(workspace)?;
+    phases.end("cargo doc");
     bench::guard(workspace)?;
-    last_release::fetch(workspace);
-    let tests = test::prepare(workspace, Mode::Judge)?;
-    test_beside_checks(workspace, args, tests)
+    phases.end("bench guard");
+
+    let report = prepared.run(workspace, &mut phases)?;
+    if let Err(error) = full_run::require(workspace) {
+        progress::warn("before a release", &format!("{error:#}"));
+    }
+    let verdict = report.verdict(workspace, Strictness::NoUnlistedSkips);
+    report.print(&phases);
+    verdict
 }
 
-/// Tests mostly wait. The checks that build no binaries take the time that they leave.
-fn test_beside_checks(workspace: &Workspace, args: &Args, mut tests: Command) -> Result<()> {
-    thread::scope(|scope| {
-        let beside = scope.spawn(|| {
-            stand_back();
-            docs::run(workspace)?;
-            check_dependencies(workspace, args.advisories)?;
-            test_alerts(workspace)?;
-            check_workflows(workspace)?;
-            lint_role(workspace)?;
-            document(workspace)
-        });
-        let tested = summary::run(&mut tests);
-        beside.join().map_err(|_| anyhow!("a check beside the tests has panicked"))?.and(tested)
-    })
+/// Chooses the slow suites by the changes since all tests last passed. Without git, nothing counts as changed.
+fn choose_share(workspace: &Workspace) -> Vec<&'static Suite> {
+    let since = FullRun::read(workspace).map(|run| run.commit);
+    let changes = git::changes(workspace, since.as_deref()).unwrap_or_default();
+    let share = suites::ci_share(SUITES, &changes, &git::resolve(workspace, "HEAD").unwrap_or_default());
+    let names: Vec<&str> = share.iter().map(|suite| suite.name).collect();
+    progress::found("slow suites of this run", &names.join(" "));
+    share
 }
 
-/// From now on this thread, and what it starts, runs only while nobody else wants the processor.
-fn stand_back() {
-    let Ok(thread) = fs::read_link("/proc/thread-self") else { return };
-    let number = thread.file_name().unwrap_or_default();
-    // Without it, tests that need time are late more often.
-    let _ = shell::output(shell::command("chrt").args(["--idle", "--pid", "0"]).arg(number));
+/// Runs the checks that compile nothing.
+fn check_files(workspace: &Workspace, args: &Args) -> Result<()> {
+    docs::run(workspace)?;
+    check_dependencies(workspace, args.advisories)?;
+    if let Some(promtool) = tool(workspace, Need::Promtool) {
+        let mut command = shell::command(promtool);
+        command.current_dir(workspace.root().join("configs")).args(["test", "rules", "alerts_test.yaml"]);
+        progress::step("alerts", &mut command)
+            .context("the alerts do not say what configs/alerts_test.yaml expects")?;
+    }
+    if let Some(actionlint) = tool(workspace, Need::Actionlint) {
+        progress::step("workflows", shell::command(actionlint).current_dir(workspace.root()))?;
+    }
+    if let Some(programs) = tool(workspace, Need::Ansible) {
+        progress::step("ansible-lint", &mut ansible_lint(workspace, &programs))?;
+    }
+    Ok(())
 }
 
-/// Comes last: by then the test runner has built all that it needs, and does not wait for cargo.
+/// Finds or installs a tool. If that fails, its check is skipped, which fails the run after the other results are known.
+fn tool(workspace: &Workspace, need: Need) -> Option<PathBuf> {
+    need.ensure(workspace).inspect_err(|error| skips::skip(&need.name(), &format!("{error:#}"))).ok()
+}
+
 fn document(workspace: &Workspace) -> Result<()> {
     let mut command = workspace.cargo();
-    command.env("RUSTDOCFLAGS", "-D warnings").args(["doc", "--locked", "--workspace", "--no-deps"]);
+    command.env("RUSTDOCFLAGS", "-D warnings").args(["doc", "--workspace", "--no-deps"]);
     progress::step("documentation", &mut command)
 }
 
 fn check_dependencies(workspace: &Workspace, advisories: bool) -> Result<()> {
-    let deny = setup::deny(workspace)?;
+    let deny = Need::Deny.ensure(workspace)?;
     let check = |what: &[&str]| {
         let mut command = shell::command(&deny);
         command.current_dir(workspace.root()).args(["--locked", "check"]).args(what);
         command
     };
-    progress::step("dependencies", &mut check(&["bans", "licenses", "sources"]))?;
+    progress::step("dependencies", &mut check(&["--hide-inclusion-graph", "bans", "licenses", "sources"]))?;
     match progress::step("advisories", &mut check(&["advisories"])) {
         Err(error) if !advisories => {
             progress::warn("advisories", &format!("look at what it says above: {error:#}"));
@@ -99,62 +117,12 @@ fn check_dependencies(workspace: &Workspace, advisories: bool) -> Result<()> {
     }
 }
 
-/// The alerts against the faults of configs/alerts_test.yaml.
-fn test_alerts(workspace: &Workspace) -> Result<()> {
-    let Some(promtool) = setup::promtool(workspace)? else {
-        progress::warn("alerts", "SKIP: no promtool, and no apt-get to get it with");
-        return Ok(());
-    };
-    let mut command = shell::command(promtool);
-    command.current_dir(workspace.root().join("configs")).args(["test", "rules", "alerts_test.yaml"]);
-    progress::step("alerts", &mut command)
-        .context("the alerts do not say what configs/alerts_test.yaml expects")
-}
-
-/// Checks the workflows of GitHub.
-fn check_workflows(workspace: &Workspace) -> Result<()> {
-    match setup::actionlint(workspace) {
-        Ok(actionlint) => {
-            progress::step("workflows", shell::command(actionlint).current_dir(workspace.root()))
-        }
-        Err(error) => {
-            progress::warn("workflows", &format!("SKIP: {error:#}"));
-            Ok(())
-        }
-    }
-}
-
-/// The Ansible role, as strictly as roles that others use.
-fn lint_role(workspace: &Workspace) -> Result<()> {
-    let programs = match setup::ansible(workspace) {
-        Ok(programs) => programs,
-        Err(error) => {
-            progress::warn("ansible-lint", &format!("SKIP: {error:#}"));
-            return Ok(());
-        }
-    };
+/// Lints the Ansible role, as strictly as roles that others use.
+fn ansible_lint(workspace: &Workspace, programs: &Path) -> Command {
     let path = std::env::var("PATH").unwrap_or_default();
     let mut command = shell::command(programs.join("ansible-lint"));
     // The linter runs programs from its own folder.
     command.env("PATH", format!("{}:{path}", programs.display()));
     command.current_dir(workspace.root().join("ansible")).args(["--offline", "--profile", "production"]);
-    progress::step("ansible-lint", &mut command)
-}
-
-#[cfg(test)]
-mod tests {
-    use std::thread;
-
-    use super::*;
-
-    #[test]
-    fn what_a_thread_starts_stands_back_with_it() {
-        let policy = || shell::output(shell::command("sh").args(["-c", "chrt --pid $$"])).unwrap();
-        let beside = thread::spawn(move || {
-            stand_back();
-            policy()
-        });
-        assert!(beside.join().unwrap().contains("SCHED_IDLE"));
-        assert!(!policy().contains("SCHED_IDLE"), "the others go on as before");
-    }
+    command
 }

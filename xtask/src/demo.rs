@@ -5,7 +5,8 @@ use std::ffi::OsString;
 use anyhow::{Result, ensure};
 
 use crate::{
-    build_ebpf,
+    binaries, build_ebpf,
+    phases::Phases,
     privilege::Privilege,
     progress,
     setup::{self, Need},
@@ -18,18 +19,24 @@ const UNPRIVILEGED: &str = "--unprivileged";
 const SERVICE: &str = "--service";
 
 pub(crate) fn run(workspace: &Workspace, options: &[OsString]) -> Result<()> {
-    build_ebpf::build_product(workspace)?;
-    setup::ensure(workspace, &[Need::NetTools])?;
+    let mut phases = Phases::start();
+    build_ebpf::update_product(workspace)?;
+    setup::ensure(workspace, &[Need::Iproute])?;
     // Not for release: that takes twice as long, and makes a takeover of 31 ms 0.2 ms faster.
-    let what = "build --package xbeat --bin xbeat --package agent-tests --bin xbeat-lab";
-    progress::step("building xbeat and the demonstration", workspace.cargo().args(what.split(' ')))?;
+    binaries::debug(workspace, &[("xbeat", "xbeat"), ("agent-tests", "xbeat-lab")])?;
+    phases.end("build");
     let is_service = options.iter().any(|option| option == SERVICE);
     let wants_root = !options.iter().any(|option| option == UNPRIVILEGED);
     let privilege = Privilege::detect();
     let is_root = wants_root && privilege.ready();
     ensure!(is_root || !is_service, "`demo {SERVICE}` needs root, and sudo did not give it");
     if is_service {
-        setup::ensure(workspace, &[Need::Services])?;
+        setup::ensure(workspace, &[Need::NetTools, Need::Services])?;
+        phases.end("install");
+    }
+    // After a build from scratch.
+    if phases.minutes() >= 1.0 {
+        phases.print();
     }
     let privilege = if is_root { privilege } else { Privilege::None };
     let mut command = privilege.command_or_user(&workspace.debug_binary("xbeat-lab"));

@@ -16,7 +16,9 @@ use std::{
 use anyhow::{Context as _, Result, anyhow};
 
 use self::deb::Compression;
-use crate::{build_ebpf, processor::Processor, progress, setup::StaticTarget, shell, workspace::Workspace};
+use crate::{
+    binaries, build_ebpf, processor::Processor, progress, setup::StaticTarget, shell, workspace::Workspace,
+};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// Documents that are installed beside the manual.
@@ -27,14 +29,6 @@ const DOCUMENTS: [&str; 5] =
 /// that a realtime thread runs for one that need not be locked in memory.
 const NO_MERGING: &str = "-Cllvm-args=-opt-disable=mergefunc";
 
-/// How cargo builds a binary.
-#[derive(Clone, Copy)]
-enum Profile {
-    /// What users get
-    Static,
-    Dev,
-}
-
 /// What packages are made of.
 struct Installed {
     /// Has the files as they will be installed.
@@ -43,7 +37,7 @@ struct Installed {
     processor: Processor,
 }
 
-#[derive(clap::Args)]
+#[derive(clap::Args, Default)]
 pub(crate) struct Args {
     /// The processor to build for [default: this machine's]
     #[arg(long, value_enum)]
@@ -70,11 +64,9 @@ pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
     let _lock = lock(workspace)?;
     let binary = thread::scope(|scope| {
         // The static build ends with minutes on one processor. This takes the other one.
-        let manual = ["build", "--quiet", "--package", "manual"];
-        let manual = scope
-            .spawn(move || progress::step("building what writes the manual", workspace.cargo().args(manual)));
-        build_ebpf::build_product(workspace)?;
-        let binary = build(workspace, processor, Profile::Static)?;
+        let manual = scope.spawn(|| binaries::debug(workspace, &[("manual", "manual")]));
+        build_ebpf::update_product(workspace)?;
+        let binary = build_packed(workspace, processor)?;
         manual.join().map_err(|_| anyhow!("the build of the manual has panicked"))??;
         anyhow::Ok(binary)
     })?;
@@ -100,23 +92,18 @@ pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
     Ok(())
 }
 
-/// A package for Debian that tests install, and the recipe of one for Fedora. The binary is linked as that of users, but not optimized.
-/// The eBPF object must have been built.
+/// A package for Debian that tests install, and the recipe of one for Fedora. It has the unoptimized binary.
+/// That and `manual` must have been built.
 pub(crate) fn for_tests(workspace: &Workspace) -> Result<()> {
     let _lock = lock(workspace)?;
     let packages = workspace.target().join("debug/dist");
     fs::create_dir_all(&packages)?;
     let binary = packages.join("xbeat");
-    let built = build(workspace, Processor::HOST, Profile::Dev)?;
+    let built = workspace.debug_binary("xbeat");
     shell::output(shell::command("strip").arg("-o").arg(&binary).arg(built))?;
     let installed = install(workspace, &binary, Processor::HOST)?;
     fs::write(packages.join("xbeat.spec"), rpm::recipe(workspace)?)?;
     deb::write(workspace, &installed, &packages, Compression::Fast).map(drop)
-}
-
-/// Builds only the binary that the packages have.
-pub(crate) fn build_packed(workspace: &Workspace, processor: Processor) -> Result<PathBuf> {
-    build(workspace, processor, Profile::Static)
 }
 
 /// Makes one image for containers of those for each processor in a folder.
@@ -131,20 +118,15 @@ fn lock(workspace: &Workspace) -> Result<fs::File> {
     Ok(file)
 }
 
-/// The binary, linked with musl: it runs on every distribution.
-fn build(workspace: &Workspace, processor: Processor, profile: Profile) -> Result<PathBuf> {
+/// Builds the binary of the packages. It is linked with musl, so it runs on every distribution.
+pub(crate) fn build_packed(workspace: &Workspace, processor: Processor) -> Result<PathBuf> {
     let target = StaticTarget::ensure(workspace, processor)?;
-    let (profile, directory) = match profile {
-        Profile::Static => ("static", "static"),
-        Profile::Dev => ("dev", "debug"),
-    };
     let mut command = workspace.cargo();
-    command.args(["rustc", "--package", "xbeat", "--bin", "xbeat"]);
-    command.args(["--profile", profile]);
+    command.args(["rustc", "--package", "xbeat", "--bin", "xbeat", "--profile", "static"]);
     target.apply(&mut command);
     command.args(["--", NO_MERGING]);
     progress::step("building a static xbeat", &mut command)?;
-    Ok(workspace.target().join(target.name).join(directory).join("xbeat"))
+    Ok(workspace.target().join(target.name).join("static/xbeat"))
 }
 
 /// Puts the files into one directory, as they will be installed.
@@ -208,27 +190,4 @@ fn tarball(Installed { root, processor }: &Installed, packages: &Path) -> Result
     let files = shell::output(shell::command("find").arg(root).args(["-type", "f", "-printf", "%P\n"]))?;
     tar::write(&file, root, files.lines())?;
     Ok(file)
-}
-
-#[cfg(test)]
-mod tests {
-    use crate::workspace::Workspace;
-
-    /// Bytes of the binary that tests use, without symbols. The one in the packages has about a quarter of them, but takes minutes to build.
-    /// A new dependency can weigh megabytes: whoever raises this limit knows what has come, and that it is worth it.
-    const MAX_SIZE: u64 = 62_000_000;
-
-    #[test]
-    fn the_binary_has_not_grown_unnoticed() {
-        let file = Workspace::locate().unwrap().target().join("debug/dist/xbeat");
-        let Ok(file) = file.metadata() else {
-            println!("SKIP: only `cargo xtask test` packs it");
-            return;
-        };
-        let size = file.len();
-        assert!(
-            size <= MAX_SIZE,
-            "{size} bytes are more than {MAX_SIZE}: what has come, and is it worth that?"
-        );
-    }
 }

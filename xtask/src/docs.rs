@@ -9,7 +9,7 @@ use std::{
 use anyhow::{Context as _, Result, bail};
 use pulldown_cmark::{Event, Options, Parser, Tag, TagEnd};
 
-use crate::{progress, setup, shell, workspace::Workspace};
+use crate::{progress, setup::Need, shell, workspace::Workspace};
 
 const PAGES: [&str; 5] = ["README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "CHANGELOG.md", "docs"];
 /// What `docs/` links to beside itself. The site has a copy at the same relative place.
@@ -32,7 +32,7 @@ fn build(workspace: &Workspace, site: &Path) -> Result<()> {
     if site.exists() {
         fs::remove_dir_all(site)?;
     }
-    let mut mdbook = shell::command(setup::mdbook(workspace)?);
+    let mut mdbook = shell::command(Need::Mdbook.ensure(workspace)?);
     mdbook.current_dir(workspace.root()).args(["build", "docs", "--dest-dir"]).arg(site.join("docs"));
     progress::step("building the site", &mut mdbook)?;
     let mut copy = shell::command("cp");

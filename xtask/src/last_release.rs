@@ -4,12 +4,11 @@ use std::{
     collections::BTreeSet,
     fs,
     path::{Path, PathBuf},
-    process::Command,
 };
 
 use anyhow::{Context, Result};
 
-use crate::{build_ebpf, progress, shell, workspace::Workspace};
+use crate::{build_ebpf, git, progress, shell, workspace::Workspace};
 
 /// Its commit. Tests read the same file.
 const COMMIT: &str = include_str!("../../agent/tests/releases/last");
@@ -18,23 +17,21 @@ const NAME_LENGTH: usize = 7;
 const BINARY: &str = "xbeat";
 const EXAMPLE: &str = "none";
 
-/// Gets the commit where the checkout is a shallow clone. [`build`] says if that fails.
-pub(crate) fn fetch(workspace: &Workspace) {
-    let commit = COMMIT.trim();
-    if !is_known(workspace, commit) {
-        let _ = shell::output(git(workspace).args(["fetch", "--depth", "1", "origin", commit]));
-    }
+/// Builds the binary unless it is there.
+pub(crate) fn build(workspace: &Workspace) -> Result<()> {
+    build_commit(workspace, COMMIT.trim()).map(drop)
 }
 
-/// Builds the binary where it is missing and the history has the commit.
-pub(crate) fn build(workspace: &Workspace) -> Result<()> {
+/// Checks that the history has the commit, and fetches it into a shallow clone.
+pub(crate) fn find(workspace: &Workspace) -> Result<()> {
     let commit = COMMIT.trim();
-    if !folder(workspace, commit).join(BINARY).exists() && !is_known(workspace, commit) {
-        let reason = format!("SKIP: this checkout lacks it; run: git fetch --depth 1 origin {commit}");
-        progress::warn("the last release", &reason);
+    if folder(workspace, commit).join(BINARY).exists() || git::resolve(workspace, commit).is_ok() {
         return Ok(());
     }
-    build_commit(workspace, commit).map(drop)
+    let fetched = git::output(workspace, &["fetch", "--depth", "1", "origin", commit]);
+    fetched
+        .map(drop)
+        .with_context(|| format!("this checkout lacks the last release, {commit}: clone it with its history"))
 }
 
 /// The binary of any release in the history.
@@ -63,23 +60,13 @@ pub(crate) fn name(commit: &str) -> &str {
     commit.get(..NAME_LENGTH).unwrap_or(commit)
 }
 
-pub(crate) fn git(workspace: &Workspace) -> Command {
-    let mut command = shell::command("git");
-    command.current_dir(workspace.root());
-    command
-}
-
-fn is_known(workspace: &Workspace, commit: &str) -> bool {
-    shell::output(git(workspace).args(["cat-file", "-e", &format!("{commit}^{{commit}}")])).is_ok()
-}
-
 fn unpack(workspace: &Workspace, commit: &str, source: &Path) -> Result<()> {
     if source.exists() {
         fs::remove_dir_all(source)?;
     }
     fs::create_dir_all(source)?;
     let archive = source.with_extension("tar");
-    shell::output(git(workspace).args(["archive", commit, "--output"]).arg(&archive))?;
+    shell::output(git::command(workspace).args(["archive", commit, "--output"]).arg(&archive))?;
     shell::output(shell::command("tar").arg("-xf").arg(&archive).arg("-C").arg(source))?;
     Ok(fs::remove_file(archive)?)
 }
@@ -95,18 +82,18 @@ fn share_dependencies(workspace: &Workspace, source: &Path) -> Result<()> {
 
 fn compile(workspace: &Workspace, release: &Workspace, binary: &Path) -> Result<()> {
     let mut command = release.cargo();
-    command.env("CARGO_BUILD_BUILD_DIR", workspace.target());
+    command.env("CARGO_BUILD_BUILD_DIR", workspace.target()).env("CARGO_INCREMENTAL", "0");
     // Releases after the first have the object in their tree.
     if !release.object().exists() {
         command.env("XBEAT_EBPF_OBJECT", build_ebpf::build_of_release(workspace, release)?);
     }
     command.args(["build", "--workspace", "--exclude", "xtask", "--exclude", "bench"]);
     command.args(["--bin", "xbeat", "--example", EXAMPLE]);
+    // As in today's profile, so that the dependencies are the same.
+    command.args(["--config", "profile.dev.debug=false"]);
     for package in own_packages(release)? {
         // Cargo takes packages of both trees for the same where their versions are equal, unless they are built in another way.
-        for setting in ["codegen-units=32", "debug=false"] {
-            command.args(["--config", &format!("profile.dev.package.{package}.{setting}")]);
-        }
+        command.args(["--config", &format!("profile.dev.package.{package}.codegen-units=32")]);
     }
     progress::step("building a release", &mut command)?;
     let built = release.debug_binary("xbeat");

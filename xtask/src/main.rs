@@ -2,14 +2,18 @@
 //! One module a verb. Each verb first finds or installs what it needs (see [`setup`]).
 
 mod bench;
+mod binaries;
 mod build;
 mod build_ebpf;
 mod ci;
 mod demo;
 mod dist;
 mod docs;
+mod full_run;
+mod git;
 mod last_release;
 mod layers;
+mod phases;
 mod privilege;
 mod processor;
 mod progress;
@@ -17,7 +21,8 @@ mod release;
 mod setup;
 mod shell;
 mod sim;
-mod summary;
+mod skips;
+mod suites;
 mod test;
 mod vm;
 mod workspace;
@@ -41,7 +46,7 @@ struct Cli {
 enum Verb {
     /// Find or install what the other verbs need; say what was found or done
     Setup(setup::Args),
-    /// Renew the eBPF object that is kept in the tree, and say what the kernel makes of it
+    /// Rebuild the eBPF objects that are kept in the tree, and say what the kernel makes of the product's
     BuildEbpf(build_ebpf::Args),
     /// Build the release binary: target/release/xbeat
     Build,
@@ -50,7 +55,7 @@ enum Verb {
     /// Build, then show a takeover between two nodes in network namespaces
     #[command(after_help = DEMO_HELP)]
     Demo(Options),
-    /// Build, then run every test of the workspace
+    /// Build, then run the default tier of tests, or those that the options choose
     Test(test::Args),
     /// Build for release, then simulate clusters by seed and check the invariants
     #[command(after_help = SIM_HELP)]
@@ -61,7 +66,7 @@ enum Verb {
     Layers,
     /// Build the documentation as a site, target/site/docs/index.html, and find dead links
     Docs,
-    /// Everything that a change must pass: format, layers, lints, documentation, dependencies, budgets, tests
+    /// Everything that a change must pass: format, layers, lints, documentation, dependencies, budgets, the default tier, and a share of the slower suites
     Ci(ci::Args),
     /// Build, then run a benchmark
     Bench(bench::Args),
@@ -128,6 +133,9 @@ mod tests {
             "test",
             "test -p agent-core name",
             "test --vm --kernel 5.10,6.1 --keep --json",
+            "test --all",
+            "test --suite redis,web --stress-count 20 -- --fail-fast",
+            "test -E test(lease) --no-capture",
             "bench xdp --runs 3",
             "bench --install-peers",
             "demo --kill link --json",

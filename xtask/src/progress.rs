@@ -8,10 +8,19 @@ use crate::shell;
 
 /// Says what begins, runs the program, which shows its own progress, and says how long it took.
 pub(crate) fn step(name: &str, command: &mut Command) -> Result<()> {
+    timed(name, || shell::run_inherited(command))
+}
+
+/// Like [`step`], for a program whose output matters only if it fails.
+pub(crate) fn quiet_step(name: &str, command: &mut Command) -> Result<()> {
+    timed(name, || shell::output(command).map(drop))
+}
+
+fn timed(name: &str, work: impl FnOnce() -> Result<()>) -> Result<()> {
     eprintln!("... {name}");
     #[expect(clippy::disallowed_types, clippy::disallowed_methods, reason = "for the person who waits")]
     let start = std::time::Instant::now();
-    shell::run_inherited(command)?;
+    work()?;
     eprintln!("ok  {name} ({:.1} s)", start.elapsed().as_secs_f64());
     Ok(())
 }

@@ -7,10 +7,12 @@ use std::{fs, path::PathBuf};
 use anyhow::{Context, Result};
 
 use crate::{
-    last_release::{self, git, name},
+    binaries, full_run, git,
+    last_release::{self, name},
     privilege::Privilege,
-    progress, shell,
-    test::{self, Mode},
+    progress,
+    setup::{self, Need},
+    shell,
     workspace::Workspace,
 };
 
@@ -37,6 +39,8 @@ enum Verb {
         #[arg(default_value = "HEAD")]
         commit: String,
     },
+    /// Fail unless this code has passed `cargo xtask test --all`. `notes`, `complete` and `samples` of HEAD do the same first
+    Check,
     /// Build the binary of the last release from the history, as `test` does
     Build,
     /// Print what CHANGELOG.md says of the version; fails if the tag is that of another
@@ -54,27 +58,32 @@ enum Verb {
 pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
     match &args.verb {
         Verb::Samples { commit } => take_samples(workspace, commit),
-        Verb::Build => last_release::build(workspace),
+        Verb::Check => full_run::require(workspace),
+        Verb::Build => last_release::find(workspace).and_then(|()| last_release::build(workspace)),
         Verb::Notes { tag, url } => {
+            full_run::require(workspace)?;
             println!("{}", publish::notes(workspace, tag, url.trim_end_matches('/'))?);
             Ok(())
         }
-        Verb::Complete { folder } => publish::complete(folder),
+        Verb::Complete { folder } => full_run::require(workspace).and_then(|()| publish::complete(folder)),
     }
 }
 
 fn take_samples(workspace: &Workspace, commit: &str) -> Result<()> {
-    let commit =
-        shell::output(git(workspace).args(["rev-parse", "--verify", &format!("{commit}^{{commit}}")]))?;
+    let commit = git::resolve(workspace, commit)?;
+    if commit == git::resolve(workspace, "HEAD")? {
+        full_run::require(workspace)?;
+    }
     let folder = workspace.root().join(RELEASES).join(name(&commit));
-    test::build_binaries(workspace, Mode::Developer)?;
+    setup::ensure(workspace, &[Need::NetTools, Need::Databases])?;
+    binaries::debug(workspace, &[("agent-tests", "xbeat-lab")])?;
     let binary = last_release::build_commit(workspace, &commit)?;
     let laboratory = workspace.debug_binary("xbeat-lab");
     let mut laboratory = Privilege::detect().command(laboratory).context("this takes root")?;
     laboratory.env("XBEAT_BINARY", binary).arg("samples").arg(&folder);
     progress::step("running clusters", &mut laboratory)?;
     for (page, sample) in PAGES {
-        let text = shell::output(git(workspace).args(["show", &format!("{commit}:{page}")]))?;
+        let text = git::output(workspace, &["show", &format!("{commit}:{page}")])?;
         fs::write(folder.join(sample), text + "\n").with_context(|| page.to_owned())?;
     }
     let hashes = shell::output(shell::command("sh").current_dir(&folder).args(["-c", "sha256sum *"]))?;

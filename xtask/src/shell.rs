@@ -72,5 +72,12 @@ pub(crate) fn become_program(command: &mut Command) -> Result<()> {
 /// The command as one would type it.
 fn describe(command: &Command) -> String {
     let words = [command.get_program()].into_iter().chain(command.get_args());
-    words.map(OsStr::to_string_lossy).collect::<Vec<_>>().join(" ")
+    let shorten = |word: &OsStr| {
+        if word.as_encoded_bytes().contains(&b'\n') {
+            "SCRIPT".to_owned()
+        } else {
+            word.display().to_string()
+        }
+    };
+    words.map(shorten).collect::<Vec<_>>().join(" ")
 }

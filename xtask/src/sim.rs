@@ -4,12 +4,12 @@ use std::ffi::OsString;
 
 use anyhow::Result;
 
-use crate::{build, shell, workspace::Workspace};
+use crate::{binaries, shell, workspace::Workspace};
 
 const BINARY: &str = "xbeat-sim";
 
 pub(crate) fn run(workspace: &Workspace, options: &[OsString]) -> Result<()> {
-    build::release(workspace, &[("agent-tests", BINARY)])?;
+    binaries::release(workspace, &[("agent-tests", BINARY)])?;
     let mut command = shell::command(workspace.release_binary(BINARY));
     // With or without `--` before the simulator's rarer options.
     let options = options.iter().filter(|option| *option != "--");

@@ -7,11 +7,11 @@ mod debian;
 mod kernels;
 mod qemu;
 
-use std::{ffi::OsString, fs};
+use std::ffi::OsString;
 
 use anyhow::{Result, ensure};
 
-use crate::{build_ebpf, privilege::Privilege, processor::Processor, progress, shell, workspace::Workspace};
+use crate::{build_ebpf, privilege::Privilege, processor::Processor, shell, skips, workspace::Workspace};
 
 #[derive(clap::Args)]
 #[group(skip)]
@@ -54,7 +54,7 @@ pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
                 found.extend(["--kernel".into(), format!("{}={}", series.name, directory.display()).into()]);
             }
             Err(error) => {
-                progress::warn(&format!("kernel {}", series.name), &format!("SKIP: {error:#}"));
+                skips::skip(&format!("kernel {}", series.name), &format!("{error:#}"));
                 let reason = format!("{error:#}").replace('\n', " ");
                 found.extend(["--missing".into(), format!("{}={reason}", series.name).into()]);
             }
@@ -64,12 +64,12 @@ pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
     if processor == Processor::HOST {
         match debian::ensure(workspace) {
             Ok(image) => found.extend(["--debian".into(), image.into()]),
-            Err(error) => progress::warn("services", &format!("SKIP: {error:#}")),
+            Err(error) => skips::skip("services", &format!("{error:#}")),
         }
     }
-    build_ebpf::build(workspace)?;
+    build_ebpf::update_all(workspace)?;
     // The machines take all objects from one directory.
-    fs::copy(workspace.object(), workspace.target().join("xbeat.bpf.o"))?;
+    build_ebpf::copy_all(workspace, workspace.target())?;
     let programs = binaries::build(workspace, processor, !args.services)?;
     let mut command = Privilege::detect().command_or_user(&programs.host.join("xbeat-vm"));
     command.env("XBEAT_BINARY", programs.host.join("xbeat")).args(found);

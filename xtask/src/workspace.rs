@@ -51,11 +51,6 @@ impl Workspace {
         self.root.join("agent/kernel/ebpf/xbeat.bpf.o")
     }
 
-    /// Says what the object was made from.
-    pub(crate) fn object_origin(&self) -> PathBuf {
-        self.object().with_extension("txt")
-    }
-
     /// Tools that `setup` installs for this workspace alone.
     pub(crate) fn tools(&self) -> PathBuf {
         self.target.join("tools")

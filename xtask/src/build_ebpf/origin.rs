@@ -8,7 +8,8 @@ use sha2::{Digest as _, Sha256};
 
 use crate::{setup::TARGET, shell, workspace::Workspace};
 
-const HEADER: &str = "# What xbeat.bpf.o was made from. `cargo xtask build-ebpf` writes both files.\n";
+const HEADER: &str =
+    "# What the object of this name was made from. `cargo xtask build-ebpf` writes both files.\n";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Origin {

@@ -46,7 +46,7 @@ pub(super) fn write(
     let mut command = shell::command("dpkg-deb");
     command.arg("--root-owner-group");
     if compression == Compression::Fast {
-        command.args(["-Zgzip", "-z1"]);
+        command.arg("-Znone");
     }
     progress::step("packing for Debian", command.arg("--build").arg(&tree).arg(&file))
         .context("install the package dpkg")?;

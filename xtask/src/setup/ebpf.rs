@@ -72,6 +72,11 @@ fn debian(name: &str) -> Command {
     command
 }
 
+/// Returns the packages that [`ensure_compiler`] would install.
+pub(super) fn missing_packages(workspace: &Workspace) -> Vec<&'static str> {
+    if is_debian_usable() || has_rust_src(workspace) { Vec::new() } else { DEBIAN_PACKAGES.to_vec() }
+}
+
 /// Finds or installs a compiler.
 pub(super) fn ensure_compiler(workspace: &Workspace) -> Result<Route> {
     if is_debian_usable() {
@@ -156,10 +161,6 @@ impl Linker {
         let llvm = rustc.lines().last().context("rustc names no LLVM")?;
         Ok(format!("{version} with {llvm}"))
     }
-
-    pub(super) fn program(&self) -> String {
-        self.program.display().to_string()
-    }
 }
 
 /// Finds or installs bpf-linker. Its LLVM is the one of the workspace's toolchain.
@@ -171,7 +172,7 @@ pub(super) fn ensure_linker(workspace: &Workspace) -> Result<Linker> {
     if !fs::read_dir(&llvm).is_ok_and(has_llvm) {
         bail!("bpf-linker needs the LLVM library of a toolchain of rustup, and {} has none", llvm.display());
     }
-    Ok(Linker { program: tools::from_crates(workspace, "bpf-linker", "0.10.3", &[])?, llvm })
+    Ok(Linker { program: tools::BPF_LINKER.ensure(workspace)?, llvm })
 }
 
 #[cfg(test)]

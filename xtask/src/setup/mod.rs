@@ -2,9 +2,9 @@
 
 mod apt;
 mod ebpf;
+mod images;
 mod peers;
 mod python;
-mod services;
 mod static_target;
 mod tools;
 
@@ -13,6 +13,7 @@ use std::path::PathBuf;
 use anyhow::Result;
 use clap::ValueEnum;
 
+use self::{apt::Programs, images::Image, tools::Tool};
 pub(crate) use self::{
     apt::is_here as has_apt,
     ebpf::{Linker, Route, TARGET},
@@ -22,14 +23,32 @@ use crate::{processor::Processor, progress, workspace::Workspace};
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// Only these items [default: all but arm64, peers, pacemaker and patroni]
+    /// The items to install [default: what `cargo xtask test` needs]
     #[arg(value_enum)]
     items: Vec<Need>,
 }
 
-/// Something that a verb needs from the machine.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+/// Something that a verb needs from the machine. Debian's packages come first, since an image is a layer over the machine's files.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub(crate) enum Need {
+    /// `ip`, for the demonstration
+    Iproute,
+    /// `ip`, `nft`, `ping` and systemd, for tests in namespaces
+    NetTools,
+    /// Chromium, for the test of the web page
+    Browser,
+    /// What makes packages for Fedora
+    Packagers,
+    /// What makes and signs repositories for apt and dnf
+    Repositories,
+    /// Counts the core's instructions
+    Valgrind,
+    /// The cluster software that benchmarks put beside xbeat
+    Peers,
+    /// What links a static binary: Rust's musl target and musl-gcc
+    Musl,
+    /// The same for arm64, on a machine with another processor
+    Arm64,
     /// A Rust compiler with `core` for the BPF target
     EbpfRust,
     /// The linker for BPF objects
@@ -40,83 +59,128 @@ pub(crate) enum Need {
     Deny,
     /// What makes a site of the documentation
     Mdbook,
-    /// What makes packages for Fedora
-    Packagers,
-    /// What makes and signs repositories for apt and dnf
-    Repositories,
-    /// What links a static binary: Rust's musl target and musl-gcc
-    Musl,
-    /// The same for arm64, on a machine with another processor; installed only when asked for
-    Arm64,
-    /// `ip`, `nft`, `ping` and systemd, for tests and demonstrations in namespaces
-    NetTools,
-    /// Chromium, for the test of the web page
-    Browser,
-    /// Ansible and its linter, for the role
-    Ansible,
-    /// nginx, databases and OCF agents, in an image for tests
-    Services,
-    /// MySQL 8.4 and 9 from conda-forge, in an image for tests; needs micromamba
-    Mysql,
-    /// nginx, PostgreSQL, Pacemaker and keepalived, in an image for `bench services`; installed only when asked for
-    Pacemaker,
-    /// PostgreSQL, Patroni and etcd, in an image for `bench databases`; installed only when asked for
-    Patroni,
-    /// Counts the core's instructions
-    Valgrind,
     /// Tests the Prometheus alerts
     Promtool,
     /// Checks the workflows of GitHub
     Actionlint,
-    /// The cluster software that benchmarks put beside xbeat; installed only when asked for
+    /// Ansible and its linter, for the role
+    Ansible,
+    /// PostgreSQL 17 from conda-forge; needs micromamba
+    Postgresql17,
+    /// PostgreSQL, MariaDB and Redis, in an image for tests
+    Databases,
+    /// nginx, OCF and fence agents, etcd and other services, in an image for tests
+    Services,
+    /// MySQL 8.4 and 9 from conda-forge, in an image for tests; needs micromamba
+    Mysql,
+    /// nginx, PostgreSQL, Pacemaker and keepalived, in an image for `bench services`
+    Pacemaker,
+    /// PostgreSQL, Patroni and etcd, in an image for `bench databases`
+    Patroni,
+}
+
+/// Where a [`Need`] comes from.
+enum Source {
+    Debian(Programs),
+    Image(&'static Image),
+    Tool(&'static Tool),
+    Ansible,
+    Promtool,
     Peers,
+    Musl(Processor),
+    EbpfRust,
 }
 
 impl Need {
-    /// Finds or installs the item and says where it is.
-    pub(crate) fn ensure(self, workspace: &Workspace) -> Result<String> {
-        let shown = |path: PathBuf| path.display().to_string();
+    const fn source(self) -> Source {
         match self {
-            Self::EbpfRust => ebpf::ensure_compiler(workspace).map(|route| route.to_string()),
-            Self::BpfLinker => ebpf::ensure_linker(workspace).map(|linker| linker.program()),
-            Self::Nextest => nextest(workspace).map(shown),
-            Self::Deny => deny(workspace).map(shown),
-            Self::Mdbook => mdbook(workspace).map(shown),
-            Self::Packagers => Ok(tools::from_debian(&tools::PACKAGERS)),
-            Self::Repositories => Ok(tools::from_debian(&tools::REPOSITORIES)),
-            Self::Musl => Ok(StaticTarget::ensure(workspace, Processor::HOST)?.name),
-            Self::Arm64 => Ok(StaticTarget::ensure(workspace, Processor::ARM64)?.name),
-            Self::NetTools => Ok(tools::from_debian(&tools::NET_TOOLS)),
-            Self::Browser => Ok(tools::from_debian(&tools::BROWSER)),
-            Self::Ansible => Ok(ansible(workspace).map_or_else(|error| format!("none: {error:#}"), shown)),
-            Self::Services => services::ensure(workspace, "services", services::SERVICES),
-            Self::Mysql => services::mysql(workspace),
-            Self::Pacemaker => services::ensure(workspace, "pacemaker", services::PACEMAKER),
-            Self::Patroni => services::ensure(workspace, "patroni", services::PATRONI),
-            Self::Valgrind => Ok(tools::from_debian(&tools::VALGRIND)),
-            Self::Promtool => Ok(promtool(workspace)?.map_or("none".to_owned(), shown)),
-            Self::Actionlint => {
-                Ok(actionlint(workspace).map_or_else(|error| format!("none: {error:#}"), shown))
+            Self::Iproute => Source::Debian(apt::IPROUTE),
+            Self::NetTools => Source::Debian(apt::NET_TOOLS),
+            Self::Browser => Source::Debian(apt::BROWSER),
+            Self::Packagers => Source::Debian(apt::PACKAGERS),
+            Self::Repositories => Source::Debian(apt::REPOSITORIES),
+            Self::Valgrind => Source::Debian(apt::VALGRIND),
+            Self::Peers => Source::Peers,
+            Self::Musl => Source::Musl(Processor::HOST),
+            Self::Arm64 => Source::Musl(Processor::ARM64),
+            Self::EbpfRust => Source::EbpfRust,
+            Self::BpfLinker => Source::Tool(&tools::BPF_LINKER),
+            Self::Nextest => Source::Tool(&tools::NEXTEST),
+            Self::Deny => Source::Tool(&tools::DENY),
+            Self::Mdbook => Source::Tool(&tools::MDBOOK),
+            Self::Promtool => Source::Promtool,
+            Self::Actionlint => Source::Tool(&tools::ACTIONLINT),
+            Self::Ansible => Source::Ansible,
+            Self::Postgresql17 => Source::Tool(&tools::POSTGRESQL_17),
+            Self::Databases => Source::Image(&images::DATABASES),
+            Self::Services => Source::Image(&images::SERVICES),
+            Self::Mysql => Source::Image(&images::MYSQL),
+            Self::Pacemaker => Source::Image(&images::PACEMAKER),
+            Self::Patroni => Source::Image(&images::PATRONI),
+        }
+    }
+
+    /// The name on the command line.
+    pub(crate) fn name(self) -> String {
+        self.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
+    }
+
+    /// Finds or installs the item. Returns its program, image or directory.
+    pub(crate) fn ensure(self, workspace: &Workspace) -> Result<PathBuf> {
+        match self.source() {
+            Source::Debian(programs) => apt::ensure(programs),
+            Source::Image(image) => image.ensure(workspace),
+            Source::Tool(tool) => tool.ensure(workspace),
+            Source::Ansible => python::ansible(workspace),
+            Source::Promtool => tools::promtool(workspace),
+            Source::Peers => peers::ensure(workspace).map(PathBuf::from),
+            Source::Musl(processor) => Ok(StaticTarget::ensure(workspace, processor)?.name.into()),
+            Source::EbpfRust => Ok(ebpf::ensure_compiler(workspace)?.to_string().into()),
+        }
+    }
+
+    /// Describes what [`Need::ensure`] would install, and where. `None` if it is there already.
+    fn pending(self, workspace: &Workspace) -> Option<String> {
+        let on_machine = |packages: Vec<&str>| {
+            (!packages.is_empty()).then(|| format!("on this machine, with apt-get: {}", packages.join(" ")))
+        };
+        match self.source() {
+            Source::Debian(programs) => on_machine(apt::missing(programs)),
+            Source::Image(image) => image.pending(workspace),
+            Source::Tool(tool) => tool.pending(workspace),
+            Source::Ansible => python::pending(workspace),
+            Source::Promtool => {
+                tools::find_promtool(workspace).is_none().then(|| "in target/tools: promtool".to_owned())
             }
-            Self::Peers => peers::ensure(workspace),
+            Source::Peers => on_machine(peers::missing()),
+            Source::Musl(_) => {
+                on_machine(apt::missing(apt::MUSL)).map(|text| text + "; with rustup: its musl target")
+            }
+            Source::EbpfRust => on_machine(ebpf::missing_packages(workspace)),
         }
     }
 }
 
 pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
-    let all = Need::value_variants()
-        .iter()
-        .filter(|need| !matches!(need, Need::Arm64 | Need::Peers | Need::Pacemaker | Need::Patroni));
-    let items: Vec<&Need> = if args.items.is_empty() { all.collect() } else { args.items.iter().collect() };
-    for need in items {
-        let name = need.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default();
-        progress::found(&name, &need.ensure(workspace)?);
+    const DEFAULT: [Need; 3] = [Need::NetTools, Need::Nextest, Need::Databases];
+    let needs = if args.items.is_empty() { &DEFAULT[..] } else { &args.items };
+    announce(workspace, needs);
+    for need in needs {
+        progress::found(&need.name(), &need.ensure(workspace)?.display().to_string());
     }
     Ok(())
 }
 
+/// Prints what installing these would change, before it happens.
+pub(crate) fn announce(workspace: &Workspace, needs: &[Need]) {
+    for pending in needs.iter().filter_map(|need| need.pending(workspace)) {
+        eprintln!("will install {pending}");
+    }
+}
+
 /// For other verbs: silent about what is there already.
 pub(crate) fn ensure(workspace: &Workspace, needs: &[Need]) -> Result<()> {
+    announce(workspace, needs);
     needs.iter().try_for_each(|need| need.ensure(workspace).map(drop))
 }
 
@@ -128,31 +192,4 @@ pub(crate) fn ebpf(workspace: &Workspace) -> Result<(Route, Linker)> {
 /// What linting the eBPF crate takes.
 pub(crate) fn ebpf_lints(workspace: &Workspace) -> Result<Route> {
     ebpf::ensure_rust_src(workspace)
-}
-
-pub(crate) fn nextest(workspace: &Workspace) -> Result<PathBuf> {
-    tools::from_crates(workspace, "cargo-nextest", "0.9.143", &[])
-}
-
-pub(crate) fn deny(workspace: &Workspace) -> Result<PathBuf> {
-    tools::from_crates(workspace, "cargo-deny", "0.20.2", &[])
-}
-
-/// Without what serves a book and watches it: that takes long to compile, and nothing here uses it.
-pub(crate) fn mdbook(workspace: &Workspace) -> Result<PathBuf> {
-    tools::from_crates(workspace, "mdbook", "0.5.4", &["--no-default-features", "--features", "search"])
-}
-
-pub(crate) fn actionlint(workspace: &Workspace) -> Result<PathBuf> {
-    tools::actionlint(workspace)
-}
-
-/// The folder of its programs.
-pub(crate) fn ansible(workspace: &Workspace) -> Result<PathBuf> {
-    python::ansible(workspace)
-}
-
-/// `None` where packages of Debian cannot be had.
-pub(crate) fn promtool(workspace: &Workspace) -> Result<Option<PathBuf>> {
-    tools::promtool(workspace)
 }

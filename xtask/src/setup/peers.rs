@@ -18,7 +18,7 @@ const MARK: &str = "xbeat: no services while benchmarks' peers are installed";
 
 /// Finds or installs all of them.
 pub(super) fn ensure(workspace: &Workspace) -> Result<String> {
-    let missing: Vec<&str> = PACKAGES.into_iter().filter(|package| !is_installed(package)).collect();
+    let missing = missing();
     if !missing.is_empty() {
         without_services(workspace, || apt::install(&missing))?;
         progress::warn(
@@ -27,6 +27,10 @@ pub(super) fn ensure(workspace: &Workspace) -> Result<String> {
         );
     }
     Ok(PACKAGES.join(", "))
+}
+
+pub(super) fn missing() -> Vec<&'static str> {
+    PACKAGES.into_iter().filter(|package| !is_installed(package)).collect()
 }
 
 fn is_installed(package: &str) -> bool {

@@ -4,7 +4,7 @@ use std::{path::Path, process::Command};
 
 use anyhow::{Result, ensure};
 
-use super::{apt, tools};
+use super::apt;
 use crate::{processor::Processor, progress, shell, workspace::Workspace};
 
 /// Compiles C for arm64 on another processor.
@@ -31,7 +31,7 @@ impl StaticTarget {
         if is_foreign {
             ensure_arm64_compiler();
         } else {
-            tools::from_debian(&tools::MUSL);
+            apt::ensure(apt::MUSL)?;
         }
         let name = format!("{}-unknown-linux-musl", processor.rust());
         let mut command = shell::command("rustup");

@@ -1,120 +1,188 @@
-//! Programs that verbs run: built from crates.io into the target directory, or installed as packages of Debian.
+//! Programs that are installed below the target directory: prebuilt from conda-forge where micromamba is there, otherwise compiled from
+//! crates.io.
 
-use std::{fs, path::PathBuf};
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
 
-use anyhow::{Context, Result};
+use anyhow::{Context as _, Result, bail};
 
 use super::apt;
 use crate::{progress, shell, workspace::Workspace};
 
-/// What tests and demonstrations in namespaces run, with the package of each.
-pub(super) const NET_TOOLS: [(&str, &str); 6] = [
-    ("ip", "iproute2"),
-    ("nft", "nftables"),
-    ("ping", "iputils-ping"),
-    ("systemd-analyze", "systemd"),
-    ("groff", "groff-base"),
-    ("python3", "python3"),
-];
-/// Shows the page of `xbeat web` to its test.
-pub(super) const BROWSER: [(&str, &str); 1] = [("chromium", "chromium")];
-/// Compiles the C of dependencies.
-pub(super) const MUSL: [(&str, &str); 1] = [("musl-gcc", "musl-tools")];
-/// Makes packages for Fedora.
-pub(super) const PACKAGERS: [(&str, &str); 1] = [("rpmbuild", "rpm")];
-/// Makes and signs repositories.
-pub(super) const REPOSITORIES: [(&str, &str); 4] =
-    [("dpkg-deb", "dpkg"), ("gpg", "gnupg"), ("createrepo_c", "createrepo-c"), ("rpmsign", "rpm")];
-pub(super) const VALGRIND: [(&str, &str); 1] = [("valgrind", "valgrind")];
-
-/// Finds a program of crates.io, in the workspace's tools first, or builds it there. Another patch version will do.
-/// `options` are cargo's, such as the features to build.
-pub(super) fn from_crates(
-    workspace: &Workspace,
-    name: &str,
-    version: &str,
-    options: &[&str],
-) -> Result<PathBuf> {
-    let own = workspace.tools().join("bin").join(name);
-    let series = version.trim_end_matches(|c: char| c.is_ascii_digit());
-    let fits = |program: &PathBuf| {
-        let text = shell::output(shell::command(program).arg("--version")).unwrap_or_default();
-        let version = text.split_whitespace().nth(1).unwrap_or_default();
-        version.trim_start_matches('v').starts_with(series)
-    };
-    let candidates = [Some(own.clone()), shell::find_program(name)];
-    if let Some(found) = candidates.into_iter().flatten().find(fits) {
-        return Ok(found);
-    }
-    let mut command = workspace.cargo();
-    command
-        .args(["install", name, "--version", version, "--locked", "--root"])
-        .arg(workspace.tools())
-        .args(options);
-    // They run a few times: half the compile time is worth more than a faster program.
-    // An interrupted build goes on from there.
-    let build = workspace.tools().join("build").join(name);
-    command.env("CARGO_TARGET_DIR", &build).envs([
-        ("CARGO_PROFILE_RELEASE_LTO", "off"),
-        ("CARGO_PROFILE_RELEASE_DEBUG", "false"),
-        ("CARGO_PROFILE_RELEASE_OPT_LEVEL", "0"),
-        ("CARGO_PROFILE_RELEASE_CODEGEN_UNITS", "16"),
-    ]);
-    progress::step(&format!("installing {name} {version}"), &mut command)?;
-    // It is not there if another run has installed the program meanwhile.
-    let _ = fs::remove_dir_all(build);
-    Ok(own)
+pub(super) struct Tool {
+    /// Its directory in `target/tools`.
+    name: &'static str,
+    program: &'static str,
+    /// The version that gets installed.
+    version: &'static str,
+    /// Which version on `PATH` will do instead.
+    on_path: OnPath,
+    conda_package: Option<&'static str>,
+    /// Options of `cargo install`, if it is a crate of the same name.
+    crate_options: Option<&'static [&'static str]>,
 }
 
-/// Finds or installs programs, given with their packages. Whoever needs them says so and skips what it cannot do, so one that
-/// is missing is no error here.
-pub(super) fn from_debian(programs: &[(&str, &str)]) -> String {
-    let is_missing = |(program, _): &&(&str, &str)| shell::find_program(program).is_none();
-    let missing: Vec<&str> = programs.iter().filter(is_missing).map(|(_, package)| *package).collect();
-    if !missing.is_empty()
-        && let Err(error) = apt::install(&missing)
-    {
-        progress::warn(&missing.join(", "), &format!("{error:#}; install it by hand"));
-    }
-    let place = |(program, _): &(&str, &str)| {
-        shell::find_program(program).map_or(format!("no {program}"), |path| path.display().to_string())
-    };
-    programs.iter().map(place).collect::<Vec<_>>().join(", ")
+#[derive(Clone, Copy)]
+enum OnPath {
+    /// This one or a later one.
+    Later,
+    /// Another patch version.
+    SameSeries,
+    Never,
 }
 
-/// Finds or gets what checks workflows of GitHub. It is no package of Debian, but one of conda-forge.
-pub(super) fn actionlint(workspace: &Workspace) -> Result<PathBuf> {
-    let place = workspace.tools().join("actionlint");
-    let own = place.join("bin/actionlint");
-    if shell::is_executable(&own) {
-        return Ok(own);
+impl Tool {
+    const fn rust(name: &'static str, version: &'static str) -> Self {
+        Self {
+            name,
+            program: name,
+            version,
+            on_path: OnPath::Later,
+            conda_package: Some(name),
+            crate_options: Some(&[]),
+        }
     }
-    if let Some(found) = shell::find_program("actionlint") {
-        return Ok(found);
-    }
-    let micromamba =
-        shell::find_program("micromamba").context("there is no actionlint, and no micromamba")?;
-    let mut command = shell::command(micromamba);
-    command.args(["create", "--yes", "--quiet", "--channel", "conda-forge", "--prefix"]).arg(place);
-    progress::step("installing actionlint", command.arg("actionlint=1.7"))?;
-    Ok(own)
 }
 
-/// Finds or unpacks Prometheus's rule checker; `None` where packages of Debian cannot be had. Its package also brings a server
-/// that would start, so it is not installed.
-pub(super) fn promtool(workspace: &Workspace) -> Result<Option<PathBuf>> {
+pub(super) const NEXTEST: Tool = Tool::rust("cargo-nextest", "0.9.132");
+pub(super) const DENY: Tool = Tool::rust("cargo-deny", "0.19.0");
+/// Without the server and the watcher, which take long to compile.
+pub(super) const MDBOOK: Tool = Tool {
+    crate_options: Some(&["--no-default-features", "--features", "search"]),
+    ..Tool::rust("mdbook", "0.5.2")
+};
+/// Its series decides which LLVM it loads.
+pub(super) const BPF_LINKER: Tool =
+    Tool { on_path: OnPath::SameSeries, conda_package: None, ..Tool::rust("bpf-linker", "0.10.3") };
+pub(super) const ACTIONLINT: Tool = Tool { crate_options: None, ..Tool::rust("actionlint", "1.7") };
+pub(super) const POSTGRESQL_17: Tool = Tool {
+    name: "postgresql-17",
+    program: "postgres",
+    version: "17",
+    on_path: OnPath::Never,
+    conda_package: Some("postgresql"),
+    crate_options: None,
+};
+
+impl Tool {
+    pub(super) fn pending(&self, workspace: &Workspace) -> Option<String> {
+        self.find(workspace).is_none().then(|| format!("in target/tools: {} {}", self.program, self.version))
+    }
+
+    /// Finds or installs the program.
+    pub(super) fn ensure(&self, workspace: &Workspace) -> Result<PathBuf> {
+        if let Some(found) = self.find(workspace) {
+            return Ok(found);
+        }
+        let prefix = workspace.tools().join(self.name);
+        let prebuilt = self.conda_package.zip(shell::find_program("micromamba"));
+        let prebuilt = prebuilt.map(|(package, micromamba)| self.download(&micromamba, package, &prefix));
+        match (prebuilt, self.crate_options) {
+            (Some(Ok(())), _) => {}
+            (Some(Err(error)), None) => return Err(error),
+            (Some(Err(_)) | None, Some(options)) => self.compile(workspace, options, &prefix)?,
+            (None, None) => bail!("{} comes from conda-forge: install micromamba", self.name),
+        }
+        self.find(workspace).with_context(|| format!("the installed {} does not run", self.name))
+    }
+
+    fn find(&self, workspace: &Workspace) -> Option<PathBuf> {
+        let own = workspace.tools().join(self.name).join("bin").join(self.program);
+        if shell::is_executable(&own) {
+            return Some(own);
+        }
+        let found = shell::find_program(self.program)?;
+        let version = shell::output(shell::command(&found).arg("--version")).ok()?;
+        self.accepts(&version).then_some(found)
+    }
+
+    /// `text`: what `--version` prints.
+    fn accepts(&self, text: &str) -> bool {
+        let numbers = |word: &str| {
+            word.trim_start_matches('v')
+                .split('.')
+                .map(|part| part.parse().ok())
+                .collect::<Option<Vec<u32>>>()
+        };
+        let Some((found, wanted)) = text.split_whitespace().find_map(numbers).zip(numbers(self.version))
+        else {
+            return false;
+        };
+        match self.on_path {
+            OnPath::Later => found >= wanted,
+            OnPath::SameSeries => found.get(..2) == wanted.get(..2),
+            OnPath::Never => false,
+        }
+    }
+
+    fn download(&self, micromamba: &Path, package: &str, prefix: &Path) -> Result<()> {
+        let mut command = shell::command(micromamba);
+        command.args(["create", "--yes", "--quiet", "--channel", "conda-forge", "--prefix"]).arg(prefix);
+        command.arg(format!("{package}={}", self.version));
+        progress::step(&format!("installing {package} {}", self.version), &mut command)
+    }
+
+    fn compile(&self, workspace: &Workspace, options: &[&str], prefix: &Path) -> Result<()> {
+        let mut command = workspace.cargo();
+        command
+            .args(["install", self.name, "--version", self.version, "--locked", "--root"])
+            .arg(prefix)
+            .args(options);
+        // They run a few times: half the compile time is worth more than a faster program.
+        // An interrupted build goes on from there.
+        let build = workspace.tools().join("build").join(self.name);
+        command.env("CARGO_TARGET_DIR", &build).envs([
+            ("CARGO_PROFILE_RELEASE_LTO", "off"),
+            ("CARGO_PROFILE_RELEASE_DEBUG", "false"),
+            ("CARGO_PROFILE_RELEASE_OPT_LEVEL", "0"),
+            ("CARGO_PROFILE_RELEASE_CODEGEN_UNITS", "16"),
+        ]);
+        progress::step(&format!("compiling {} {}", self.name, self.version), &mut command)?;
+        // It is not there if another run has installed the program meanwhile.
+        let _ = fs::remove_dir_all(build);
+        Ok(())
+    }
+}
+
+pub(super) fn find_promtool(workspace: &Workspace) -> Option<PathBuf> {
     let own = workspace.tools().join("bin/promtool");
-    if shell::is_executable(&own) {
-        return Ok(Some(own));
-    }
-    let found = shell::find_program("promtool");
-    if found.is_some() || !apt::is_here() {
+    if shell::is_executable(&own) { Some(own) } else { shell::find_program("promtool") }
+}
+
+/// Finds or unpacks Prometheus's rule checker. Its package also brings a server that would start, so it is not installed.
+pub(super) fn promtool(workspace: &Workspace) -> Result<PathBuf> {
+    if let Some(found) = find_promtool(workspace) {
         return Ok(found);
     }
-    let unpacked = workspace.tools().join("prometheus");
+    if !apt::is_here() {
+        bail!("this system has no apt-get: install promtool");
+    }
+    let (own, unpacked) = (workspace.tools().join("bin/promtool"), workspace.tools().join("prometheus"));
     apt::unpack("prometheus", &unpacked)?;
     fs::create_dir_all(workspace.tools().join("bin"))?;
     fs::rename(unpacked.join("usr/bin/promtool"), &own).context("the package has no promtool")?;
     fs::remove_dir_all(&unpacked)?;
-    Ok(Some(own))
+    Ok(own)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_program_on_the_path_is_taken_only_in_a_version_that_will_do() {
+        for (tool, text, expected) in [
+            (&NEXTEST, "cargo-nextest 0.9.143 (60fa45f63 2026-08-04)", true),
+            (&NEXTEST, "cargo-nextest 0.9.99", false),
+            (&MDBOOK, "mdbook v0.5.2", true),
+            (&BPF_LINKER, "bpf-linker 0.10.1", true),
+            (&BPF_LINKER, "bpf-linker 0.11.0", false),
+            (&POSTGRESQL_17, "postgres (PostgreSQL) 17.2", false),
+            (&DENY, "no version", false),
+        ] {
+            assert_eq!(tool.accepts(text), expected, "{text}");
+        }
+    }
 }

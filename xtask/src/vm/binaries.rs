@@ -8,14 +8,14 @@ use std::{
     process::Command,
 };
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use serde_json::Value;
 
 use crate::{dist, processor::Processor, progress, setup::StaticTarget, shell, workspace::Workspace};
 
 const TARGET: &str = "x86_64-unknown-linux-gnu";
-/// Test binaries, by the names that machines know.
-const TESTS: [&str; 2] = ["xdp_verdict", "gate_verdict"];
+/// The test binary that runs in the machines.
+const TESTS: &str = "integration";
 
 /// Where programs were built to.
 pub(super) struct Programs {
@@ -28,9 +28,9 @@ pub(super) struct Programs {
 /// Builds them, the tests only if wanted. The eBPF object must have been built.
 pub(super) fn build(workspace: &Workspace, processor: Processor, with_tests: bool) -> Result<Programs> {
     let programs = if processor == Processor::HOST { own(workspace) } else { foreign(workspace, processor) }?;
-    let tests = if with_tests { tests(static_cargo(workspace, processor, "test")?)? } else { Vec::new() };
-    for (name, built) in tests {
-        fs::copy(&built, programs.guest.join(&name))
+    if with_tests {
+        let built = tests(static_cargo(workspace, processor, "test")?)?;
+        fs::copy(&built, programs.guest.join(TESTS))
             .with_context(|| format!("cannot copy {}", built.display()))?;
     }
     Ok(programs)
@@ -69,21 +69,18 @@ fn foreign(workspace: &Workspace, processor: Processor) -> Result<Programs> {
     Ok(Programs { guest, host: workspace.target().join("debug") })
 }
 
-/// Test binaries have a hash in their names: cargo tells which they are.
-fn tests(mut command: Command) -> Result<Vec<(String, PathBuf)>> {
+/// Builds the test binary. Its name has a hash, which only cargo knows.
+fn tests(mut command: Command) -> Result<PathBuf> {
     command.args(["--package", "agent-tests", "--no-run", "--message-format=json-render-diagnostics"]);
-    let text = shell::output(command.args(TESTS.iter().flat_map(|test| ["--test", test])))?;
-    let built: Vec<(String, PathBuf)> = text.lines().filter_map(executable).collect();
-    ensure!(built.len() == TESTS.len(), "cargo built {built:?}, and not {TESTS:?}");
-    Ok(built)
+    let text = shell::output(command.args(["--test", TESTS]))?;
+    text.lines().find_map(executable).with_context(|| format!("cargo built no test binary {TESTS}"))
 }
 
-/// Name and file, if the line tells of a test binary of ours.
-fn executable(line: &str) -> Option<(String, PathBuf)> {
+/// Returns the file if this message of cargo is about the test binary.
+fn executable(line: &str) -> Option<PathBuf> {
     let message: Value = serde_json::from_str(line).ok()?;
     let file = message.get("executable")?.as_str()?;
-    let name = message.get("target")?.get("name")?.as_str()?;
-    TESTS.contains(&name).then(|| (name.to_owned(), Path::new(file).to_owned()))
+    (message["target"]["name"] == TESTS).then(|| Path::new(file).to_owned())
 }
 
 fn static_cargo(workspace: &Workspace, processor: Processor, verb: &str) -> Result<Command> {
@@ -111,10 +108,9 @@ mod tests {
 
     #[test]
     fn the_binary_of_a_test_is_read_from_cargos_messages() {
-        let line = r#"{"reason":"compiler-artifact","target":{"name":"xdp_verdict"},"executable":"/t/xdp_verdict-1a"}"#;
-        let (name, file) = executable(line).unwrap();
-        assert_eq!((name.as_str(), file.to_str().unwrap()), ("xdp_verdict", "/t/xdp_verdict-1a"));
-        assert!(executable(r#"{"target":{"name":"xdp_verdict"},"executable":null}"#).is_none());
+        let line = r#"{"reason":"compiler-artifact","target":{"name":"integration"},"executable":"/t/integration-1a"}"#;
+        assert_eq!(executable(line), Some("/t/integration-1a".into()));
+        assert!(executable(r#"{"target":{"name":"integration"},"executable":null}"#).is_none());
         assert!(executable(r#"{"target":{"name":"other"},"executable":"/t/other"}"#).is_none());
         assert!(executable("not JSON").is_none());
     }

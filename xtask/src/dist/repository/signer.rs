@@ -129,7 +129,7 @@ mod tests {
     #[test]
     fn keys_of_the_variable_sign_and_leave_nothing_behind() {
         if shell::find_program("gpg").is_none() {
-            println!("SKIP: there is no gpg");
+            test_support::skip("there is no gpg");
             return;
         }
         let place = env::temp_dir().join(format!("xbeat-owner-{}", process::id()));

@@ -1,0 +1,94 @@
+//! Images with Debian's packages of services and cluster software, for tests and benchmarks that boot a systemd. The machine itself
+//! gets none of them.
+
+use std::{fs, path::PathBuf};
+
+use anyhow::{Context as _, Result, ensure};
+
+use super::apt;
+use crate::{privilege::Privilege, progress, shell, workspace::Workspace};
+
+/// The file `target/NAME.img`.
+pub(super) struct Image {
+    name: &'static str,
+    packages: &'static str,
+    /// A script that installs more from conda-forge.
+    conda: Option<&'static str>,
+}
+
+const fn debian(name: &'static str, packages: &'static str) -> Image {
+    Image { name, packages, conda: None }
+}
+
+/// All that the default tier needs.
+pub(super) const DATABASES: Image =
+    debian("databases", "nginx-light postgresql mariadb-server redis-server openssh-server");
+pub(super) const SERVICES: Image = debian(
+    "services",
+    "dnf nginx-light postgresql mariadb-server resource-agents libxml2-utils psmisc kmod fence-agents openipmi ipmitool etcd-server keepalived heartbeat openssh-server sudo conntrackd redis-server",
+);
+pub(super) const MYSQL: Image =
+    Image { conda: Some(include_str!("mysql.sh")), ..debian("mysql", "openssh-server openssl") };
+/// For `bench services` and `bench connections`.
+pub(super) const PACEMAKER: Image = debian(
+    "pacemaker",
+    "nginx-light postgresql resource-agents iptables net-tools psmisc kmod pacemaker crmsh corosync keepalived",
+);
+/// For `bench databases`.
+pub(super) const PATRONI: Image = debian("patroni", "postgresql patroni etcd-server etcd-client vip-manager");
+const INSTALL: &str = include_str!("services.sh");
+
+impl Image {
+    pub(super) fn pending(&self, workspace: &Workspace) -> Option<String> {
+        let servers = if self.conda.is_some() { ", and servers from conda-forge" } else { "" };
+        (!self.is_current(workspace))
+            .then(|| format!("in target/{}.img: {}{servers}", self.name, self.packages))
+    }
+
+    /// Finds or makes the image.
+    pub(super) fn ensure(&self, workspace: &Workspace) -> Result<PathBuf> {
+        let Self { name, packages, conda } = self;
+        let image = self.path(workspace);
+        if self.is_current(workspace) {
+            return Ok(image);
+        }
+        let privilege = Privilege::detect();
+        ensure!(apt::is_here() && privilege.ready(), "{name}.img needs apt-get and root");
+        ensure!(
+            conda.is_none() || shell::find_program("micromamba").is_some(),
+            "{name}.img needs micromamba"
+        );
+        let new = image.with_extension("new");
+        fs::create_dir_all(workspace.target())?;
+        let mut command = privilege.command_or_user("unshare".as_ref());
+        command
+            .env("PACKAGES", packages)
+            .args(["-mpf", "--kill-child", "sh", "-ec", &self.script(), "sh"])
+            .arg(&new);
+        progress::quiet_step(&format!("making {name}.img"), &mut command).with_context(|| {
+            format!("cannot make {name}.img (in a container: start it with --privileged)")
+        })?;
+        fs::rename(new, &image).context("cannot put the image in its place")?;
+        fs::write(image.with_extension("txt"), self.recipe())?;
+        Ok(image)
+    }
+
+    fn path(&self, workspace: &Workspace) -> PathBuf {
+        workspace.target().join(format!("{}.img", self.name))
+    }
+
+    fn script(&self) -> String {
+        format!("{INSTALL}{}", self.conda.unwrap_or_default())
+    }
+
+    /// The content of the file beside the image that records how it was made.
+    fn recipe(&self) -> String {
+        format!("{}\n{}", self.packages, self.script())
+    }
+
+    fn is_current(&self, workspace: &Workspace) -> bool {
+        let image = self.path(workspace);
+        image.exists()
+            && fs::read_to_string(image.with_extension("txt")).is_ok_and(|text| text == self.recipe())
+    }
+}

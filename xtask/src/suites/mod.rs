@@ -1,0 +1,201 @@
+//! Suites: every test belongs to exactly one, and the suite decides when the test runs, what it needs, and what runs beside it.
+
+mod share;
+mod table;
+
+use anyhow::{Context as _, Result};
+
+pub(crate) use self::{share::ci_share, table::SUITES};
+use crate::setup::Need;
+
+/// The file that people edit.
+pub(crate) const TABLE: &str = "xtask/src/suites/table.rs";
+/// Stands for the binary `agent-tests::integration` in the path of a test.
+pub(crate) const INTEGRATION: &str = "integration";
+pub(crate) const INTEGRATION_PACKAGE: &str = "agent-tests";
+
+/// The first command that runs a suite. Each tier includes those before it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Tier {
+    /// `cargo xtask test`.
+    Default,
+    /// `cargo xtask ci`, if its paths have changed or it is its turn.
+    Ci,
+    /// `cargo xtask test --all`, and CI only if its paths have changed.
+    All,
+    /// `cargo xtask test --long`.
+    Long,
+}
+
+#[derive(Debug)]
+pub(crate) struct Suite {
+    pub(crate) name: &'static str,
+    pub(crate) about: &'static str,
+    pub(crate) tier: Tier,
+    pub(crate) work: Work,
+    pub(crate) needs: &'static [Prerequisite],
+    /// Beginnings of the source paths whose changes make CI prefer this suite. The files of its own tests count, too.
+    pub(crate) guards: &'static [&'static str],
+    /// How many seconds it adds to a run on two cores. Each run prints the measured figure beside it.
+    pub(crate) seconds: u32,
+}
+
+#[derive(Debug)]
+pub(crate) enum Work {
+    /// The tests in these packages or modules, except those in a submodule that another suite names.
+    Tests(Load, &'static [&'static str]),
+    /// A verb of xtask with its arguments, after variables for its environment. `{seed}` stands for the seed of the run.
+    Verb(&'static str),
+}
+
+/// What one test asks of the processors.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Load {
+    /// It does not depend on how fast real time passes. Such tests run first, and may keep all processors busy.
+    Compute,
+    /// It has real clocks, and uses this percentage of one core on average.
+    Percent(u32),
+    /// It measures time, or counts what the whole machine shares. Such tests run last, one at a time.
+    Alone,
+}
+
+/// What must be there before a suite can run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Prerequisite {
+    /// Root, or `sudo` without a password.
+    Root,
+    Installed(Need),
+    /// The unoptimized `xbeat`.
+    Agent,
+    /// A Debian package of that binary.
+    Package,
+    /// The binary of the last release, from the history.
+    LastRelease,
+    /// What `cargo xtask dist` makes.
+    Dist,
+}
+
+impl Tier {
+    pub(crate) const fn name(self) -> &'static str {
+        match self {
+            Self::Default => "default",
+            Self::Ci => "ci",
+            Self::All => "all",
+            Self::Long => "long",
+        }
+    }
+
+    /// The minutes that the tier's command may take on two cores.
+    pub(crate) const fn budget(self) -> Option<f64> {
+        match self {
+            Self::Default => Some(15.0),
+            Self::Ci => Some(30.0),
+            Self::All => Some(50.0),
+            Self::Long => None,
+        }
+    }
+}
+
+impl Suite {
+    pub(crate) fn named(name: &str) -> Result<&'static Self> {
+        let found = SUITES.iter().find(|suite| suite.name == name);
+        found.with_context(|| format!("there is no suite {name}: `cargo xtask test --list` shows them"))
+    }
+
+    pub(crate) const fn modules(&self) -> &'static [&'static str] {
+        match self.work {
+            Work::Tests(_, modules) => modules,
+            Work::Verb(_) => &[],
+        }
+    }
+
+    /// The packages that have its tests, some of them repeatedly.
+    pub(crate) fn packages(&self) -> impl Iterator<Item = &'static str> {
+        let roots = self.modules().iter().filter_map(|module| module.split("::").next());
+        roots.map(|root| if root == INTEGRATION { INTEGRATION_PACKAGE } else { root })
+    }
+}
+
+impl PartialEq for Suite {
+    fn eq(&self, other: &Self) -> bool {
+        self.name == other.name
+    }
+}
+
+/// Returns the suite of the tests in a module, and its entry that decides: the longest one that contains the module.
+pub(crate) fn suite_of<'s>(suites: &'s [Suite], module: &str) -> Option<(&'s Suite, &'static str)> {
+    let contains = |entry: &str| {
+        module.strip_prefix(entry).is_some_and(|rest| rest.is_empty() || rest.starts_with("::"))
+    };
+    let entries = suites.iter().flat_map(|suite| suite.modules().iter().map(move |entry| (suite, *entry)));
+    entries.filter(|(_, entry)| contains(entry)).max_by_key(|(_, entry)| entry.len())
+}
+
+/// Prints the table for `cargo xtask test --list`.
+pub(crate) fn print_table() {
+    println!("{:<22} {:<8} {:>7}  tests", "suite", "tier", "minutes");
+    for Suite { name, tier, seconds, about, .. } in SUITES {
+        println!("{name:<22} {:<8} {:>7.1}  {about}", tier.name(), f64::from(*seconds) / 60.0);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+    use crate::workspace::Workspace;
+
+    pub(super) const fn suite(name: &'static str, modules: &'static [&'static str]) -> Suite {
+        Suite {
+            name,
+            about: "",
+            tier: Tier::Ci,
+            work: Work::Tests(Load::Compute, modules),
+            needs: &[],
+            guards: &[],
+            seconds: 100,
+        }
+    }
+
+    #[test]
+    fn the_most_specific_module_decides() {
+        let suites = [suite("fast", &["a", "b::c"]), suite("slow", &["a::b"])];
+        for (module, expected) in [
+            ("a", Some("fast")),
+            ("a::b", Some("slow")),
+            ("a::b::c", Some("slow")),
+            ("a::bc", Some("fast")),
+            ("b", None),
+            ("ab", None),
+        ] {
+            assert_eq!(suite_of(&suites, module).map(|(suite, _)| suite.name), expected, "{module}");
+        }
+    }
+
+    #[test]
+    fn no_name_and_no_module_is_in_the_table_twice() {
+        let (mut names, mut modules) = (BTreeSet::new(), BTreeSet::new());
+        for suite in SUITES {
+            assert!(names.insert(suite.name), "{}", suite.name);
+            suite.modules().iter().for_each(|module| assert!(modules.insert(module), "{module}"));
+        }
+    }
+
+    #[test]
+    fn each_guard_matches_a_file() {
+        let workspace = Workspace::locate().unwrap();
+        for suite in SUITES {
+            for guard in suite.guards {
+                let path = workspace.root().join(guard);
+                let siblings = path.parent().unwrap().read_dir().into_iter().flatten().flatten();
+                let mut paths = siblings.map(|entry| entry.path().display().to_string());
+                assert!(
+                    path.exists() || paths.any(|file| file.starts_with(&*path.to_string_lossy())),
+                    "{}: {guard}",
+                    suite.name
+                );
+            }
+        }
+    }
+}

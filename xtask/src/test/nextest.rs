@@ -1,0 +1,218 @@
+//! Runs nextest with a profile that is generated from the table of suites.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt::Write as _,
+    fs,
+    io::{BufRead as _, BufReader, stderr},
+    path::{Path, PathBuf},
+    process::{self, Command, Stdio},
+    thread,
+};
+
+use anyhow::{Context as _, Result};
+
+use super::{Inventory, Plan, Prepared, SEED_VARIABLE, junit};
+use crate::{
+    binaries::FEATURES,
+    phases::Phases,
+    privilege::Privilege,
+    setup::Need,
+    shell,
+    suites::{Load, SUITES, Suite, Work},
+    workspace::Workspace,
+};
+
+/// The percentage of each core that tests with real clocks may use on average. Beyond it, agents are late and tests fail at random.
+const PERCENT_PER_CORE: u32 = 70;
+/// Many of these tests are so short that starting them is most of the work, or they wait for a child process.
+const COMPUTE_TESTS_PER_CORE: u32 = 3;
+/// nextest's range of priorities.
+const PRIORITY_MAX: i32 = 100;
+const PROFILE: &str = "xtask";
+/// The beginning of nextest's last word.
+const SUMMARY: &str = "Summary [";
+
+/// What a run of nextest has left.
+pub(super) struct Tested {
+    pub(super) succeeded: bool,
+    pub(super) cases: Vec<junit::Case>,
+    /// Held back, so that it can be printed last.
+    pub(super) summary: Option<String>,
+    /// Has what the laboratory has saved, by the name of the test.
+    pub(super) logs: PathBuf,
+    _directory: RunDirectory,
+}
+
+/// The files of one run. Several runs may share a target directory.
+struct RunDirectory(PathBuf);
+
+impl Drop for RunDirectory {
+    fn drop(&mut self) {
+        // What is left only takes room.
+        let _ = fs::remove_dir_all(&self.0);
+    }
+}
+
+/// Returns the options that select the test binaries, for cargo and for nextest.
+pub(super) fn cargo_options(plan: &Plan) -> Vec<String> {
+    let mut options = vec!["--tests".to_owned()];
+    if plan.packages.is_empty() {
+        options.push("--workspace".to_owned());
+    } else {
+        options.extend(
+            plan.packages
+                .iter()
+                .map(String::as_str)
+                .chain([FEATURES])
+                .map(|name| format!("--package={name}")),
+        );
+    }
+    options
+}
+
+pub(super) fn list(workspace: &Workspace, plan: &Plan) -> Result<Inventory> {
+    let listing = shell::output(command(workspace, "list", plan)?.args(["--message-format", "json"]))?;
+    Inventory::parse(&listing, SUITES)
+}
+
+pub(super) fn run(workspace: &Workspace, prepared: &Prepared, phases: &mut Phases) -> Result<Tested> {
+    let directory = RunDirectory(workspace.target().join(format!("test-run-{}", process::id())));
+    let [config, results, logs] = ["nextest.toml", "junit.xml", "logs"].map(|name| directory.0.join(name));
+    fs::create_dir_all(&logs)?;
+    let common = fs::read_to_string(workspace.root().join(".config/nextest.toml"))?;
+    fs::write(&config, common + &profile(prepared, &results, capacity())?)?;
+
+    let seed = prepared.plan.seed.to_string();
+    let mut command = command(workspace, "run", &prepared.plan)?;
+    command
+        .args(["--color", "never", "--profile", PROFILE, "--config-file"])
+        .arg(config)
+        .args(&prepared.plan.runner_options);
+    command.env(SEED_VARIABLE, &seed).env("PROPTEST_RNG_SEED", &seed).env("XBEAT_LOG_DIR", &logs);
+    if Privilege::detect() == Privilege::Sudo {
+        command.env(runner_variable()?, "sudo -E");
+    }
+    let mut runner = command.stdout(stderr()).stderr(Stdio::piped()).spawn().context("cannot run nextest")?;
+    let mut summary = None;
+    let mut stages = Stages::new(prepared);
+    for line in BufReader::new(runner.stderr.take().context("nextest has no stderr")?).split(b'\n') {
+        let line = String::from_utf8_lossy(&line?).into_owned();
+        if line.trim_start().starts_with(SUMMARY) {
+            summary = Some(line);
+        } else {
+            stages.observe(&line, phases);
+            eprintln!("{line}");
+        }
+    }
+    let succeeded = runner.wait()?.success();
+    phases.end(stages.name());
+    let results = fs::read_to_string(&results).context("nextest has left no results: see its error above")?;
+    Ok(Tested { succeeded, cases: junit::parse(&results)?, summary, logs, _directory: directory })
+}
+
+/// Ends a phase when the tests without real clocks are through, since only the others must leave the processors idle.
+struct Stages {
+    /// How many such tests have not ended yet.
+    computing: usize,
+    has_others: bool,
+}
+
+impl Stages {
+    fn new(prepared: &Prepared) -> Self {
+        let is_compute = |suite: &&&Suite| matches!(suite.work, Work::Tests(Load::Compute, _));
+        let count = |suite: &&Suite| prepared.inventory.count(suite);
+        let computing = prepared.ready.iter().filter(is_compute).map(count).sum();
+        Self { computing, has_others: prepared.ready.iter().map(count).sum::<usize>() > computing }
+    }
+
+    fn observe(&mut self, line: &str, phases: &mut Phases) {
+        let is_result = ["PASS [", "FAIL [", "LEAK ["].iter().any(|word| line.trim_start().starts_with(word));
+        if !is_result || self.computing == 0 || !self.has_others {
+            return;
+        }
+        if self.computing == 1 {
+            phases.end(self.name());
+        }
+        self.computing -= 1;
+    }
+
+    const fn name(&self) -> &'static str {
+        if self.computing > 0 { "unit tests and simulator" } else { "tests with real clocks" }
+    }
+}
+
+fn command(workspace: &Workspace, verb: &str, plan: &Plan) -> Result<Command> {
+    let mut command = shell::command(Need::Nextest.ensure(workspace)?);
+    command.current_dir(workspace.root()).env("CARGO_TARGET_DIR", workspace.target());
+    command.args(["nextest", verb]).args(cargo_options(plan)).args(&plan.filters);
+    Ok(command)
+}
+
+/// Returns the "threads" that nextest may fill. One is a percent of a core.
+pub(super) fn capacity() -> u32 {
+    let cores = thread::available_parallelism().map_or(1, usize::from);
+    PERCENT_PER_CORE * u32::try_from(cores).unwrap_or(1)
+}
+
+/// Returns the share of `capacity` that one test takes.
+pub(super) fn weight(load: Load, capacity: u32) -> u32 {
+    match load {
+        Load::Compute => PERCENT_PER_CORE / COMPUTE_TESTS_PER_CORE,
+        Load::Percent(percent) => percent.min(capacity),
+        Load::Alone => capacity,
+    }
+}
+
+fn profile(prepared: &Prepared, results: &Path, capacity: u32) -> Result<String> {
+    let inventory = &prepared.inventory;
+    let mut suites: Vec<(&Suite, Load)> = Vec::new();
+    for suite in prepared.ready.iter().filter(|suite| inventory.count(suite) > 0) {
+        if let Work::Tests(load, _) = suite.work {
+            suites.push((suite, load));
+        }
+    }
+    // nextest starts tests strictly in order. With the heaviest first, the light ones fill the gaps at the end.
+    suites.sort_by_key(|(_, load)| match load {
+        Load::Compute => (0, 0),
+        Load::Percent(percent) => (1, u32::MAX - percent),
+        Load::Alone => (2, 0),
+    });
+    let filters: Vec<String> = suites.iter().map(|(suite, _)| filter(inventory, suite)).collect();
+    let mut text = format!(
+        "\n[profile.{PROFILE}]\ntest-threads = {capacity}\ndefault-filter = '{}'\n\
+         junit = {{ path = {results:?}, store-success-output = true }}\n",
+        filters.join(" | ")
+    );
+    for (((_, load), filter), priority) in
+        suites.iter().zip(&filters).zip((-PRIORITY_MAX..=PRIORITY_MAX).rev())
+    {
+        let weight = weight(*load, capacity);
+        writeln!(
+            text,
+            "[[profile.{PROFILE}.overrides]]\nfilter = '{filter}'\nthreads-required = {weight}\npriority = {priority}"
+        )?;
+    }
+    Ok(text)
+}
+
+/// Returns an expression for the modules that have the suite's tests, without their submodules.
+fn filter(inventory: &Inventory, suite: &Suite) -> String {
+    let mut modules: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
+    for test in inventory.of(suite) {
+        let module = test.name.rsplit_once("::").map(|(module, _)| format!("{module}::"));
+        modules.entry(&test.binary).or_default().insert(module.unwrap_or_default());
+    }
+    let of_binary = |(binary, modules): (&str, BTreeSet<String>)| {
+        format!("(binary_id(={binary}) & test(/^({})[^:]+$/))", Vec::from_iter(modules).join("|"))
+    };
+    modules.into_iter().map(of_binary).collect::<Vec<_>>().join(" | ")
+}
+
+/// Returns cargo's variable for what starts the host's test binaries: `CARGO_TARGET_X86_64_UNKNOWN_LINUX_GNU_RUNNER`.
+fn runner_variable() -> Result<String> {
+    let version = shell::output(shell::command("rustc").arg("-vV"))?;
+    let host =
+        version.lines().find_map(|line| line.strip_prefix("host: ")).context("rustc -vV names no host")?;
+    Ok(format!("CARGO_TARGET_{}_RUNNER", host.to_uppercase().replace('-', "_")))
+}

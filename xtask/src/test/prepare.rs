@@ -1,0 +1,139 @@
+//! Builds and installs what the suites of a plan need. A suite whose prerequisite this machine cannot have is skipped; a build that
+//! fails ends the run.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    thread,
+};
+
+use anyhow::{Result, anyhow};
+
+use super::{Inventory, Plan, Prepared, nextest};
+use crate::{
+    binaries, build_ebpf, dist, last_release,
+    phases::Phases,
+    privilege::Privilege,
+    progress,
+    setup::{self, Need},
+    skips,
+    suites::{Prerequisite, Suite},
+    workspace::Workspace,
+};
+
+/// Which prerequisites were tried, and why one is not to be had.
+#[derive(Default)]
+struct Machine(BTreeMap<Prerequisite, Option<String>>);
+
+/// `beside` runs after the installations, while the compiler works. `its_needs` are announced with those of the suites.
+pub(crate) fn prepare(
+    workspace: &Workspace,
+    mut plan: Plan,
+    its_needs: &[Need],
+    beside: impl FnOnce() -> Result<()> + Send,
+    phases: &mut Phases,
+) -> Result<Prepared> {
+    let mut machine = Machine::default();
+    // With filters, only the built tests show which suites are concerned.
+    let known = if plan.filters.is_empty() { plan.suites.clone() } else { Vec::new() };
+    let runner = plan.has_tests().then_some(Need::Nextest);
+    machine.announce(workspace, &known, its_needs.iter().copied().chain(runner));
+    thread::scope(|scope| {
+        let installer = scope.spawn(|| {
+            machine.provide(workspace, &known);
+            runner.map(|need| need.ensure(workspace)).transpose()?;
+            beside()
+        });
+        let built = build_tests(workspace, &plan);
+        built.and(installer.join().map_err(|_| anyhow!("the installation has panicked"))?)
+    })?;
+
+    let inventory = if plan.has_tests() { nextest::list(workspace, &plan)? } else { Inventory::default() };
+    if !plan.filters.is_empty() {
+        plan.suites.retain(|suite| inventory.count(suite) > 0);
+        anyhow::ensure!(!plan.suites.is_empty(), "no test matches {}", plan.filters.join(" "));
+        machine.announce(workspace, &plan.suites, []);
+        machine.provide(workspace, &plan.suites);
+    }
+    phases.end("build and install");
+
+    let (mut ready, mut skipped) = (Vec::new(), Vec::new());
+    for suite in &plan.suites {
+        match machine.obstacle(suite) {
+            Some(reason) => {
+                skips::skip(suite.name, reason);
+                skipped.push(*suite);
+            }
+            None => ready.push(*suite),
+        }
+    }
+    build_artifacts(workspace, &ready, phases)?;
+    Ok(Prepared { plan, inventory, ready, skipped })
+}
+
+impl Machine {
+    fn announce(&mut self, workspace: &Workspace, suites: &[&Suite], more: impl IntoIterator<Item = Need>) {
+        self.try_once(workspace, Prerequisite::Root);
+        let installed = self.wanted(suites).into_iter().filter_map(|prerequisite| {
+            if let Prerequisite::Installed(need) = prerequisite { Some(need) } else { None }
+        });
+        let needs: BTreeSet<Need> = installed.chain(more).collect();
+        setup::announce(workspace, &Vec::from_iter(needs));
+    }
+
+    fn provide(&mut self, workspace: &Workspace, suites: &[&Suite]) {
+        self.wanted(suites).into_iter().for_each(|prerequisite| self.try_once(workspace, prerequisite));
+    }
+
+    /// Returns the prerequisites of the suites that are not known to be impossible. So nothing is installed for tests that lack root.
+    fn wanted(&self, suites: &[&Suite]) -> BTreeSet<Prerequisite> {
+        let possible = suites.iter().filter(|suite| self.obstacle(suite).is_none());
+        possible.flat_map(|suite| suite.needs).copied().collect()
+    }
+
+    fn try_once(&mut self, workspace: &Workspace, prerequisite: Prerequisite) {
+        let attempt = || match prerequisite {
+            Prerequisite::Root => match Privilege::detect() {
+                Privilege::Root | Privilege::Sudo => Ok(()),
+                Privilege::SudoAsks => Err(anyhow!("needs root: run `sudo -v` first")),
+                Privilege::None => Err(anyhow!("needs root")),
+            },
+            Prerequisite::Installed(need) => need.ensure(workspace).map(drop),
+            Prerequisite::LastRelease => last_release::find(workspace),
+            Prerequisite::Agent | Prerequisite::Package | Prerequisite::Dist => Ok(()),
+        };
+        self.0.entry(prerequisite).or_insert_with(|| attempt().err().map(|error| format!("{error:#}")));
+    }
+
+    /// Returns why a suite cannot run here.
+    fn obstacle(&self, suite: &Suite) -> Option<&str> {
+        suite.needs.iter().find_map(|prerequisite| self.0.get(prerequisite)?.as_deref())
+    }
+}
+
+fn build_tests(workspace: &Workspace, plan: &Plan) -> Result<()> {
+    if !plan.has_tests() {
+        return Ok(());
+    }
+    build_ebpf::update_all(workspace)?;
+    let mut command = workspace.cargo();
+    command.arg("build").args(nextest::cargo_options(plan));
+    progress::step("building the tests", &mut command)
+}
+
+/// Builds the programs and packages that tests start.
+fn build_artifacts(workspace: &Workspace, suites: &[&Suite], phases: &mut Phases) -> Result<()> {
+    let is_needed = |prerequisite| suites.iter().any(|suite| suite.needs.contains(&prerequisite));
+    if is_needed(Prerequisite::Package) {
+        binaries::debug(workspace, &[("xbeat", "xbeat"), ("manual", "manual")])?;
+        dist::for_tests(workspace)?;
+        phases.end("package");
+    } else if is_needed(Prerequisite::Agent) {
+        binaries::debug(workspace, &[("xbeat", "xbeat")])?;
+        phases.end("agent");
+    }
+    if is_needed(Prerequisite::LastRelease) {
+        last_release::build(workspace)?;
+        phases.end("last release");
+    }
+    Ok(())
+}
