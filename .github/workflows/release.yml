@@ -10,6 +10,9 @@ env:
   FILES: ${{ github.server_url }}/${{ github.repository }}/blob/${{ github.ref_name }}
 
 jobs:
+  all-tests:
+    uses: ./.github/workflows/all-tests.yml
+
   packages:
     runs-on: ubuntu-24.04
     timeout-minutes: 120
@@ -19,7 +22,7 @@ jobs:
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with: { persist-credentials: false }
-      - name: See that the tag fits the version
+      - name: See that the tag fits the version, and that this code has passed all tests
         run: cargo xtask release notes "$TAG" --url "$FILES"
       - name: Make the packages
         env:
@@ -37,7 +40,7 @@ jobs:
         with: { name: "packages-${{ matrix.processor }}", path: target/dist, if-no-files-found: error }
 
   release:
-    needs: packages
+    needs: [all-tests, packages]
     runs-on: ubuntu-24.04
     permissions:
       contents: write # makes the release
