@@ -15,7 +15,7 @@ use crate::{
     progress,
     setup::Need,
     shell, skips,
-    suites::{self, SUITES, Suite},
+    suites::{self, SUITES, Share, Suite},
     test::{self, Plan, Strictness},
     workspace::Workspace,
 };
@@ -44,14 +44,25 @@ pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
     progress::step("lints", workspace.cargo().args(lints.split(' ')))?;
     phases.end("clippy");
 
-    let prepared =
-        test::prepare(workspace, Plan::for_ci(&share), &TOOLS, || check_files(workspace, args), &mut phases)?;
+    let prepared = test::prepare(
+        workspace,
+        Plan::for_ci(&share.chosen),
+        &TOOLS,
+        || check_files(workspace, args),
+        &mut phases,
+    )?;
     document(workspace)?;
     phases.end("cargo doc");
     bench::guard(workspace)?;
     phases.end("bench guard");
 
     let report = prepared.run(workspace, &mut phases)?;
+    if !share.postponed.is_empty() {
+        progress::warn(
+            "changed, and no time for them",
+            &format!("run: cargo xtask test --suite {}", names(&share.postponed)),
+        );
+    }
     if let Err(error) = full_run::require(workspace) {
         progress::warn("before a release", &format!("{error:#}"));
     }
@@ -61,13 +72,16 @@ pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
 }
 
 /// Chooses the slow suites by the changes since all tests last passed. Without git, nothing counts as changed.
-fn choose_share(workspace: &Workspace) -> Vec<&'static Suite> {
+fn choose_share(workspace: &Workspace) -> Share<'static> {
     let since = FullRun::read(workspace).map(|run| run.commit);
     let changes = git::changes(workspace, since.as_deref()).unwrap_or_default();
     let share = suites::ci_share(SUITES, &changes, &git::resolve(workspace, "HEAD").unwrap_or_default());
-    let names: Vec<&str> = share.iter().map(|suite| suite.name).collect();
-    progress::found("slow suites of this run", &names.join(" "));
+    progress::found("slow suites of this run", &names(&share.chosen));
     share
+}
+
+fn names(suites: &[&Suite]) -> String {
+    suites.iter().map(|suite| suite.name).collect::<Vec<_>>().join(",")
 }
 
 /// Runs the checks that compile nothing.

@@ -5,7 +5,10 @@ mod table;
 
 use anyhow::{Context as _, Result};
 
-pub(crate) use self::{share::ci_share, table::SUITES};
+pub(crate) use self::{
+    share::{Share, ci_share},
+    table::SUITES,
+};
 use crate::setup::Need;
 
 /// The file that people edit.
@@ -34,7 +37,8 @@ pub(crate) struct Suite {
     pub(crate) tier: Tier,
     pub(crate) work: Work,
     pub(crate) needs: &'static [Prerequisite],
-    /// Beginnings of the source paths whose changes make CI prefer this suite. The files of its own tests count, too.
+    /// Beginnings of the source paths whose changes make CI prefer this suite, unless another one has a longer match. The files of
+    /// its own tests count, too.
     pub(crate) guards: &'static [&'static str],
     /// How many seconds it adds to a run on two cores. Each run prints the measured figure beside it.
     pub(crate) seconds: u32,

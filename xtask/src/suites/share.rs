@@ -9,47 +9,60 @@ use super::{INTEGRATION, Suite, Tier};
 /// What is left of CI's 30 minutes for suites beyond the default tier, with a reserve for a slow machine.
 const BUDGET_SECONDS: u32 = 540;
 
-/// How closely changes concern a suite. Less is closer.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Concern {
-    /// The position of the newest change that matches a guard, and the length of that guard.
-    Changed(usize, Reverse<usize>),
-    Unchanged,
+/// The slow suites of one run.
+pub(crate) struct Share<'s> {
+    pub(crate) chosen: Vec<&'s Suite>,
+    /// Those whose paths have changed, and for which the time was too short.
+    pub(crate) postponed: Vec<&'s Suite>,
 }
 
-/// Returns the suites for a commit: first those whose paths have changed, the newest change first, then others in an order that the
+/// Chooses the suites for a commit: first those whose paths have changed, the newest change first, then others in an order that the
 /// commit's hash decides. `changes` lists paths by commit, newest first.
-pub(crate) fn ci_share<'s>(suites: &'s [Suite], changes: &[Vec<String>], commit: &str) -> Vec<&'s Suite> {
-    let is_candidate = |(concern, suite): &(Concern, &Suite)| match suite.tier {
-        Tier::Ci => true,
-        Tier::All => *concern != Concern::Unchanged,
-        Tier::Default | Tier::Long => false,
-    };
-    let mut candidates: Vec<_> =
-        suites.iter().map(|suite| (concern(suite, changes), suite)).filter(is_candidate).collect();
-    candidates.sort_by_cached_key(|(concern, suite)| {
-        (*concern, Sha256::digest(format!("{commit} {}", suite.name)))
+pub(crate) fn ci_share<'s>(suites: &'s [Suite], changes: &[Vec<String>], commit: &str) -> Share<'s> {
+    let changed: Vec<Vec<&Suite>> =
+        changes.iter().map(|paths| paths.iter().flat_map(|path| guardians(suites, path)).collect()).collect();
+    let mut candidates = Vec::new();
+    for suite in suites {
+        let age = changed.iter().position(|suites| suites.contains(&suite));
+        let is_candidate = match suite.tier {
+            Tier::Ci => true,
+            Tier::All => age.is_some(),
+            Tier::Default | Tier::Long => false,
+        };
+        candidates.extend(is_candidate.then_some((age, suite)));
+    }
+    // The later tier goes first among equals, since it gets no turn without a change.
+    candidates.sort_by_cached_key(|(age, suite)| {
+        (age.unwrap_or(usize::MAX), Reverse(suite.tier), Sha256::digest(format!("{commit} {}", suite.name)))
     });
-    let (mut chosen, mut left) = (Vec::new(), BUDGET_SECONDS);
-    for (_, suite) in candidates {
+    let (mut share, mut left) = (Share { chosen: Vec::new(), postponed: Vec::new() }, BUDGET_SECONDS);
+    for (age, suite) in candidates {
         if suite.seconds <= left {
             left -= suite.seconds;
-            chosen.push(suite);
+            share.chosen.push(suite);
+        } else if age.is_some() {
+            share.postponed.push(suite);
         }
     }
-    chosen
+    share
 }
 
-fn concern(suite: &Suite, changes: &[Vec<String>]) -> Concern {
-    let own_files = suite.modules().iter().filter_map(|module| test_file(module));
-    let guards: Vec<String> = suite.guards.iter().map(|guard| (*guard).to_owned()).chain(own_files).collect();
-    for (age, paths) in changes.iter().enumerate() {
-        let matching = guards.iter().filter(|guard| paths.iter().any(|path| path.starts_with(*guard)));
-        if let Some(length) = matching.map(String::len).max() {
-            return Concern::Changed(age, Reverse(length));
-        }
-    }
-    Concern::Unchanged
+/// Returns the suites with the most specific guard that matches a path.
+fn guardians<'s>(suites: &'s [Suite], path: &str) -> Vec<&'s Suite> {
+    let lengths: Vec<Option<usize>> = suites.iter().map(|suite| longest_match(suite, path)).collect();
+    let Some(longest) = lengths.iter().copied().max().flatten() else { return Vec::new() };
+    suites
+        .iter()
+        .zip(lengths)
+        .filter(|(_, length)| *length == Some(longest))
+        .map(|(suite, _)| suite)
+        .collect()
+}
+
+fn longest_match(suite: &Suite, path: &str) -> Option<usize> {
+    let is_own_file = suite.modules().iter().any(|module| test_file(module).as_deref() == Some(path));
+    let guards = suite.guards.iter().copied().filter(|guard| path.starts_with(guard));
+    guards.chain(is_own_file.then_some(path)).map(str::len).max()
 }
 
 /// Returns the file of a module of the integration tests.
@@ -68,11 +81,11 @@ mod tests {
     fn names(suites: &[Suite], changes: &[&[&str]], commit: &str) -> Vec<&'static str> {
         let changes: Vec<Vec<String>> =
             changes.iter().map(|paths| paths.iter().map(|path| (*path).to_owned()).collect()).collect();
-        ci_share(suites, &changes, commit).iter().map(|suite| suite.name).collect()
+        ci_share(suites, &changes, commit).chosen.iter().map(|suite| suite.name).collect()
     }
 
     #[test]
-    fn the_newest_change_and_then_the_narrowest_guard_come_first() {
+    fn the_newest_changes_come_first_and_the_most_specific_guard_decides() {
         let seconds = BUDGET_SECONDS / 2;
         let suites = [
             Suite { seconds, guards: &["src/"], ..suite("broad", &[]) },
@@ -80,8 +93,10 @@ mod tests {
             Suite { seconds, ..suite("own", &["integration::web::slow"]) },
         ];
         let (redis, web) = ("src/redis/act.rs", "tests/tests/integration/web.rs");
-        assert_eq!(names(&suites, &[&[], &[redis], &[web]], "c"), ["narrow", "broad"]);
-        assert_eq!(names(&suites, &[&[web], &[redis]], "c"), ["own", "narrow"]);
+        assert_eq!(names(&suites, &[&[], &[redis], &[web]], "c"), ["narrow", "own"]);
+        assert_eq!(names(&suites, &[&[web], &["src/lib.rs"], &[redis]], "c"), ["own", "broad"]);
+        let changes = [web, "src/lib.rs", redis].map(|path| vec![path.to_owned()]);
+        assert_eq!(ci_share(&suites, &changes, "c").postponed, [&suites[1]]);
     }
 
     #[test]
@@ -99,7 +114,7 @@ mod tests {
             ("agent/services/src/databases/redis/act.rs", &["redis"]),
             ("agent/services/src/databases/mariadb/act.rs", &["mariadb"]),
             ("agent/services/src/databases/postgresql/act.rs", &["postgresql-driver", "postgresql"]),
-            ("agent/core/src/lease/holding.rs", &["mutations"]),
+            ("agent/core/src/lease/holding.rs", &["seeds"]),
         ] {
             for commit in 0..20 {
                 let chosen = names(SUITES, &[&[path]], &commit.to_string());

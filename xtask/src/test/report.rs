@@ -7,6 +7,7 @@ use std::{
 };
 
 use anyhow::{Context as _, Result, ensure};
+use test_support::SKIP_MARKER;
 
 use super::{
     FIXED_SEED, Prepared, SEED_VARIABLE,
@@ -110,7 +111,7 @@ impl Report {
             eprintln!("to use the same seeds again: {SEED_VARIABLE}={}", plan.seed);
         }
         for Skip { subject, reason } in skips::recorded() {
-            eprintln!("skipped: {subject}: {reason}");
+            eprintln!("{SKIP_MARKER}{subject}: {reason}");
         }
         for Failure { test, error, logs } in &self.failures {
             eprintln!("\nfailed: {test}\n{error}\nlogs: {}", logs.display());
