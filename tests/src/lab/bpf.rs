@@ -37,14 +37,23 @@ pub fn links_of(program: u32) -> usize {
 }
 
 pub fn maps_held_by(pid: u32) -> Result<BTreeSet<u32>> {
-    let mut maps = BTreeSet::new();
+    Ok(descriptor_fields(pid, "map_id:")?.iter().filter_map(|id| id.parse().ok()).collect())
+}
+
+/// Returns whether a process has attached a program to a cgroup.
+pub fn holds_cgroup_link(pid: u32) -> Result<bool> {
+    Ok(descriptor_fields(pid, "link_type:")?.iter().any(|kind| kind == "cgroup"))
+}
+
+/// Returns the values that a field has in `fdinfo`, for all descriptors of a process.
+fn descriptor_fields(pid: u32, key: &str) -> Result<Vec<String>> {
+    let mut values = Vec::new();
     for entry in fs::read_dir(format!("/proc/{pid}/fdinfo"))? {
         // The descriptor may have been closed meanwhile.
         let Ok(text) = fs::read_to_string(entry?.path()) else { continue };
-        let ids = text.lines().filter_map(|line| line.strip_prefix("map_id:")?.trim().parse().ok());
-        maps.extend(ids.collect::<Vec<u32>>());
+        values.extend(text.lines().filter_map(|line| Some(line.strip_prefix(key)?.trim().to_owned())));
     }
-    Ok(maps)
+    Ok(values)
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]

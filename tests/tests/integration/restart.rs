@@ -4,7 +4,7 @@
 use std::fs;
 use std::time::Duration;
 
-use agent_tests::lab::bpf::{Attachment, attachment, maps_held_by};
+use agent_tests::lab::bpf::{Attachment, attachment, holds_cgroup_link, maps_held_by};
 use agent_tests::lab::client::NOW_AND_THEN;
 use agent_tests::lab::executor::Background;
 use agent_tests::lab::steady::Steady;
@@ -65,8 +65,7 @@ fn process(cluster: &Cluster, node: usize) -> Result<Value> {
     Ok(cluster.agent(node)?.status()?["process"].clone())
 }
 
-/// How long loading the program that tells of connections may take, and how many maps the agent holds of it.
-const LOADED: Duration = Duration::from_secs(1);
+/// How many maps the agent holds of the program that tells of connections.
 const MAPS_OF_CONNECTIONS: usize = 2;
 
 /// Restarts `replaced` again and again.
@@ -75,13 +74,16 @@ fn restart_often(cluster: &mut Cluster, holder: usize, replaced: usize, times: u
     let pid = cluster.agent(replaced)?.pid()?;
     let descriptors = || -> Result<usize> { Ok(std::fs::read_dir(format!("/proc/{pid}/fd"))?.count()) };
     let (maps, mut held) = (maps_held_by(pid)?, 0);
+    let watches_connections = replaced < cluster.spec().owners();
     let mut calm = Calm::begin(cluster, holder, replaced)?;
     for round in 1..=times {
         let said = calm.cluster.agent(replaced)?.ask(&["restart"])?;
         ensure!(said.contains("restarted"), "{said}");
         if round == 1 {
-            // Meanwhile it loads the program that tells of connections.
-            clock::pause(LOADED)?;
+            // The agent loads the program that tells of connections after it has answered.
+            if watches_connections {
+                clock::wait_until("the program for connections", || holds_cgroup_link(pid))?;
+            }
             held = descriptors()?;
         }
     }
@@ -91,8 +93,9 @@ fn restart_often(cluster: &mut Cluster, holder: usize, replaced: usize, times: u
     let restarts = |process: &Value| process["restarts"].as_u64().unwrap_or(0);
     ensure!(restarts(&after) == restarts(&before) + times, "the witness: {after}");
     ensure!(after["begun"] == "carried" && after["failures"] == 0, "{after}");
-    let left = descriptors()?;
-    ensure!(left <= held + 2, "descriptors are left open: {held}, then {left}");
+    // Loading that program, or a probe, holds some more for a moment.
+    clock::wait_until("descriptors to be closed", || Ok(descriptors()? <= held + 2))
+        .with_context(|| format!("descriptors are left open: {held}, then {:?}", descriptors()))?;
     // A process that goes on takes the programs as they are loaded: it has their maps, and makes no others, but for those of the program that tells
     // of connections, which ends with its process.
     let now = maps_held_by(pid)?;
