@@ -1,6 +1,7 @@
 //! How the kernel schedules the realtime threads: under SCHED_DEADLINE where it is admitted, else SCHED_FIFO, else like any other
 //! thread. And memory that is not paged out. Everything is best effort, and reports what was reached.
 
+use std::fs;
 use std::num::NonZeroUsize;
 use std::time::Duration;
 
@@ -10,11 +11,14 @@ use nix::sched::{CpuSet, sched_setaffinity};
 use nix::sys::mman::{MapFlags, ProtFlags, mmap_anonymous, munmap};
 use nix::sys::resource::{RLIM_INFINITY, Resource, getrlimit, rlim_t, setrlimit};
 use nix::unistd::{Pid, gettid};
+use tracing::warn;
 
 use crate::cold;
 use crate::heap::{self, Supply};
 
 const PREFAULT_STACK: usize = 128 * 1024;
+/// How often memory is locked at most, until all code is resident.
+const LOCK_PASSES: u32 = 3;
 /// The kernel gets larger blocks back as soon as they are freed.
 #[cfg(target_env = "gnu")]
 const LARGE_BLOCK: i32 = 128 * 1024;
@@ -237,12 +241,38 @@ pub fn lock_memory() -> Result<(), Errno> {
     }
     // Reads everything in at once: a takeover must not wait until a page of its code comes from a disk. That takes a while, so it
     // also covers what other threads map meanwhile.
-    // SAFETY: it changes how pages are kept, not what they hold.
-    Errno::result(unsafe { libc::mlockall(libc::MCL_CURRENT | libc::MCL_FUTURE) })?;
+    for pass in 1..=LOCK_PASSES {
+        // SAFETY: it changes how pages are kept, not what they hold.
+        Errno::result(unsafe { libc::mlockall(libc::MCL_CURRENT | libc::MCL_FUTURE) })?;
+        // It succeeds even if it could not read the pages in (`mm_populate` ignores errors).
+        let absent_kib = fs::read_to_string("/proc/self/smaps").map_or(0, |smaps| absent_code_kib(&smaps));
+        if absent_kib == 0 {
+            break;
+        }
+        warn!("{absent_kib} KiB of locked code are not in memory after pass {pass} of {LOCK_PASSES}");
+    }
     // From now on, when it is touched: address space that never is (stacks, arenas) costs nothing.
     // SAFETY: as above.
     Errno::result(unsafe { libc::mlockall(libc::MCL_FUTURE | libc::MCL_ONFAULT) })?;
     cold::release()
+}
+
+/// Returns how much of the executable mappings of files is not resident, according to `/proc/PID/smaps`.
+fn absent_code_kib(smaps: &str) -> u64 {
+    let (mut is_code, mut size_kib, mut absent_kib) = (false, 0_u64, 0);
+    for line in smaps.lines() {
+        match line.split_whitespace().collect::<Vec<_>>().as_slice() {
+            ["Size:", kib, _] => size_kib = kib.parse().unwrap_or_default(),
+            ["Rss:", kib, _] if is_code => {
+                absent_kib += size_kib.saturating_sub(kib.parse().unwrap_or(size_kib))
+            }
+            [range, rights, _offset, _device, inode, ..] if !range.ends_with(':') => {
+                is_code = *rights == "r-xp" && *inode != "0";
+            }
+            _ => {}
+        }
+    }
+    absent_kib
 }
 
 /// Whether this process may lock more than `limit` bytes, as one with CAP_IPC_LOCK may: tried on address space that
@@ -289,12 +319,27 @@ impl SchedulingReport {
 #[cfg(test)]
 mod tests {
     use super::{
-        Granted, TAKEOVER_GRANT, admit_rt, admit_takeover, classes, own_thread, rt_grant, takeover_thread,
+        Granted, TAKEOVER_GRANT, absent_code_kib, admit_rt, admit_takeover, classes, own_thread, rt_grant,
+        takeover_thread,
     };
     use std::time::Duration;
 
     use nix::errno::Errno;
     use nix::unistd::{getppid, gettid};
+
+    #[test]
+    fn only_code_from_files_counts_as_absent() {
+        let mapping = |head: &str, rss: u32| {
+            format!("{head}\nSize: 100 kB\nRss: {rss} kB\nVmFlags: rd ex mr mw me lo\n")
+        };
+        let smaps = [
+            mapping("1000-2000 r-xp 0000 fe:00 7 /usr/sbin/x beat (deleted)", 60),
+            mapping("2000-3000 rw-p 0000 fe:00 7 /usr/sbin/xbeat", 0),
+            mapping("3000-4000 r-xp 0000 00:00 0 [vdso]", 4),
+            mapping("4000-5000 r-xp 0000 fe:00 8 /usr/lib/libc.so.6", 98),
+        ];
+        assert_eq!(absent_code_kib(&smaps.concat()), 42);
+    }
 
     use agent_config::settings::{RuntimeSettings, Scheduling};
 

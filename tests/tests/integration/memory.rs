@@ -30,6 +30,8 @@ fn expect_only_cold_parts_unlocked(pid: u32, binary: &Path) -> Result<()> {
     let binary = binary.canonicalize()?;
     let (locked, cold): (Vec<_>, Vec<_>) =
         mappings.into_iter().filter(|it| Path::new(&it.name) == binary).partition(Mapping::is_locked);
+    let absent: Vec<_> = locked.iter().filter(|it| it.is_code() && it.resident_kib < it.size_kib).collect();
+    ensure!(absent.is_empty(), "this code is locked, and not in memory: {absent:#?}");
     let code_kib =
         |parts: &[Mapping]| parts.iter().filter(|it| it.is_code()).map(|it| it.size_kib).sum::<u64>();
     let (locked_kib, cold_kib) = (code_kib(&locked), code_kib(&cold));
