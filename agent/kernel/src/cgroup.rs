@@ -172,9 +172,10 @@ impl Cgroup {
         Ok(false)
     }
 
-    /// Sends SIGTERM to every process in this group and below it.
+    /// Sends SIGTERM to every process in this group and below it, and then SIGCONT, as systemd does: a stopped process could not handle it.
     pub fn terminate(&self) -> io::Result<()> {
-        self.signal(Signal::SIGTERM)
+        self.signal(Signal::SIGTERM)?;
+        self.resume()
     }
 
     /// Lets every process in this group and below it run on that a signal has stopped.

@@ -144,18 +144,22 @@ async fn a_daemon_that_outlives_its_stop_may_write_its_data() {
     let Some(own) = Own::new("writes") else { return };
     let directory = tempfile::tempdir().unwrap();
     fs::write(directory.path().join("up"), "").unwrap();
-    // This daemon was also stopped by a signal.
-    let daemon =
-        r#"trap "sleep 0.5; echo written >>log; exit" TERM; kill -STOP $$; while :; do sleep 0.1; done"#;
+    // A signal stops this daemon while its service is being stopped.
+    let daemon = r#"trap "sleep 0.5; echo written >>log; exit" TERM; echo ready >>log
+        while [ -e runs ]; do sleep 0.01; done; kill -STOP $$; while :; do sleep 0.1; done"#;
+    let has_logged = |line: &str| lines(&directory.path().join("log")).contains(&line.to_owned());
     LocalSet::new()
         .run_until(async {
             let (news, mut events) = unbounded_channel();
             let mut group = group(&directory, service(directory.path(), daemon), &own, &news);
             group.order(1, ServicesOrder::Run);
-            until(&mut group, &mut events, |report| report.state == ServicesState::Running).await;
+            until(&mut group, &mut events, |report| {
+                report.state == ServicesState::Running && has_logged("ready")
+            })
+            .await;
             group.order(2, ServicesOrder::Stop);
             until(&mut group, &mut events, |report| report.state == ServicesState::AtRest).await;
-            assert!(lines(&directory.path().join("log")).contains(&"written".to_owned()));
+            assert!(has_logged("written"));
         })
         .await;
 }
