@@ -74,16 +74,22 @@ fn restart_often(cluster: &mut Cluster, holder: usize, replaced: usize, times: u
     let pid = cluster.agent(replaced)?.pid()?;
     let descriptors = || -> Result<usize> { Ok(std::fs::read_dir(format!("/proc/{pid}/fd"))?.count()) };
     let (maps, mut held) = (maps_held_by(pid)?, 0);
-    let watches_connections = replaced < cluster.spec().owners();
+    let is_witness = replaced >= cluster.spec().owners();
+    // The agent loads the program that tells of connections after it has answered, and holds more maps while it does.
+    // A process that goes on takes the other programs as they are loaded: it has their maps, and makes no others.
+    let wait_loaded = || {
+        let made = || -> Result<usize> { Ok(maps_held_by(pid)?.difference(&maps).count()) };
+        clock::wait_until("the program for connections, and no other new maps", || {
+            Ok((is_witness || holds_cgroup_link(pid)?) && made()? <= MAPS_OF_CONNECTIONS)
+        })
+        .with_context(|| format!("it made {:?} maps", made()))
+    };
     let mut calm = Calm::begin(cluster, holder, replaced)?;
     for round in 1..=times {
         let said = calm.cluster.agent(replaced)?.ask(&["restart"])?;
         ensure!(said.contains("restarted"), "{said}");
         if round == 1 {
-            // The agent loads the program that tells of connections after it has answered.
-            if watches_connections {
-                clock::wait_until("the program for connections", || holds_cgroup_link(pid))?;
-            }
+            wait_loaded()?;
             held = descriptors()?;
         }
     }
@@ -93,14 +99,10 @@ fn restart_often(cluster: &mut Cluster, holder: usize, replaced: usize, times: u
     let restarts = |process: &Value| process["restarts"].as_u64().unwrap_or(0);
     ensure!(restarts(&after) == restarts(&before) + times, "the witness: {after}");
     ensure!(after["begun"] == "carried" && after["failures"] == 0, "{after}");
-    // Loading that program, or a probe, holds some more for a moment.
+    wait_loaded()?;
+    // A probe holds some more for a moment.
     clock::wait_until("descriptors to be closed", || Ok(descriptors()? <= held + 2))
         .with_context(|| format!("descriptors are left open: {held}, then {:?}", descriptors()))?;
-    // A process that goes on takes the programs as they are loaded: it has their maps, and makes no others, but for those of the program that tells
-    // of connections, which ends with its process.
-    let now = maps_held_by(pid)?;
-    let made = now.difference(&maps).count();
-    ensure!(made <= MAPS_OF_CONNECTIONS, "it made {made} maps: {maps:?}, then {now:?}");
     println!("{times} restarts; the last pause took {} us", after["pause_us"]);
     Ok(())
 }
