@@ -4,7 +4,7 @@ use agent_common::Reject;
 use agent_common::wire::at;
 use agent_tests::lab::frame;
 use agent_tests::lab::inject::Injector;
-use agent_tests::lab::{Cast, Cluster, LinkSpec, Port, Spec, TIMEOUT, Xdp, clock, scenario};
+use agent_tests::lab::{Cast, Cluster, LinkSpec, Policy, Port, Spec, TIMEOUT, Xdp, clock, scenario};
 use anyhow::{Context as _, Result, ensure};
 use std::time::Duration;
 
@@ -54,6 +54,35 @@ fn every_kind_of_link_works_with_a_classifier() -> Result<()> {
 #[test]
 fn every_kind_of_link_works_with_sockets() -> Result<()> {
     every_kind_of_link(Xdp::Off, "socket")
+}
+
+/// At the default keepalive, the heartbeats that wait for ARP fill a socket's send buffer within each round of resolution, which lasts 3 s.
+#[test]
+fn machines_that_are_off_cost_the_others_no_heartbeat() -> Result<()> {
+    const RUNNING: usize = 3;
+    /// From each of two peers, for two rounds.
+    const HEARTBEATS: f64 = 2.0 * 600.0;
+    let keepalive = Duration::from_millis(10);
+    let spec = Spec { nodes: 5, policy: Policy::Majority, keepalive, watched: false, ..Spec::default() };
+    scenario(spec, |cluster| {
+        for host in RUNNING..cluster.spec().nodes {
+            cluster.network().cut(Port { host, bridge: 0 })?;
+        }
+        for node in 0..RUNNING {
+            cluster.start_agent(node)?;
+        }
+        for node in 0..RUNNING {
+            // The agent may not answer yet.
+            let received = || cluster.count(node, "xbeat_heartbeats_received_total", &[]).unwrap_or(0.0);
+            clock::wait_until("heartbeats", || Ok(received() > HEARTBEATS))?;
+            let failed = cluster.count(node, "xbeat_heartbeats_send_failed_total", &[])?;
+            ensure!(failed < 0.5, "{} could not send {failed} heartbeats", cluster.name(node));
+            for peer in 0..RUNNING {
+                assert_eq!(cluster.seen(node, peer)?["state"], "up");
+            }
+        }
+        Ok(())
+    })
 }
 
 /// Two owners and a witness on two bridges.

@@ -15,6 +15,8 @@ const PRIORITY: u32 = 6;
 const TRAFFIC_CLASS: u32 = 0xc0;
 /// Room for datagrams that wait to be read, in bytes of the kernel's accounting.
 const RECEIVE_BUFFER: usize = 256 * 1024;
+/// The kernel doubles it. That leaves room beside a full queue of one unresolved neighbour (`unres_qlen_bytes`, 208 KiB).
+const SEND_BUFFER: usize = 256 * 1024;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Place {
@@ -66,19 +68,24 @@ impl Channel {
     /// Opens the socket. Without `receives`, a filter drops everything that arrives. `shared` is for a place that overlaps
     /// with another socket of this agent.
     pub fn open(place: &Place, receives: bool, shared: bool) -> Result<Self, ChannelError> {
-        let local = SocketAddr::new(place.local, place.port);
-        let socket = Socket::new(Domain::for_address(local), Type::DGRAM, None).map_err(failed("socket"))?;
-        socket.set_nonblocking(true).map_err(failed("socket"))?;
-        if receives {
-            prepare_receiving(&socket, place.local).map_err(failed("asking for stamps"))?;
-        } else {
-            socket.attach_filter(&[instruction(BPF_RETURN, 0, 0)]).map_err(failed("SO_ATTACH_FILTER"))?;
-        }
-        prepare_sending(&socket, place.local).map_err(failed("setting options"))?;
-        socket.bind_device(Some(place.interface.as_bytes())).map_err(failed("binding to the interface"))?;
-        if shared {
-            socket.set_reuse_address(true).map_err(failed("SO_REUSEADDR"))?;
-        }
+        Self::bind(unbound(place, receives, shared)?, place)
+    }
+
+    /// Opens a socket that sends from the same address and port as this one, which is bound to `place`, and receives nothing.
+    ///
+    /// A frame is charged to its socket while it waits for ARP or neighbour discovery. So the frames for a peer that is off fill the
+    /// send buffer, and each peer needs its own.
+    pub fn open_sender(&self, place: &Place, shared: bool) -> Result<Self, ChannelError> {
+        let sender = unbound(place, false, shared)?;
+        // This socket was bound without the option, so no other process has the port.
+        self.socket.set_reuse_port(true).map_err(failed("SO_REUSEPORT"))?;
+        sender.set_reuse_port(true).map_err(failed("SO_REUSEPORT"))?;
+        let sender = Self::bind(sender, place)?;
+        deliver_to_first(&self.socket).map_err(failed("SO_ATTACH_REUSEPORT_CBPF"))?;
+        Ok(sender)
+    }
+
+    fn bind(socket: Socket, place: &Place) -> Result<Self, ChannelError> {
         let local = socket_address(place.local, place.port, place.index);
         socket.bind(&local).map_err(failed("binding to address and port"))?;
         Ok(Self { socket, index: place.index })
@@ -138,7 +145,32 @@ pub const fn unspecified(like: IpAddr) -> IpAddr {
     }
 }
 
+fn unbound(place: &Place, receives: bool, shared: bool) -> Result<Socket, ChannelError> {
+    let domain = Domain::for_address(SocketAddr::new(place.local, place.port));
+    let socket = Socket::new(domain, Type::DGRAM, None).map_err(failed("socket"))?;
+    socket.set_nonblocking(true).map_err(failed("socket"))?;
+    if receives {
+        prepare_receiving(&socket, place.local).map_err(failed("asking for stamps"))?;
+    } else {
+        socket.attach_filter(&[instruction(BPF_RETURN, 0, 0)]).map_err(failed("SO_ATTACH_FILTER"))?;
+    }
+    prepare_sending(&socket, place.local).map_err(failed("setting options"))?;
+    socket.bind_device(Some(place.interface.as_bytes())).map_err(failed("binding to the interface"))?;
+    if shared {
+        socket.set_reuse_address(true).map_err(failed("SO_REUSEADDR"))?;
+    }
+    Ok(socket)
+}
+
+/// Gives every datagram for a port to the socket that was bound first. By default, `SO_REUSEPORT` spreads them over all (socket(7)).
+fn deliver_to_first(socket: &Socket) -> io::Result<()> {
+    let mut first = libc::sock_filter { code: BPF_RETURN, jt: 0, jf: 0, k: 0 };
+    let program = libc::sock_fprog { len: 1, filter: &raw mut first };
+    Ok(setsockopt(socket, sockopt::AttachReusePortCbpf, &program)?)
+}
+
 fn prepare_sending(socket: &Socket, local: IpAddr) -> io::Result<()> {
+    socket.set_send_buffer_size(SEND_BUFFER)?;
     socket.set_priority(PRIORITY)?;
     socket.set_broadcast(true)?;
     // The address may come later than the agent (boot order, duplicate address detection): hence "freebind".
@@ -205,10 +237,11 @@ mod tests {
         let place =
             Place { interface: "lo".to_owned(), index, local: IpAddr::V4(Ipv4Addr::LOCALHOST), port: 46_941 };
         let first = Channel::open(&place, false, false).expect("a free port");
+        let sender = first.open_sender(&place, false).expect("the same agent may share the port");
         let second = Channel::open(&place, false, false).err().expect("taken");
         assert_eq!(second.errno, Errno::EADDRINUSE);
         assert!(second.to_string().contains("another agent"), "{second}");
-        drop(first);
+        drop((first, sender));
         Channel::open(&place, false, false).expect("free again");
     }
 }

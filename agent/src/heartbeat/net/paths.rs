@@ -27,6 +27,8 @@ struct Destination {
     address: SockAddr,
     /// Where the node says that it is, if that is not what the configuration says: one of the two files is older.
     moved_to: Option<SockAddr>,
+    /// The socket that sends to this node alone, so that no other waits when it is off.
+    sender: Option<Channel>,
 }
 
 pub struct Socket {
@@ -94,11 +96,11 @@ impl InterfaceSockets {
         places: &[Place],
     ) -> Result<(), PathError> {
         let place = arrival.place(&link.cast);
+        let shared = places.iter().any(|other| overlap(other, &place));
         let known = self.sockets.iter().position(|socket| socket.place == place);
         let socket = match known {
             Some(known) => known,
             None => {
-                let shared = places.iter().any(|other| overlap(other, &place));
                 let channel = Channel::open(&place, receives, shared)?;
                 let (arrivals, read_until) = (Vec::new(), Instant::ZERO);
                 self.sockets.push(Socket { channel, receives, arrivals, read_until, place });
@@ -109,8 +111,11 @@ impl InterfaceSockets {
         if let Cast::Multicast { group, ttl } = &link.cast {
             opened.channel.join(*group, arrival.source, *ttl)?;
         }
+        let mut to = destinations(settings, link, arrival);
+        for peer in to.iter_mut().filter(|to| to.node.is_some()) {
+            peer.sender = Some(opened.channel.open_sender(&opened.place, shared)?);
+        }
         opened.arrivals.push(arrival.clone());
-        let to = destinations(settings, link, arrival);
         if let Some(path) = self.paths.get_mut(arrival.link.index()) {
             *path = Some(Path { socket, to });
         }
@@ -188,12 +193,15 @@ impl Paths {
         let found = self.interfaces.iter().flatten().find_map(|interface| interface.path(link));
         let Some((path, socket)) = found else { return false };
         let (mut taken, mut refused, mut errno) = (0, 0, 0);
-        for to in path.to.iter().flat_map(Destination::addresses) {
-            match socket.channel.send(frame, to) {
-                Ok(()) => taken += 1,
-                Err(error) => {
-                    refused += 1;
-                    errno = error.raw_os_error().unwrap_or(0);
+        for to in &path.to {
+            let channel = to.sender.as_ref().unwrap_or(&socket.channel);
+            for address in to.addresses() {
+                match channel.send(frame, address) {
+                    Ok(()) => taken += 1,
+                    Err(error) => {
+                        refused += 1;
+                        errno = error.raw_os_error().unwrap_or(0);
+                    }
                 }
             }
         }
@@ -235,6 +243,7 @@ fn destinations(settings: &Settings, link: &NetworkLink, arrival: &Arrival) -> V
         node,
         address: socket_address(address, link.port, arrival.index),
         moved_to: None,
+        sender: None,
     };
     match &link.cast {
         Cast::Unicast { addresses } => {
