@@ -85,6 +85,27 @@ fn machines_that_are_off_cost_the_others_no_heartbeat() -> Result<()> {
     })
 }
 
+#[test]
+fn heartbeats_leave_with_interactive_priority_as_network_control() -> Result<()> {
+    let links = [false, true].map(|ipv6| LinkSpec { ipv6, bridge: usize::from(ipv6), ..LinkSpec::default() });
+    scenario(Spec { links: links.to_vec(), watched: false, ..Spec::default() }, |cluster| {
+        cluster.host(0)?.nft(
+            "add table inet lab; add chain inet lab output { type filter hook output priority 0; }
+             add rule inet lab output udp sport 694 meta priority 0:6 ip dscp cs6 accept
+             add rule inet lab output udp sport 694 meta priority 0:6 ip6 dscp cs6 accept
+             add rule inet lab output udp sport 694 counter",
+        )?;
+        cluster.start()?;
+        for place in 0..links.len() {
+            cluster.wait_link([0, 1], place, "up")?;
+        }
+        let listed = cluster.host(0)?.command("nft").args(["list", "table", "inet", "lab"]).output()?;
+        let listed = String::from_utf8(listed.stdout)?;
+        ensure!(listed.contains("counter packets 0 "), "some left with another priority: {listed}");
+        Ok(())
+    })
+}
+
 /// Two owners and a witness on two bridges.
 fn three_on_two() -> Spec {
     Spec { links: LinkSpec::on(&[0, 1]), keepalive: Duration::from_millis(20), ..Spec::with_witness() }

@@ -171,20 +171,21 @@ fn deliver_to_first(socket: &Socket) -> io::Result<()> {
 
 fn prepare_sending(socket: &Socket, local: IpAddr) -> io::Result<()> {
     socket.set_send_buffer_size(SEND_BUFFER)?;
-    socket.set_priority(PRIORITY)?;
     socket.set_broadcast(true)?;
     // The address may come later than the agent (boot order, duplicate address detection): hence "freebind".
     match local {
         IpAddr::V4(_) => {
             socket.set_tos_v4(TRAFFIC_CLASS)?;
-            socket.set_freebind_v4(true)
+            socket.set_freebind_v4(true)?;
         }
         IpAddr::V6(_) => {
             socket.set_tclass_v6(TRAFFIC_CLASS)?;
             socket.set_only_v6(true)?;
-            socket.set_freebind_v6(true)
+            socket.set_freebind_v6(true)?;
         }
     }
+    // Last, because `IP_TOS` overwrites the priority (`__ip_sock_set_tos`).
+    socket.set_priority(PRIORITY)
 }
 
 fn prepare_receiving(socket: &Socket, local: IpAddr) -> io::Result<()> {
