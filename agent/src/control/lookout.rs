@@ -42,6 +42,41 @@ pub enum About {
     Served { by: String, ports: Vec<u16> },
 }
 
+/// Returns whether the machine of another node answers for one of its own addresses.
+pub fn machine_answers(addresses: &[IpAddr], settings: &Settings) -> io::Result<bool> {
+    let machine = ThisMachine { interfaces: machine::interfaces()?, ..ThisMachine::default() };
+    for address in addresses {
+        let Some((name, _)) = machine.interface_near(*address) else { continue };
+        let Some(on) = interface::look_up(name)?.filter(|on| on.has_ethernet && on.carries) else { continue };
+        let sender = arp_sender(*address, name, &machine, settings);
+        if address.is_ipv4() && sender.is_none() {
+            continue;
+        }
+        // An interface may have no IPv6 address to ask from.
+        if who_has(&[*address], &on, sender).is_ok_and(|answers| !answers.is_empty()) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Returns this node's own IPv4 address in the network of `target`. A virtual IP is none: its ARP request would draw clients here.
+fn arp_sender(
+    target: IpAddr,
+    interface: &str,
+    machine: &ThisMachine,
+    settings: &Settings,
+) -> Option<Ipv4Addr> {
+    let mut addresses = machine.interfaces.iter().find(|known| known.name == interface)?.addresses.iter();
+    let virtual_ips: Vec<IpAddr> =
+        settings.groups.iter().flat_map(|group| &group.addresses).map(|served| served.address).collect();
+    addresses.find_map(|(own, prefix)| {
+        let IpAddr::V4(v4) = own else { return None };
+        let is_own = *own != target && !virtual_ips.contains(own);
+        (is_own && machine::is_near(*own, *prefix, target)).then_some(*v4)
+    })
+}
+
 /// What this node sees now. What cannot be asked from here is left out.
 pub fn look(questions: &[Question], settings: &Settings) -> io::Result<Vec<Sight>> {
     let (until, own) = (clock::now().after(LOOK_MAX), own_macs()?);
@@ -57,7 +92,9 @@ pub fn look(questions: &[Question], settings: &Settings) -> io::Result<Vec<Sight
     let mut sights = Vec::new();
     for (on, asked) in networks.values() {
         // Without a cable, everybody seems to be away. An interface may also have no address to ask from.
-        let Some(answers) = on.carries.then(|| who_has(asked, on)).and_then(Result::ok) else { continue };
+        let Some(answers) = on.carries.then(|| who_has(asked, on, None)).and_then(Result::ok) else {
+            continue;
+        };
         for question in questions.iter().filter(|question| asked.contains(&question.address)) {
             sights.extend(question.judge(&answers, &own, on, &machine));
         }
@@ -144,7 +181,7 @@ fn answer_for_all(address: IpAddr, on: &Interface, machine: &ThisMachine) -> Opt
     // The address itself may be there as a network of its own.
     let (_, prefix) = here.addresses.iter().filter(is_near).min_by_key(|(_, prefix)| *prefix)?;
     let free = free_addresses(address, *prefix)?;
-    let answers = who_has(&free, on).ok()?;
+    let answers = who_has(&free, on, None).ok()?;
     let mut all = free.iter().map(|address| answers.get(address).cloned().unwrap_or_default());
     let first = all.next()?;
     Some(all.fold(first, |all, next| all.intersection(&next).copied().collect()))

@@ -106,3 +106,36 @@ fn a_firewall_that_was_there_before_the_agent_is_told() -> Result<()> {
         wait_told(cluster, wanted, false)
     })
 }
+
+/// NetworkManager and systemd-networkd check an address for conflicts before they add it, and the node is silent meanwhile.
+#[test]
+fn a_silent_node_gets_no_arp_probe_for_its_own_address() -> Result<()> {
+    scenario(spec(), |cluster| {
+        cluster.start()?;
+        let port = Port { host: 1, bridge: 0 };
+        // The kernel's own requests would pass for the agents'.
+        let (address, (_, mac)) = (port.ipv4(), cluster.network().interface(port)?);
+        for host in [0, 2, cluster.spec().nodes] {
+            cluster
+                .host(host)?
+                .ip(&format!("neigh replace {address} lladdr {mac} dev eth0 nud permanent"))?;
+        }
+        let host = cluster.host(port.host)?;
+        host.nft(&format!(
+            "add table arp lab; add chain arp lab input {{ type filter hook input priority 0; }}
+             add counter arp lab requests; add counter arp lab probes
+             add rule arp lab input arp operation request arp daddr ip {address} counter name requests
+             add rule arp lab input arp saddr ip 0.0.0.0 arp daddr ip {address} counter name probes"
+        ))?;
+        cluster.kill_agent(port.host)?;
+        let host = cluster.host(port.host)?;
+        let has_counted = |counter: &str| -> Result<bool> {
+            let listed = host.command("nft").args(["list", "counter", "arp", "lab", counter]).output()?;
+            ensure!(listed.status.success(), "there is no counter {counter}");
+            Ok(!String::from_utf8(listed.stdout)?.contains("packets 0 "))
+        };
+        clock::wait_until("a question whether the machine is up", || has_counted("requests"))?;
+        ensure!(!has_counted("probes")?, "RFC 5227 calls that a conflict");
+        Ok(())
+    })
+}

@@ -1,8 +1,7 @@
 //! Asks a network which machines have an address: by ARP (RFC 826) or neighbour discovery (RFC 4861). The kernel keeps one answer. Here all
 //! of them count, so that two machines with the same address are noticed.
 //!
-//! Nobody changes what he knows of the address because of a question: an ARP probe (RFC 5227) names no sender, and the answers to a solicitation
-//! go only to who asked.
+//! No question changes what other machines have cached for the address.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind, Read as _};
@@ -45,8 +44,11 @@ const OPTION_TARGET: [u8; 2] = [2, 1];
 /// Others are refused, since they may have crossed a router.
 const HOPS: u32 = 255;
 
-/// Nobody answers on an interface without hardware addresses.
-pub fn who_has(addresses: &[IpAddr], on: &Interface) -> io::Result<Answers> {
+/// Returns the machines that answer for each address; none on an interface without MAC addresses.
+///
+/// Without a `sender`, ARP requests are probes. A machine that is checking the address for conflicts takes a probe for one, and gives the
+/// address up (RFC 5227, 2.1.1). So a question about another machine's own address needs a sender: an address of `on`.
+pub fn who_has(addresses: &[IpAddr], on: &Interface, sender: Option<Ipv4Addr>) -> io::Result<Answers> {
     let mut answers = Answers::new();
     let Some(own) = on.mac else { return Ok(answers) };
     let v4: Vec<Ipv4Addr> =
@@ -57,7 +59,8 @@ pub fn who_has(addresses: &[IpAddr], on: &Interface) -> io::Result<Answers> {
         let arp = Protocol::from(i32::from(ETHERTYPE_ARP.to_be()));
         let socket = Socket::new(Domain::PACKET, Type::RAW, Some(arp))?;
         let packets = PacketSocket::open()?;
-        v4.iter().try_for_each(|address| packets.send(on.index, &probe(*address, own)))?;
+        let sender = sender.unwrap_or(Ipv4Addr::UNSPECIFIED);
+        v4.iter().try_for_each(|address| packets.send(on.index, &arp_request(*address, own, sender)))?;
         collect(&socket, &mut answers, |frame| arp_answer(frame, own))?;
     }
     if !v6.is_empty() {
@@ -106,13 +109,13 @@ fn collect(
     }
 }
 
-fn probe(address: Ipv4Addr, own: Mac) -> Vec<u8> {
+fn arp_request(address: Ipv4Addr, own: Mac, sender: Ipv4Addr) -> Vec<u8> {
     let mut frame = [BROADCAST, own].concat();
     frame.extend(ETHERTYPE_ARP.to_be_bytes());
     frame.extend(ARP_HEADER);
     frame.extend([0, ARP_REQUEST]);
     frame.extend(own);
-    frame.extend(Ipv4Addr::UNSPECIFIED.octets());
+    frame.extend(sender.octets());
     frame.extend([0; 6]);
     frame.extend(address.octets());
     frame
@@ -186,7 +189,7 @@ mod tests {
         // A link-local address is not used before the kernel has made sure that nobody else has it.
         let asked = (0..20).find_map(|_| {
             std::thread::park_timeout(std::time::Duration::from_millis(300));
-            who_has(&[v4, v6, nobody], &near).ok()
+            who_has(&[v4, v6, nobody], &near, None).ok()
         });
         let answers = asked.expect("an address to ask from");
         assert!(answers[&v4].contains(&one) && answers[&v4].contains(&two), "{answers:?}");

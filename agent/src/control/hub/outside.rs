@@ -1,6 +1,9 @@
 //! Has somebody look at the service addresses from outside: each node and witness at those that another node serves, and who serves one whether another
 //! machine has it, too.
 
+use std::collections::BTreeMap;
+use std::io;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::thread::Builder;
 use std::time::Duration;
@@ -31,12 +34,12 @@ const ADDRESSES_MAX: usize = 64;
 /// The realtime threads have their stacks in memory that is never paged out, and this one, too.
 const STACK: usize = 256 * 1024;
 
-/// What a look has found, and who had the groups when it began.
-pub(super) struct Looked {
-    sights: Vec<Sight>,
-    holders: Vec<Holder>,
-    /// The look was only about this node, which has fallen silent.
-    silent: Option<NodeId>,
+/// The result of a thread that has asked the network.
+pub(super) enum Looked {
+    /// What was seen, and who had the groups when the look began.
+    Addresses { sights: Vec<Sight>, holders: Vec<Holder> },
+    /// Whether the machine of a node answers that has fallen silent.
+    Machine { node: NodeId, answers: bool },
 }
 
 /// Results that wait. Several nodes may fall silent at once.
@@ -53,7 +56,9 @@ impl Hub {
         let has_moved = snapshot.groups.iter().any(|group| group.owner.is_some() && !is_settled(group));
         self.look_at = Instant::now() + scaled(if has_moved { LOOK_AGAIN } else { LOOK_EVERY });
         let (questions, holders) = (questions(snapshot, &settings), holders(snapshot));
-        self.ask_network(questions, holders, None);
+        self.ask_network(move |settings| {
+            Ok(Looked::Addresses { sights: lookout::look(&questions, settings)?, holders })
+        });
     }
 
     /// Asks whether the machine of a node answers that has fallen silent. If it does, only its agent is gone.
@@ -63,20 +68,19 @@ impl Hub {
         if self.side.queues.snapshots.read().turn.node(settings.me) == Some(silent) {
             return;
         }
-        let questions = of_node(silent, settings, |_| About::Served {
-            by: settings.node_name(silent).to_owned(),
-            ports: Vec::new(),
-        });
-        if !questions.is_empty() {
-            self.ask_network(questions, Vec::new(), Some(silent));
+        let addresses: Vec<IpAddr> = link_addresses(silent, settings).into_keys().collect();
+        if !addresses.is_empty() {
+            self.ask_network(move |settings| {
+                Ok(Looked::Machine { node: silent, answers: lookout::machine_answers(&addresses, settings)? })
+            });
         }
     }
 
-    fn ask_network(&self, questions: Vec<Question>, holders: Vec<Holder>, silent: Option<NodeId>) {
+    fn ask_network(&self, ask: impl FnOnce(&Settings) -> io::Result<Looked> + Send + 'static) {
         let (sender, settings) = (self.look_sender.clone(), Arc::clone(&self.side.agent.settings));
-        let look = move || match lookout::look(&questions, &settings) {
+        let look = move || match ask(&settings) {
             // If the hub has ended, nobody wants it. Without room, many nodes fell silent at once.
-            Ok(sights) => drop(sender.try_send(Looked { sights, holders, silent })),
+            Ok(looked) => drop(sender.try_send(looked)),
             Err(error) => debug!("the service addresses cannot be looked at from outside: {error}"),
         };
         if let Err(error) = Builder::new().name("outside".to_owned()).stack_size(STACK).spawn(look) {
@@ -85,20 +89,23 @@ impl Hub {
     }
 
     pub(super) fn looked_outside(&mut self, looked: Looked) {
-        let now = holders(self.side.queues.snapshots.read());
-        let Looked { mut sights, holders, silent } = looked;
-        if let Some(node) = silent {
-            let AgentInfo { settings, moves, .. } = &mut self.side.agent;
-            if sights.iter().any(|sight| sight.wrong.is_none()) {
+        match looked {
+            Looked::Addresses { sights, holders } => self.note_sights(sights, &holders),
+            Looked::Machine { node, answers: true } => {
+                let AgentInfo { settings, moves, .. } = &mut self.side.agent;
                 moves.machine_answers(node, clock::now(), settings);
                 self.tell_moves(clock::now());
             }
-            return;
+            Looked::Machine { answers: false, .. } => {}
         }
+    }
+
+    fn note_sights(&mut self, mut sights: Vec<Sight>, before: &[Holder]) {
+        let now = holders(self.side.queues.snapshots.read());
         // A group that has moved meanwhile was seen half here, half there.
         sights.retain(|sight| {
             let place = sight.subject.group().index();
-            now.get(place) == holders.get(place)
+            now.get(place) == before.get(place)
         });
         let outside = &mut self.side.agent.outside;
         outside.note(sights);
@@ -157,23 +164,27 @@ fn of_group(id: GroupId, group: &GroupSettings, view: &GroupView, settings: &Set
 
 /// The addresses that this node has on the links: a clone of its machine has them, too. The first group tells of them.
 fn of_this_node(settings: &Settings) -> Vec<Question> {
-    of_node(settings.me, settings, |interface| About::Own { interface: interface.to_owned() })
+    let Some((group, _)) = settings.listed_groups().next() else { return Vec::new() };
+    let question = |(address, interface): (IpAddr, &str)| Question {
+        group,
+        address,
+        whose: settings.node_name(settings.me).to_owned(),
+        about: About::Own { interface: interface.to_owned() },
+    };
+    link_addresses(settings.me, settings).into_iter().map(question).collect()
 }
 
-/// Asks for the addresses that a node has on the links.
-fn of_node(id: NodeId, settings: &Settings, about: impl Fn(&str) -> About) -> Vec<Question> {
-    let Some((group, _)) = settings.listed_groups().next() else { return Vec::new() };
-    let node = settings.node_name(id);
-    let mut questions: Vec<Question> = Vec::new();
+/// Returns the addresses that a node has on the unicast links, each with the interface of its first link.
+fn link_addresses(node: NodeId, settings: &Settings) -> BTreeMap<IpAddr, &str> {
+    let mut addresses = BTreeMap::new();
     for link in settings.links.iter().filter_map(|link| link.network()) {
-        let Cast::Unicast { .. } = link.cast else { continue };
-        let Some(address) = link.cast.address_of(id) else { continue };
-        if questions.iter().all(|known| known.address != address) {
-            let about = about(&link.interface);
-            questions.push(Question { group, address, whose: node.to_owned(), about });
+        if let Cast::Unicast { .. } = link.cast
+            && let Some(address) = link.cast.address_of(node)
+        {
+            addresses.entry(address).or_insert(link.interface.as_str());
         }
     }
-    questions
+    addresses
 }
 
 /// The ports that the health checks of a group name, on the machine that serves it.
