@@ -75,7 +75,9 @@ pub(crate) fn protocol(ctx: &TcContext) -> u16 {
 /// The VLAN tag that was taken off, or will be put on by the device; 0 for none.
 #[inline(always)]
 pub(crate) fn vlan(ctx: &TcContext) -> u32 {
-    buffer(ctx).vlan_tci
+    // Linux 5.10 leaves the old tag in `vlan_tci` when a VLAN interface has taken the packet (`__vlan_hwaccel_clear_tag`).
+    let buffer = buffer(ctx);
+    if buffer.vlan_present == 0 { 0 } else { buffer.vlan_tci }
 }
 
 /// The interface on which the packet arrived, 0 when it was made on this node.

@@ -122,8 +122,8 @@ fn guests(row: &mut Row, pair: &mut Pair) {
         return;
     }
     row.make(Check::Watchdog, || faults::watchdog(pair, Setup { watchdog: true, ..CLUSTER }));
-    if row.make(Check::Stop, || faults::stop(pair)) {
-        row.make(Check::Bond, || faults::card_lost(pair));
+    if row.make(Check::Stop, || faults::stop(pair)) && row.make(Check::Bond, || faults::card_lost(pair)) {
+        row.make(Check::Vlan, || faults::gate_in_vlan(pair));
     }
 }
 

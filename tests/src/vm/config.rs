@@ -12,6 +12,7 @@ use crate::lab::{LinkSpec, Port, Spec, Xdp};
 
 pub const DEADTIME: Duration = Duration::from_millis(1500);
 pub const SERVICE: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 100);
+pub const SERVICE_IN_VLAN: Ipv4Addr = Ipv4Addr::new(10, 77, 1, 100);
 /// Where an agent's files are in its machine. The ends of the cable are beside it.
 pub const FILES: &str = "/etc/xbeat";
 
@@ -91,4 +92,18 @@ pub fn bonded(node: Node) -> String {
     };
     let text = spec.toml(node as usize, Path::new(FILES), Path::new(BPFFS));
     text.replace(CARDS[0], BOND).replace(CARDS[1], VLAN)
+}
+
+/// A cluster whose virtual IP is on the bond's VLAN. One node alone has no quorum, so its gate stays shut.
+pub fn in_vlan(node: Node) -> String {
+    let spec = Spec {
+        cluster: "vlan".to_owned(),
+        keepalive: Duration::from_millis(250),
+        deadtime: DEADTIME,
+        addresses: vec![SERVICE_IN_VLAN.into()],
+        links: LinkSpec::on(&[1]),
+        ..Spec::with_witness()
+    };
+    let text = spec.toml(node as usize, Path::new(FILES), Path::new(BPFFS));
+    text.replace(CARDS[0], VLAN).replace(CARDS[1], VLAN)
 }

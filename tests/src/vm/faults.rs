@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 
-use super::config::{self, DEADTIME, Node, SERVICE, Setup};
+use super::config::{self, DEADTIME, Node, SERVICE, SERVICE_IN_VLAN, Setup};
 use super::machine::until;
 use super::pair::Pair;
 use super::protocol::{BOND, CARDS, Order, VLAN, Watched};
@@ -197,6 +197,19 @@ pub(super) fn card_lost(pair: &mut Pair) -> Result<String> {
         pair.on(node).order(Order::Stop)?;
     }
     Ok(format!("nothing moved; receives by {bond} on the bond, {vlan} on the VLAN"))
+}
+
+/// The shut gate of a VLAN drops what arrives for the virtual IP. It needs the bond of [`card_lost`].
+pub(super) fn gate_in_vlan(pair: &mut Pair) -> Result<String> {
+    let (node, client) = (Node::Beta, Node::Alpha);
+    pair.on(node).order(Order::Start { config: config::in_vlan(node) })?;
+    pair.on(client).order(Order::Talk { from: client.address_in_vlan(), to: SERVICE_IN_VLAN })?;
+    let dropped = until("the gate to drop an arriving packet", TAKEOVER_LIMIT, || {
+        Ok(Some(pair.status(node)?.ingress_drops()).filter(|dropped| *dropped > 0))
+    });
+    pair.on(client).order(Order::Quiet)?;
+    pair.on(node).order(Order::Stop)?;
+    Ok(format!("{} dropped", dropped?))
 }
 
 /// Waits until the other node serves, and checks in its events that it declared `lost` dead in time.

@@ -110,6 +110,11 @@ impl Status {
         self.0["gate"].as_str().unwrap_or_default()
     }
 
+    /// Returns how many arriving packets the gate has dropped for the first virtual IP.
+    pub fn ingress_drops(&self) -> u64 {
+        self.0["gate_drops"][0]["ingress"].as_u64().unwrap_or(0)
+    }
+
     /// The latest wake-up of the agent's realtime thread, in microseconds.
     pub fn lateness_max_us(&self) -> u64 {
         self.0["realtime"]["lateness_max_us"].as_u64().unwrap_or(0)

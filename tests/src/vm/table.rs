@@ -35,6 +35,8 @@ pub enum Check {
     Stop,
     /// The holder loses a card of its bond. Heartbeats go over the bond and over a VLAN.
     Bond,
+    /// The gate of a VLAN drops what arrives.
+    Vlan,
     /// A database on a replicated disk is moved under writes.
     Moved,
     /// The machine with the database dies under writes.
@@ -43,7 +45,7 @@ pub enum Check {
 
 impl Check {
     /// All, in the order of the rows, as people read them.
-    pub const ALL: [(Self, &str); 16] = [
+    pub const ALL: [(Self, &str); 17] = [
         (Self::Boot, "boot"),
         (Self::Load, "object loads"),
         (Self::Frames, "XDP verdicts"),
@@ -58,6 +60,7 @@ impl Check {
         (Self::Watchdog, "watchdog"),
         (Self::Stop, "orderly stop"),
         (Self::Bond, "bond and VLAN"),
+        (Self::Vlan, "gate on a VLAN"),
         (Self::Moved, "services moved"),
         (Self::Died, "their machine dies"),
     ];
