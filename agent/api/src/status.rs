@@ -429,6 +429,9 @@ pub struct InterfaceStatus {
     /// Whether it is down because somebody has set it down. Otherwise it has no carrier.
     #[serde(default)]
     pub set_down: bool,
+    /// Whether an `ingress` qdisc keeps the gate, or its outgoing half, from it.
+    #[serde(default)]
+    pub ingress_qdisc: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

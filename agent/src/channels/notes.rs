@@ -146,6 +146,8 @@ pub struct InterfaceView {
     /// How it receives heartbeats; `None` if it is not there, or no link uses it.
     pub mode: Option<ReceiveMode>,
     pub guard: AddressGuard,
+    /// Whether an `ingress` qdisc keeps the gate, or its outgoing half, from it.
+    pub has_ingress_qdisc: bool,
     /// The links that work on it.
     pub usable: LinkSet,
 }

@@ -62,7 +62,10 @@ pub(super) fn set_up(
             (None, None, Box::new(NoKernel), None)
         }
     };
+    let is_obstructed = gate.devices().values().any(|device| gate.is_obstructed(device.index));
     let (gate_kind, gates) = match gates {
+        // The half that is attached still opens and shuts, but the core must not rely on it.
+        Ok(gates) if is_obstructed => (GateKind::Userspace, gates),
         Ok(gates) => (GateKind::Kernel, gates),
         Err(error) => {
             warn!(
@@ -87,6 +90,7 @@ pub(super) fn set_up(
             GateKind::Kernel if gate.devices().contains_key(name) => AddressGuard::Kernel,
             GateKind::Kernel => AddressGuard::Missing,
         };
+        view.has_ingress_qdisc = gate.is_obstructed(view.index);
     }
     let paths = open_sockets(settings, &mut interfaces)?;
     let receiver = FrameReceiver::new(cluster, keyring);

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::ffi::CString;
 use std::fs;
+use std::mem::offset_of;
 use std::os::fd::{AsRawFd as _, FromRawFd as _, OwnedFd};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
@@ -12,6 +13,7 @@ use aya::maps::loaded_maps;
 use aya::programs::{loaded_links, loaded_programs};
 
 const OBJ_GET: libc::c_long = 7;
+pub(super) const LINK_CREATE: libc::c_long = 28;
 
 /// How many BPF objects the kernel has, for all processes.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -89,6 +91,26 @@ pub(super) fn told(object: &OwnedFd, key: &str) -> Result<String> {
     let info = fs::read_to_string(format!("/proc/self/fdinfo/{}", object.as_raw_fd()))?;
     let value = info.lines().find_map(|line| line.strip_prefix(key));
     Ok(value.with_context(|| format!("no {key} in {info}"))?.trim().to_owned())
+}
+
+/// Makes `BPF_LINK_CREATE` fail with EINVAL for the calling thread and the processes that it starts from now on, as Linux before 6.6 does for TCX.
+pub fn refuse_links() -> Result<()> {
+    const LOAD: u32 = libc::BPF_LD | libc::BPF_W | libc::BPF_ABS;
+    const JUMP_IF: u32 = libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K;
+    let instruction =
+        |code: u32, k: u32, otherwise: u8| libc::sock_filter { code: code as u16, jt: 0, jf: otherwise, k };
+    let mut filter = [
+        instruction(LOAD, offset_of!(libc::seccomp_data, nr) as u32, 0),
+        instruction(JUMP_IF, libc::SYS_bpf as u32, 3),
+        instruction(LOAD, offset_of!(libc::seccomp_data, args) as u32, 0),
+        instruction(JUMP_IF, LINK_CREATE as u32, 1),
+        instruction(libc::BPF_RET, libc::SECCOMP_RET_ERRNO | libc::EINVAL as u32, 0),
+        instruction(libc::BPF_RET, libc::SECCOMP_RET_ALLOW, 0),
+    ];
+    let program = libc::sock_fprog { len: filter.len() as u16, filter: filter.as_mut_ptr() };
+    // SAFETY: the program has as many instructions as it says, and the kernel copies them.
+    let result = unsafe { libc::prctl(libc::PR_SET_SECCOMP, libc::SECCOMP_MODE_FILTER, &raw const program) };
+    nix::errno::Errno::result(result).map(drop).context("cannot install a seccomp filter")
 }
 
 /// Calls bpf(2), for commands that aya does not offer.

@@ -10,12 +10,11 @@ use anyhow::{Context as _, Result};
 use aya::programs::{SchedClassifier, TcAttachType};
 use aya::sys::{Stats, enable_stats};
 
-use super::bpf::{bpf, owned, told};
+use super::bpf::{LINK_CREATE, bpf, owned, told};
 use super::netns::Netns;
 
 const BPF_PROG_LOAD: libc::c_long = 5;
 const BPF_OBJ_PIN: libc::c_long = 6;
-const BPF_LINK_CREATE: libc::c_long = 28;
 const PROG_TYPE_SCHED_CLS: u32 = 3;
 const PROG_TYPE_XDP: u32 = 6;
 const ATTACH_TYPE_XDP: u32 = 37;
@@ -51,7 +50,7 @@ struct ProgLoad {
     prog_name: [u8; 16],
 }
 
-/// The attributes for `BPF_LINK_CREATE`.
+/// The attributes for `LINK_CREATE`.
 #[repr(C)]
 struct LinkCreate {
     prog_fd: u32,
@@ -135,6 +134,6 @@ fn link(netns: &Netns, interface: &str, program: &OwnedFd, kind: u32, flags: u32
             attach_type: kind,
             flags,
         };
-        Ok(owned(bpf(BPF_LINK_CREATE, &mut create).context("cannot attach the program")?))
+        Ok(owned(bpf(LINK_CREATE, &mut create).context("cannot attach the program")?))
     })
 }

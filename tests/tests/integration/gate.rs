@@ -10,7 +10,7 @@ use std::time::Duration;
 use agent_tests::lab::foreign::classifiers;
 use agent_tests::lab::netns::Netns;
 use agent_tests::lab::observer::{Observer, Turn};
-use agent_tests::lab::{Cluster, GROUP, LinkSpec, Port, Spec, TIMEOUT, Xdp, clock, scenario};
+use agent_tests::lab::{Cluster, GROUP, LinkSpec, Port, Spec, TIMEOUT, Xdp, bpf, clock, scenario};
 use anyhow::{Context as _, Result, ensure};
 use nix::sys::signal::Signal;
 
@@ -268,5 +268,44 @@ fn without_xdp_the_agent_withdraws_the_address() -> Result<()> {
         watched.cluster.network().filter(&[])?;
         ensure!(watched.wait_whole()? == survivor, "the group moved back");
         watched.wait_turn(survivor).map(drop)
+    })
+}
+
+/// Starts a cluster as on Linux before 6.6, after these commands of `tc` on the first node, which then serves.
+fn start_without_tcx(cluster: &mut Cluster, commands: &[&str]) -> Result<()> {
+    for command in commands {
+        ensure!(cluster.host(0)?.command("tc").args(command.split(' ')).status()?.success(), "tc {command}");
+    }
+    bpf::refuse_links()?;
+    cluster.start_on(0)?;
+    let (status, other) = (cluster.agent(0)?.status()?, cluster.agent(1)?.status()?);
+    assert_eq!([&status["gate"], &other["gate"]], ["userspace", "kernel"]);
+    ensure!(status["problems"].to_string().contains("eth0 has an ingress qdisc"), "{}", status["problems"]);
+    Ok(())
+}
+
+#[test]
+fn beside_an_ingress_qdisc_status_warns_and_a_killed_agent_s_node_does_not_answer() -> Result<()> {
+    scenario(Spec { xdp: Xdp::Tcx, ..three(0) }, |cluster| {
+        let observer = cluster.observer()?;
+        start_without_tcx(cluster, &["qdisc add dev eth0 ingress"])?;
+        let watched = Watched { cluster, observer, from_ns: clock::now_ns() };
+        watched.wait_turn(0)?;
+        watched.cluster.kill_agent(0)?;
+        watched.wait_turn(1)?;
+        ensure!(watched.cluster.holders()?.contains(&0), "the address is gone, so the gate was not tested");
+        watched.expect_turns(&[0, 1]).map(drop)
+    })
+}
+
+#[test]
+fn an_ingress_qdisc_whose_filter_has_the_first_priority_keeps_it_and_the_node_serves() -> Result<()> {
+    scenario(Spec { xdp: Xdp::Tcx, ..three(0) }, |cluster| {
+        let filter = "filter add dev eth0 parent ffff: protocol ip prio 1 bpf bytecode 1,6\t0\t0\t0";
+        start_without_tcx(cluster, &["qdisc add dev eth0 ingress", filter])?;
+        let listed =
+            cluster.host(0)?.command("tc").args(["filter", "show", "dev", "eth0", "ingress"]).output()?;
+        ensure!(String::from_utf8(listed.stdout)?.contains("bytecode"), "the other filter is gone");
+        Ok(())
     })
 }

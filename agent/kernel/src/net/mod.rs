@@ -12,5 +12,6 @@ pub mod link;
 pub mod named;
 pub mod neighbours;
 pub mod packet;
+pub mod qdisc;
 pub mod source;
 pub mod who_has;

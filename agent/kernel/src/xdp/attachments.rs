@@ -3,6 +3,7 @@
 //! A classifier is attached by a TCX link where the kernel has them (6.6), else by a filter of the clsact queueing discipline.
 //! Such a filter outlives the agent without a pin, and is found again by its handle.
 
+use anyhow::Context as _;
 use aya::programs::links::FdLink;
 use aya::programs::tc::{
     NlOptions, SchedClassifierLink, TcAttachOptions, TcError, TcHandle, qdisc_add_clsact,
@@ -10,12 +11,20 @@ use aya::programs::tc::{
 use aya::programs::{LinkOrder, SchedClassifier, TcAttachType};
 
 use crate::net::link::{self, Link};
+use crate::net::qdisc;
 use crate::xdp::Device;
 use crate::xdp::object::Hook;
 use crate::xdp::pins::Pins;
 
 /// The filter's place: before all others, so that none lets a packet pass before it is judged.
 const PRIORITY: u16 = 1;
+
+/// An interface has an `ingress` qdisc where `clsact` is needed, and the kernel has no TCX.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "{0} has an ingress qdisc, beside which Linux before 6.6 has no room for the gate: move its filters to a clsact qdisc, and restart the agent"
+)]
+pub struct IngressQdisc(String);
 
 #[derive(Default)]
 pub struct Attachments {
@@ -33,6 +42,9 @@ impl Attachments {
     ) -> anyhow::Result<()> {
         let Err(tcx) = self.attach_tcx(program, hook, device) else { return Ok(()) };
         attach_filter(program, hook, device).map_err(|clsact| {
+            if clsact.is::<IngressQdisc>() {
+                return clsact;
+            }
             anyhow::anyhow!("{}: no TCX ({tcx:#}), and no clsact ({clsact:#})", device.name)
         })
     }
@@ -118,12 +130,23 @@ fn filter(hook: Hook, device: &Device) -> std::io::Result<SchedClassifierLink> {
 }
 
 fn attach_filter(program: &mut SchedClassifier, hook: Hook, device: &Device) -> anyhow::Result<()> {
-    // Fails where it is there already. If it is missing, attaching the filter reports the error.
-    let _ = qdisc_add_clsact(&device.name);
+    // Fails where the interface has such a qdisc already, or an `ingress` qdisc.
+    let is_new = qdisc_add_clsact(&device.name).is_ok();
+    let is_ingress_only =
+        !is_new && qdisc::ingress_kind(device.index).context("no clsact qdisc")? != "clsact";
+    // An `ingress` qdisc would accept an egress filter, and run it on arriving packets.
+    if is_ingress_only && hook == Hook::GateOut {
+        return Err(IngressQdisc(device.name.clone()).into());
+    }
     let options = NlOptions { priority: PRIORITY, handle: handle(hook), classid: None };
-    let id = program
+    let attached = program
         .attach_with_options(&device.name, attach_type(hook), TcAttachOptions::Netlink(options))
-        .or_else(|_| program.attach_to_link(filter(hook, device).map_err(TcError::IoError)?))?;
+        .or_else(|_| program.attach_to_link(filter(hook, device).map_err(TcError::IoError)?));
+    let id = match attached {
+        // One of its filters has our priority.
+        Err(_) if is_ingress_only => return Err(IngressQdisc(device.name.clone()).into()),
+        attached => attached?,
+    };
     // Never dropped, so that the filter outlives this process.
     std::mem::forget(program.take_link(id)?);
     Ok(())

@@ -3,7 +3,7 @@
 //!
 //! The kernel's half, which judges packets, is `agent-ebpf/src/gate.rs`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use agent_common::maps::{Address, Gate, GateAddress, MinEpoch, name};
 use agent_config::addresses::{self, Placed};
@@ -15,7 +15,7 @@ use tracing::warn;
 
 use crate::net::{link, named};
 use crate::xdp::Device;
-use crate::xdp::attachments::Attachments;
+use crate::xdp::attachments::{Attachments, IngressQdisc};
 use crate::xdp::mapped::Gates;
 use crate::xdp::object::{Hook, classifier};
 use crate::xdp::pins::{self, Pins};
@@ -29,6 +29,8 @@ pub struct GateLifecycle {
     guarded: Vec<Device>,
     /// The interfaces on which the gate could not be put.
     refused: Vec<Device>,
+    /// The indexes of the interfaces whose `ingress` qdisc keeps the gate out, wholly or for outgoing packets.
+    obstructed: BTreeSet<u32>,
     /// Whether this node may own any address.
     needed: bool,
     /// Why the kernel cannot guard anything; then the agent removes addresses itself.
@@ -60,7 +62,15 @@ impl GateLifecycle {
             }
         }
         let needed = addresses::own(settings).next().is_some();
-        Self { attachments, devices, guarded: Vec::new(), refused: Vec::new(), needed, problem }
+        Self {
+            attachments,
+            devices,
+            guarded: Vec::new(),
+            refused: Vec::new(),
+            obstructed: BTreeSet::new(),
+            needed,
+            problem,
+        }
     }
 
     /// A start without state: shuts the gates that an earlier agent left.
@@ -153,11 +163,23 @@ impl GateLifecycle {
         gates.map(Some).context("the gates could not be mapped into memory")
     }
 
-    /// Puts the gate on an interface.
+    /// Puts the gate on an interface. Beside an `ingress` qdisc that may be only its incoming half: see [`Self::is_obstructed`].
     pub fn guard(&mut self, ebpf: &mut Ebpf, device: &Device) -> anyhow::Result<()> {
+        let was_obstructed = self.obstructed.remove(&device.index);
         for hook in Hook::GATE {
             let program = classifier(ebpf, hook).context("the kernel refused the gate's programs")?;
-            self.attachments.attach(program, hook, device)?;
+            let Err(error) = self.attachments.attach(program, hook, device) else { continue };
+            if !error.is::<IngressQdisc>() {
+                return Err(error);
+            }
+            self.obstructed.insert(device.index);
+            if hook != Hook::GateOut {
+                return Err(error);
+            }
+            // The incoming half stays: with it, a node whose agent was killed answers nobody.
+            if !was_obstructed {
+                warn!("the gate does not judge outgoing packets: {error}");
+            }
         }
         if !self.guarded.contains(device) {
             self.guarded.push(device.clone());
@@ -211,6 +233,11 @@ impl GateLifecycle {
         !self.guarded.is_empty()
     }
 
+    /// Returns whether an `ingress` qdisc keeps the gate, or its outgoing half, from the interface with this index.
+    pub fn is_obstructed(&self, index: u32) -> bool {
+        self.obstructed.contains(&index)
+    }
+
     /// Whether some interface refused the gate.
     pub const fn has_refusals(&self) -> bool {
         !self.refused.is_empty()
@@ -219,6 +246,7 @@ impl GateLifecycle {
     /// The interface is gone.
     pub fn forget(&mut self, device: &Device) {
         self.guarded.retain(|on| on != device);
+        self.obstructed.remove(&device.index);
         self.attachments.forget(device);
     }
 

@@ -63,6 +63,13 @@ fn of_interfaces(status: &Status) -> Vec<Problem> {
         {
             found.push(Problem::of(format!("Interface {name} has no gate: nothing is served on it")));
         }
+        if interface.ingress_qdisc && interface.gate.is_some() {
+            let what = format!(
+                "Interface {name} has an ingress qdisc, beside which Linux before 6.6 has no room for the whole gate"
+            );
+            let remedy = Sentence::from("Move its filters to a clsact qdisc, then run ");
+            found.push(Problem::new(what, remedy + Command::new("systemctl restart xbeat")));
+        }
     }
     found
 }

@@ -235,6 +235,7 @@ impl InterfaceSetup {
         });
         interface.view.mode = is_link.then_some(mode.unwrap_or(ReceiveMode::Socket));
         interface.view.guard = self.guard(&interface.name, &device, &mut remarks);
+        interface.view.has_ingress_qdisc = self.gate.is_obstructed(device.index);
         remarks.iter().for_each(|remark| log(remark));
     }
 
@@ -248,6 +249,8 @@ impl InterfaceSetup {
         // With a gate in the kernel there are programs.
         let Some(programs) = &mut self.programs else { return AddressGuard::Missing };
         match self.gate.guard(&mut programs.ebpf, device) {
+            // The core relies on a whole gate until the agent restarts.
+            Ok(()) if self.gate.is_obstructed(device.index) => AddressGuard::Missing,
             Ok(()) => AddressGuard::Kernel,
             Err(error) => {
                 remarks
