@@ -67,6 +67,11 @@ impl Feed {
         }
     }
 
+    /// Notes that the replica has replayed past the point where the primary's history forked from its own.
+    pub const fn diverged(&mut self) {
+        self.is_lost = true;
+    }
+
     /// Whether a rewind has not helped so far.
     pub const fn was_rewound(&self) -> bool {
         self.is_rewound

@@ -1,11 +1,14 @@
 //! Whether a replica and its primary have the same history. Their timelines have the same number also after somebody went back to a backup or a snapshot
 //! on one of them. What the primary writes from then on would spoil the data of the replica. Only people know which data count.
+//!
+//! A replica that has replayed past the fork of the primary's timeline has diverged, and needs a rewind.
 
-use agent_core::copies::Source;
+use agent_core::copies::{Said, Source};
 
 use super::place::Place;
 use super::programs::Programs;
 use super::server::path;
+use super::source;
 use super::{Here, Keeper};
 use crate::databases::shell::put_aside;
 use crate::tools::blocking;
@@ -14,6 +17,14 @@ use crate::tools::words::amount;
 
 /// How many bytes of WAL are compared.
 const SAMPLE: u64 = 4096;
+
+/// How the WAL of a replica relates to that of its primary.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum History {
+    /// No difference is known.
+    Shared,
+    Diverged,
+}
 
 /// The end of the data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,10 +43,7 @@ impl End {
 
     fn parse(said: &str) -> Option<Self> {
         let value = |name: &str| said.lines().find_map(|line| line.strip_prefix(name)).map(str::trim);
-        let position = |name: &str| {
-            let (high, low) = value(name)?.split_once('/')?;
-            Some(u64::from_str_radix(high, 16).ok()? << 32 | u64::from_str_radix(low, 16).ok()?)
-        };
+        let position = |name: &str| lsn(value(name)?);
         let segment = value("Bytes per WAL segment:")?.parse().ok().filter(|segment| *segment > 0)?;
         let end = |position: u64, timeline: &str| {
             Some(Self { timeline: value(timeline)?.parse().ok()?, position, segment })
@@ -58,30 +66,82 @@ impl End {
     }
 }
 
+/// Parses a WAL position such as `2/A0`.
+fn lsn(text: &str) -> Option<u64> {
+    let (high, low) = text.split_once('/')?;
+    Some(u64::from_str_radix(high, 16).ok()? << 32 | u64::from_str_radix(low, 16).ok()?)
+}
+
+/// Returns the earlier timeline that has the last byte before `position`, according to a timeline history file. `None` if that byte is
+/// beyond the last fork.
+fn ancestor_at(history: &str, position: u64) -> Option<u32> {
+    let mut forks = history.lines().filter_map(|line| {
+        let mut words = line.split_whitespace();
+        Some((words.next()?.parse().ok()?, lsn(words.next()?)?))
+    });
+    forks.find(|(_, fork)| position <= *fork).map(|(timeline, _)| timeline)
+}
+
+/// Compares a replica with a primary that has a later timeline. `own`: how far the replica has replayed.
+async fn compare_timelines(
+    own: End,
+    primary: (&source::Source, u32),
+    place: &Place,
+    programs: &Programs,
+) -> Result<History, String> {
+    let (source, newest) = primary;
+    let history = source.timeline_history(programs, newest).await?;
+    let expected = ancestor_at(&history, own.position).unwrap_or(newest);
+    if history.is_empty() || expected <= own.timeline {
+        return Ok(History::Shared);
+    }
+    // The control file learns of a timeline switch only when a page is written. The file of WAL is there at once.
+    let (file, ..) = End { timeline: expected, ..own }.last_bytes();
+    let (owner, wal) = (place.owner.clone(), place.directory.join("pg_wal").join(file));
+    let has_switched = blocking::run(move || owner.exists(&wal)).await.map_err(|error| error.to_string())?;
+    Ok(if has_switched { History::Shared } else { History::Diverged })
+}
+
 impl Keeper {
-    /// How the copy here can use the primary elsewhere, if they have the same history.
-    pub(super) async fn compare_all(&mut self, here: &Here) -> Source {
+    /// Returns how the copy here can use the primary elsewhere, and whether it has diverged from it.
+    pub(super) async fn compare_all(&mut self, here: &Here) -> (Source, History) {
         let source = self.compare(here);
-        if matches!(source, Source::Ready | Source::Young)
-            && let Err(obstacle) = self.check_history(here).await
-        {
-            self.obstacle = Some(obstacle);
-            return Source::Unknown;
+        if !matches!(source, Source::Ready | Source::Young) {
+            return (source, History::Shared);
         }
-        source
+        match self.check_history(here).await {
+            Ok(history) => (source, history),
+            Err(obstacle) => {
+                self.obstacle = Some(obstacle);
+                (Source::Unknown, History::Shared)
+            }
+        }
     }
 
-    /// Compares the replica here with the primary. The error says what people can do if they have different histories.
-    async fn check_history(&self, here: &Here) -> Result<(), String> {
-        let (Some((source, Ok(answer))), Some(facts)) = (&here.source, &here.facts) else { return Ok(()) };
+    /// Compares the replica here with the primary. The error says what people can do if one timeline has two histories.
+    async fn check_history(&self, here: &Here) -> Result<History, String> {
+        let (Some((source, Ok(answer))), Some(facts)) = (&here.source, &here.facts) else {
+            return Ok(History::Shared);
+        };
+        let Said::Replica { replayed, .. } = facts.said else { return Ok(History::Shared) };
         // Data that were rewound have the history of the primary, but not all of its WAL yet.
-        if !facts.said.is_replica() || self.feed.was_rewound() {
-            return Ok(());
+        if self.feed.was_rewound() {
+            return Ok(History::Shared);
         }
         let (place, programs) = (&here.server.place, self.programs(here));
         let own = End { position: facts.position, ..End::of(place, &programs).await? };
-        if own.timeline != answer.copy.timeline() {
-            return Ok(());
+        let timeline = answer.copy.timeline();
+        if own.timeline < timeline {
+            return compare_timelines(
+                End { position: replayed, ..own },
+                (source, timeline),
+                place,
+                &programs,
+            )
+            .await;
+        }
+        if own.timeline > timeline {
+            return Ok(History::Shared);
         }
         if let Some(more) = own.position.checked_sub(answer.copy.position).filter(|more| *more > 0) {
             return Err(went_back(
@@ -98,7 +158,7 @@ impl Keeper {
         let are_known = here.len() as u64 == length && there.len() as u64 == 2 * length;
         let is_same = here.iter().map(|byte| format!("{byte:02x}")).collect::<String>() == there;
         if !are_known || is_same {
-            return Ok(());
+            return Ok(History::Shared);
         }
         Err(went_back(place, &format!("do not fit to those of {}", source.node), &source.node))
     }
@@ -134,6 +194,14 @@ mod tests {
             assert_eq!((found.timeline, found.position), expected);
         }
         assert_eq!(End::parse(""), None);
+    }
+
+    #[test]
+    fn a_position_at_a_fork_is_still_on_the_older_timeline() {
+        let history =
+            "1 0/3000158 no recovery target specified\n\n# a comment\n3 1/10 at restore point \"x\"\n";
+        let found = [0x300_0158, 0x300_0159, 0x1_0000_0010, 0x1_0000_0011].map(|at| ancestor_at(history, at));
+        assert_eq!(found, [Some(1), Some(3), Some(3), None]);
     }
 
     #[test]

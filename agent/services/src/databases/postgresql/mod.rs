@@ -82,6 +82,7 @@ use crate::kinds::systemd::Systemd;
 use crate::sequence::{Halted, Outcome};
 use crate::tools::blocking;
 use advice::Advice;
+use end::History;
 use files::Files;
 use look::Facts;
 use place::Place;
@@ -356,8 +357,14 @@ impl Driven for Keeper {
         if !self.ask_around(&mut here).await {
             return Ok(Look::Again(Duration::ZERO));
         }
-        let source = self.compare_all(&here).await;
-        here.may_follow = matches!(source, copies::Source::Ready | copies::Source::Young);
+        let (source, history) = self.compare_all(&here).await;
+        match history {
+            History::Shared => {
+                here.may_follow = matches!(source, copies::Source::Ready | copies::Source::Young)
+            }
+            // Such a replica would stream its old timeline up to the fork again and again, which looks like following.
+            History::Diverged => self.feed.diverged(),
+        }
         let server = self.judge(&here, source, answered_at);
         let seen = Seen { server, source, is_known: self.is_known(&here) };
         self.prepare(&here);

@@ -17,6 +17,8 @@ use super::subscribers::slot;
 const ANSWER_LIMIT: Duration = Duration::from_secs(10);
 /// How long the question for the size may take: in a large database, the server checks hundreds of thousands of files.
 const SIZE_LIMIT: Duration = Duration::from_secs(600);
+/// More than the history file of ten thousand promotions, in bytes.
+const HISTORY_MAX: u32 = 1 << 19;
 /// Options that end a connection to a dead machine soon, even in the middle of a copy. The last one is for the other end. As a setting of the server it
 /// would also end the connections of subscribers, who may be busy for longer.
 const PATIENCE: &str = "connect_timeout=2 keepalives_idle=5 keepalives_interval=2 keepalives_count=3 tcp_user_timeout=15000 \
@@ -164,6 +166,18 @@ impl Source {
     ) -> Result<String, String> {
         let statement =
             format!("SELECT encode(pg_read_binary_file('pg_wal/{file}', {from}, {length}, true), 'hex')");
+        Ok(self.query(programs, &statement, ANSWER_LIMIT).await?.trim().to_owned())
+    }
+
+    /// Returns the history file of a timeline. Empty if there is no such file.
+    pub(super) async fn timeline_history(
+        &self,
+        programs: &Programs,
+        timeline: u32,
+    ) -> Result<String, String> {
+        let statement = format!(
+            "SELECT encode(pg_read_binary_file('pg_wal/{timeline:08X}.history', 0, {HISTORY_MAX}, true), 'escape')"
+        );
         Ok(self.query(programs, &statement, ANSWER_LIMIT).await?.trim().to_owned())
     }
 

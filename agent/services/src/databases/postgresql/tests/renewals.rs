@@ -149,3 +149,35 @@ fn a_copy_begins_only_where_it_has_room() {
     renew::begin_copy(&place, 0, Vec::new()).unwrap();
     assert!(place.beside("xbeat-copy").exists());
 }
+
+/// After a network cut, the old primary starts as a replica before it can ask the new one. The fork is deep in a WAL segment.
+#[tokio::test]
+async fn an_old_primary_that_started_as_a_replica_is_rewound_and_never_claims_to_follow_before() {
+    let work = async {
+        let Some(mut pair) = followed_pair("diverged", false).await else { return };
+        pair.nodes[0].run("SELECT pg_switch_wal()").await;
+        pair.nodes[0].run("INSERT INTO t SELECT generate_series(101, 180000)").await;
+        pair.nodes[1].has_rows(180_000).await;
+        pair.nodes[1].crash().await;
+        pair.nodes[0].run("INSERT INTO t VALUES (-1)").await;
+        pair.nodes[0].crash().await;
+        pair.promote(1).await;
+        let [alpha, beta] = &pair.nodes;
+        beta.run("INSERT INTO t VALUES (-2), (-3)").await;
+
+        let cut_off =
+            Surroundings { holder: None, dead: [NODES[1].to_owned()].into(), ..Surroundings::default() };
+        alpha.database.surround(alpha.name, &cut_off);
+        alpha.database.order(ServicesOrder::Stop);
+        alpha.has_rows(180_001).await;
+
+        pair.surround();
+        let is_rewinding = |status: &Status| {
+            matches!(status.replication.as_ref().unwrap().role, ReplicationRole::Rewinding { .. })
+        };
+        let first = alpha.until(|status| follows(status) || is_rewinding(status)).await;
+        assert!(is_rewinding(&first), "it claims to follow with a row that its primary lacks: {first:?}");
+        alpha.has_rows(180_002).await;
+    };
+    LocalSet::new().run_until(work).await;
+}
