@@ -67,7 +67,7 @@ head -n 100 /var/log/redis/redis-server.log
 redis-cli info replication";
 /// Succeeds once xbeat lets others start the server, or if it never will.
 const MAY_START: &str = "ls -d /run/xbeat/may-start/redis-server* || ! test -w /etc/redis/redis.conf";
-const PORT: u16 = 6379;
+pub const PORT: u16 = 6379;
 /// The pause between two checks that start programs.
 const LOOK: Duration = Duration::from_millis(200);
 /// The interval between two writes at full speed.

@@ -10,6 +10,7 @@ use agent_tests::privileged;
 use anyhow::{Context as _, Result, bail, ensure};
 
 const COPY: &str = "gets a copy of";
+const PORT: u16 = 3306;
 const DEATHS_TO_SPARE: usize = 10;
 
 #[test]
@@ -173,6 +174,31 @@ fn keep_what_was_received(server: Server) -> Result<()> {
     Ok(())
 }
 
+#[test]
+fn a_switchover_to_a_replica_of_mariadb_that_lacks_rows_is_called_off() -> Result<()> {
+    refuse_a_lossy_switchover(Server::Mariadb)
+}
+
+/// Without `synchronous`, clients go on writing while the replica gets nothing. The primary's executor is stopped meanwhile, since it
+/// would take the replica off the sync set before the switchover begins.
+fn refuse_a_lossy_switchover(server: Server) -> Result<()> {
+    if privileged::skip() {
+        return Ok(());
+    }
+    let cluster = Cluster::start(server, false)?;
+    let writers = cluster.writers()?;
+    cluster.ask(0, "systemctl kill -s STOP xbeat-executor")?;
+    cluster.machines.block_replication(PORT)?;
+    writers.wait_written(TIMEOUT)?;
+    let unreplicated = writers.lost(|| numbers(cluster.machines.get(1)?))?;
+    ensure!(!unreplicated.is_empty(), "the replica has everything");
+    let switchover = cluster.ask(0, &format!("systemctl kill -s CONT xbeat-executor; xbeat standby {GROUP}"));
+    cluster.machines.rejoin()?;
+    cluster.expect_nothing_lost(&writers)?;
+    ensure!(switchover.is_err(), "the switchover was not refused: {}", cluster.describe());
+    Ok(())
+}
+
 /// Cuts the node that serves off, has it write in some sessions, and waits until it follows the other one. Returns whether it has got a copy for that.
 fn write_alone(cluster: &Cluster, holder: usize, sessions: &[&str]) -> Result<bool> {
     let copies = cluster.logged(holder, COPY)?;
@@ -278,6 +304,11 @@ mod mysql {
     #[test]
     fn a_replica_of_mysql_has_all_that_it_had_received() -> Result<()> {
         keep_what_was_received(Server::Mysql("8.4"))
+    }
+
+    #[test]
+    fn a_switchover_to_a_replica_of_mysql_that_lacks_rows_is_called_off() -> Result<()> {
+        refuse_a_lossy_switchover(Server::Mysql("8.4"))
     }
 
     /// The replica cannot apply a transaction, and has confirmed it and later ones. It must not forget that by asking for them again.

@@ -3,7 +3,7 @@
 use agent_tests::lab::TIMEOUT;
 use agent_tests::lab::clock;
 use agent_tests::lab::postgresql::{GROUP, NODES, SERVERS};
-use agent_tests::lab::redis::{Cluster, Writer, expect_keys};
+use agent_tests::lab::redis::{Cluster, PORT, Writer, expect_keys};
 use agent_tests::privileged;
 use anyhow::{Context as _, Result, ensure};
 
@@ -56,6 +56,26 @@ fn data_that_the_group_never_had_are_not_replaced() -> Result<()> {
     ensure!(cluster.keys(1)?.contains("own"));
     beta.ask(&["sh", "-ec", "redis-cli replicaof no one; redis-cli flushall"])?;
     cluster.wait_whole(Some(0)).map(drop)
+}
+
+#[test]
+fn a_switchover_to_a_replica_that_lacks_writes_is_called_off() -> Result<()> {
+    if privileged::skip() {
+        return Ok(());
+    }
+    let cluster = Cluster::start()?;
+    let writer = Writer::start(&cluster.machines)?;
+    cluster.machines.block_replication(PORT)?;
+    writer.speed_up()?;
+    writer.wait_written()?;
+    let switchover = cluster.ask(1, &format!("xbeat takeover {GROUP}"));
+    cluster.machines.rejoin()?;
+    writer.wait_written().with_context(|| cluster.describe())?;
+    expect_keys(&cluster, &writer, cluster.wait_whole(None)?, u64::MAX)?;
+    ensure!(switchover.is_err(), "the switchover was not refused: {}", cluster.describe());
+
+    cluster.ask(1, &format!("xbeat takeover {GROUP}")).with_context(|| cluster.describe())?;
+    expect_keys(&cluster, &writer, cluster.wait_whole(Some(1))?, u64::MAX)
 }
 
 /// The test of this file that the default tier runs.

@@ -98,7 +98,17 @@ impl Machines {
         Ok(fault_ns)
     }
 
-    /// Ends what [`Machines::isolate`] did.
+    /// Drops the TCP packets of a port between the two servers. Heartbeats and clients still pass.
+    pub fn block_replication(&self, tcp_port: u16) -> Result<()> {
+        let servers = SERVERS.map(|node| port(node).name()).join(", ");
+        let between = format!("iifname {{ {servers} }} oifname {{ {servers} }}");
+        self.network.filter(&[
+            &format!("{between} tcp sport {tcp_port} drop"),
+            &format!("{between} tcp dport {tcp_port} drop"),
+        ])
+    }
+
+    /// Ends what [`Machines::isolate`] or [`Machines::block_replication`] did.
     pub fn rejoin(&self) -> Result<()> {
         self.network.filter(&[])
     }

@@ -5,7 +5,7 @@ use std::io;
 use std::time::Duration;
 
 use agent_core::ServicesOrder;
-use agent_core::copies::{GRACE, Role, Seen, Step, Successors};
+use agent_core::copies::{Farewell, Primary, Role, Seen, Step, Successors};
 use agent_kernel::clock;
 use redis::RedisResult;
 use tokio::time::timeout;
@@ -215,16 +215,25 @@ impl Keeper {
 
     /// Waits until the others have everything. Returns whether a node lacks data that could have taken over.
     async fn conclude(&mut self, here: &Here) -> Result<bool, String> {
-        let (Some(session), Some(primary)) = (&mut self.session, &mut self.primary) else {
-            return Ok(false);
-        };
+        let (Some(session), Some(kept)) = (&mut self.session, &self.kept) else { return Ok(false) };
         if here.wishes.is_taken() {
             return Ok(false);
         }
-        let info = session.info(GRACE).await.map_err(|error| error.to_string())?;
-        primary.hear(&here.connections(&info));
-        let has_everything = |node: &&String| primary.position(node) >= Some(info.position);
-        let complete = here.wishes.others().filter(has_everything).cloned().collect();
+        let nobody = BTreeSet::new();
+        // The executor may have been restarted since the server last led.
+        let primary = self.primary.get_or_insert_with(|| {
+            Primary::new(&kept.successors, kept.last_number, here.wishes.others(), &nobody)
+        });
+        let mut info = session.info(ANSWER).await.map_err(|error| error.to_string())?;
+        let mut farewell = Farewell::new(info.position, clock::now());
+        let complete = loop {
+            primary.hear(&here.connections(&info));
+            if let Some(complete) = farewell.complete(primary, here.wishes.others(), clock::now()) {
+                break complete;
+            }
+            // This waits for the replicas.
+            info = session.info(ANSWER).await.map_err(|error| error.to_string())?;
+        };
         let is_refused = primary.conclude(&complete, here.written());
         self.last_successors = primary.successors().clone();
         Ok(is_refused)

@@ -193,7 +193,8 @@ impl Keeper {
         let kept = self.kept.as_ref().filter(|_| here.leads(info));
         // Until an agent has sent the name of this node, its own server would count as a lost replica.
         let (Some(kept), Some(surroundings)) = (kept, &here.wishes.surroundings) else {
-            self.primary = None;
+            // A primary that is about to be demoted still needs to know its successors.
+            self.primary.take_if(|_| info.is_replica);
             return;
         };
         let nobody = BTreeSet::new();
