@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use agent_tests::lab::TIMEOUT;
 use agent_tests::lab::clock;
-use agent_tests::lab::postgresql::SERVERS;
-use agent_tests::lab::redis::{Cluster, Writer, expect_keys};
+use agent_tests::lab::postgresql::{Machines, SERVERS};
+use agent_tests::lab::redis::{Cluster, PORT, Writer, expect_keys};
 use agent_tests::privileged;
 use anyhow::{Context as _, Result, ensure};
 
@@ -135,4 +135,58 @@ fn a_server_that_refuses_xbeat_goes_on_for_its_clients() -> Result<()> {
     cluster.wait_whole(Some(holder))?;
     ensure!(cluster.ask(holder, "systemctl show -P MainPID redis-server")? == process, "it was restarted");
     Ok(())
+}
+
+/// The primary's server is killed while its replica is out of the sync set. `cut` separates them.
+fn restart_without_the_replica(prepare: &str, cut: impl FnOnce(&Machines) -> Result<()>) -> Result<()> {
+    if privileged::skip() {
+        return Ok(());
+    }
+    let cluster = Cluster::start_after(&format!("{AT_ONCE}; {prepare}"))?;
+    cluster.ask(0, "redis-cli save")?;
+    let writer = Writer::start(&cluster.machines)?;
+    let replicated_ns = cluster.wait_replicated(0)?;
+    cut(&cluster.machines)?;
+    cluster.ask(0, "redis-cli client kill type replica")?;
+    clock::wait_until("beta to leave the sync set", || Ok(cluster.group(0)?["reserved"] == "alpha"))?;
+
+    let before = cluster.ask(0, "redis-cli info server | grep run_id")?;
+    cluster.ask(0, KILL)?;
+    clock::wait_until("alpha's new server to lead or to wait", || {
+        let info = cluster.ask(0, "redis-cli info || true")?;
+        let obstacle = cluster.group(0)?["databases"][0]["nodes"][0]["obstacle"].to_string();
+        Ok(info.contains("role:master") && !info.contains(&before)
+            || obstacle.contains("waits for that of beta"))
+    })
+    .with_context(|| cluster.describe())?;
+    cluster.machines.rejoin()?;
+    writer.wait_written().with_context(|| cluster.describe())?;
+    let holder = cluster.wait_whole(None)?;
+    expect_keys(&cluster, &writer, holder, replicated_ns).with_context(|| cluster.describe())
+}
+
+#[test]
+fn a_restarted_primary_with_an_old_snapshot_gives_way_to_a_replica_that_it_could_not_reach() -> Result<()> {
+    restart_without_the_replica("true", |machines| machines.block_replication(PORT))
+}
+
+#[test]
+fn a_restarted_primary_without_data_gives_way_to_a_node_that_was_cut_off() -> Result<()> {
+    let no_snapshot = "printf '[Service]\\nExecStartPre=+rm -f /var/lib/redis/dump.rdb\\n' \
+         >/etc/systemd/system/redis-server.service.d/cache.conf; systemctl daemon-reload";
+    restart_without_the_replica(no_snapshot, |machines| machines.isolate(1).map(drop))
+}
+
+#[test]
+fn a_restarted_primary_serves_its_snapshot_when_the_other_node_stays_off() -> Result<()> {
+    if privileged::skip() {
+        return Ok(());
+    }
+    let mut cluster = Cluster::start()?;
+    let writer = Writer::start(&cluster.machines)?;
+    cluster.machines.cut_power(1)?;
+    let saved_ns = clock::now_ns();
+    cluster.ask(0, &format!("redis-cli save; {KILL}"))?;
+    writer.wait_written().with_context(|| cluster.describe())?;
+    expect_keys(&cluster, &writer, 0, saved_ns)
 }

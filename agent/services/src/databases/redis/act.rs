@@ -12,6 +12,7 @@ use tokio::time::timeout;
 use tracing::info;
 
 use super::conf::NOBODY;
+use super::restarted::{self, Peer};
 use super::server::{Info, Session, is_refusal};
 use super::{ANSWER, Here, Keeper, PAUSE, RETRY, SOON, Server};
 use crate::databases::Wishes;
@@ -19,8 +20,19 @@ use crate::databases::kept::Kept;
 use crate::sequence::{Action, Halted, Outcome};
 use crate::tools::blocking;
 
-/// How long to wait for the server of another node. If it takes longer, its data do not count.
+/// How long to wait for an answer from the server of another node.
 const NEIGHBOUR: Duration = Duration::from_secs(1);
+/// For so long after a replica last followed, its dead node may be merely cut off, and a restarted primary waits for it.
+const CUT_OFF: Duration = Duration::from_secs(15);
+
+/// How the data of a restarted server compare with those of the other nodes.
+enum Comparison {
+    Newest,
+    /// This node has newer data. Of several, it is one from the sync set, or else the one with the most writes.
+    Outdated(String),
+    /// This node may have newer data, and does not say yet.
+    Pending(String),
+}
 
 impl Keeper {
     /// Carries out the next step. Returns when to check again.
@@ -65,30 +77,65 @@ impl Keeper {
         }
     }
 
-    /// Whether another node has newer data, and should have the group. `uptime`: how long the server here has been running.
-    async fn is_outdated(&mut self, here: &Here, uptime: u64) -> bool {
-        let Some(node) = self.better_node(here, uptime).await else { return false };
+    /// Reports that another node has newer data, and adds that node to the sync set, so that it can get the group.
+    async fn give_way(&mut self, here: &Here, node: String) -> Result<Duration, String> {
         let reason = format!(
-            "its server was started anew, and {node} has newer data. If {node} does not serve them, and nobody needs them, stop the server there"
+            "its server was restarted, and {node} has newer data. If {node} does not serve them, and nobody needs them, stop the server there"
         );
+        let mut kept = self.kept.clone().unwrap_or_default();
+        if !kept.successors.include(&node) {
+            kept.successors = Successors::next(BTreeSet::from([node]), &mut kept.last_number, here.written());
+        }
+        self.last_successors = kept.successors.clone();
+        self.primary = None;
+        self.note(here, kept).await?;
+        self.tell(here);
         self.channel.lack_data(&here.wishes, reason);
-        true
+        Ok(PAUSE)
     }
 
-    /// Another node that had all data, and whose server has been running for longer. A server that refuses xbeat may be such a node.
-    async fn better_node(&self, here: &Here, uptime: u64) -> Option<String> {
-        let successors = &self.kept.as_ref()?.successors;
-        here.wishes.surroundings.as_ref()?;
-        for node in here.wishes.others().filter(|node| successors.include(node) && !here.is_dead(node)) {
-            let is_better = match ask(here, node).await {
-                Ok(info) => info.has_data && info.uptime > uptime,
-                Err(error) => is_refusal(&error),
+    /// Compares the restarted server with those of all other nodes. `own` is `None` while it is stopped.
+    async fn compare(&self, here: &Here, own: Option<&Info>) -> Comparison {
+        let (Some(kept), Some(_)) = (&self.kept, &here.wishes.surroundings) else {
+            return Comparison::Newest;
+        };
+        let may_be_behind = own.is_some_and(|own| !restarted::has_own_log(own));
+        let was_just_followed = self.followed_at.is_some_and(|at| clock::now() < at.after(CUT_OFF));
+        let mut pending = None;
+        let mut newer = Vec::new();
+        for node in here.wishes.others() {
+            let is_successor = kept.successors.include(node);
+            let is_pending = if here.is_dead(node) {
+                was_just_followed
+            } else {
+                match ask(here, node).await {
+                    Ok(info) if info.is_loading => true,
+                    Ok(info) => {
+                        let (source, _) = &info.source;
+                        let is_ours =
+                            source == NOBODY.0 || here.settings.addresses.values().any(|own| own == source);
+                        let peer = Peer { info: &info, is_successor, is_replica: info.is_replica && is_ours };
+                        if restarted::is_newer(peer, own) {
+                            newer.push((is_successor, info.position, node));
+                        }
+                        false
+                    }
+                    Err(error) if is_successor && is_refusal(&error) => {
+                        return Comparison::Outdated(node.clone());
+                    }
+                    // Only a closed port shows that there is no server.
+                    Err(error) => !error.is_connection_refusal(),
+                }
             };
-            if is_better {
-                return Some(node.clone());
+            if is_pending && may_be_behind {
+                pending = Some(node);
             }
         }
-        None
+        match (newer.into_iter().max(), pending) {
+            (Some((true, _, node)), _) | (Some((false, _, node)), None) => Comparison::Outdated(node.clone()),
+            (_, Some(node)) => Comparison::Pending(node.clone()),
+            (None, None) => Comparison::Newest,
+        }
     }
 
     /// The replica that would lose its data if the server here started. Unless its file says something else, that server takes itself for
@@ -110,8 +157,8 @@ impl Keeper {
     }
 
     async fn start_primary(&mut self, here: &Here) -> Result<Duration, String> {
-        if self.is_outdated(here, 0).await {
-            return Ok(PAUSE);
+        if let Comparison::Outdated(node) = self.compare(here, None).await {
+            return self.give_way(here, node).await;
         }
         if let Some(node) = self.endangered(here).await {
             let obstacle = self.obstacle.clone().unwrap_or_default();
@@ -157,13 +204,21 @@ impl Keeper {
             // The server has just started, and may have read an old snapshot, which nobody must copy.
             return self.follow(here, info).await;
         }
-        let was_restarted = self.kept.as_ref().is_some_and(|kept| kept.run != info.run);
-        if was_restarted && self.is_outdated(here, info.uptime).await {
-            return Ok(PAUSE);
-        }
         // An unfinished copy does not count.
-        let is_whole = info.copied.is_none() && !info.is_loading;
-        let Some(session) = self.session.as_mut().filter(|_| is_whole) else { return Ok(SOON) };
+        if info.copied.is_some() || info.is_loading {
+            return Ok(SOON);
+        }
+        if self.kept.as_ref().is_some_and(|kept| kept.run != info.run) {
+            match self.compare(here, Some(info)).await {
+                Comparison::Newest => {}
+                Comparison::Outdated(node) => return self.give_way(here, node).await,
+                Comparison::Pending(node) => {
+                    self.awaited = Some(node);
+                    return Ok(SOON);
+                }
+            }
+        }
+        let Some(session) = &mut self.session else { return Ok(SOON) };
         info!("the server of {} becomes primary", here.settings.config.display());
         session.lead().await.map_err(|error| error.to_string())?;
         // Nobody else has what this server writes from now on.

@@ -4,6 +4,7 @@
 //! installed where packages put the server
 //! conf      how to reach the server, from its own configuration; tls: over TLS
 //! server    asks the server, and makes it follow or lead
+//! restarted whether another node has newer data than a server that was restarted
 //! act       carries out the next step
 //! ```
 //!
@@ -13,6 +14,7 @@
 mod act;
 mod conf;
 mod installed;
+mod restarted;
 mod server;
 mod tls;
 
@@ -61,6 +63,10 @@ pub(crate) struct Keeper {
     primary: Option<copies::Primary>,
     /// The successors of a primary that became a replica, until another node has the group.
     last_successors: Successors,
+    /// When a replica last followed the server here.
+    followed_at: Option<Instant>,
+    /// The node whose server has not answered the last comparison after a restart.
+    awaited: Option<String>,
     /// What the server waits for, if somebody else has stopped it.
     halted: Option<Halted>,
     next_start: Instant,
@@ -102,6 +108,8 @@ impl Keeper {
             kept: None,
             primary: None,
             last_successors: Successors::default(),
+            followed_at: None,
+            awaited: None,
             halted: None,
             next_start: Instant::ZERO,
             start_failure: None,
@@ -189,6 +197,14 @@ impl Keeper {
                 here.settings.config.display(),
                 here.conf.client()
             ));
+        }
+        if let Some(node) = self.awaited.take() {
+            self.obstacle = Some(format!(
+                "its server was restarted, and waits for that of {node}, which may have newer data. If nobody needs them, stop xbeat there"
+            ));
+        }
+        if here.wishes.others().any(|node| here.follower(node, info).is_some()) {
+            self.followed_at = Some(clock::now());
         }
         let kept = self.kept.as_ref().filter(|_| here.leads(info));
         // Until an agent has sent the name of this node, its own server would count as a lost replica.

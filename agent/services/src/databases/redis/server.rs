@@ -37,12 +37,15 @@ pub(super) struct Info {
     pub(super) uptime: u64,
     pub(super) is_loading: bool,
     pub(super) has_data: bool,
+    pub(super) is_append_only: bool,
     pub(super) is_replica: bool,
     /// How much was written since the database was created.
     pub(super) position: u64,
     /// The address of the primary that a replica should follow, and whether it does.
     pub(super) source: (String, u16),
     pub(super) follows: bool,
+    /// Whether the server has been connected to a primary since it started.
+    pub(super) has_followed: bool,
     /// While the server gets a copy: how much of it has come, and its size.
     pub(super) copied: Option<(u64, u64)>,
     pub(super) replicas: Vec<Follower>,
@@ -163,6 +166,9 @@ impl Info {
         let text = |key| said.get::<String>(key).unwrap_or_default();
         let is_replica = text("role") == "slave";
         let is_copying = number("master_sync_in_progress") == 1;
+        let follows = text("master_link_status") == "up";
+        // Without an earlier connection it is -1, or before Redis 6.2 the seconds since 1970.
+        let down_for = said.get::<u64>("master_link_down_since_seconds");
         let replicas = (0..).map_while(|place| said.get::<String>(&format!("slave{place}")));
         Self {
             process: said.get("process_id").map(Pid::from_raw),
@@ -174,7 +180,9 @@ impl Info {
             is_replica,
             position: number(if is_replica { "slave_repl_offset" } else { "master_repl_offset" }),
             source: (text("master_host"), said.get("master_port").unwrap_or_default()),
-            follows: text("master_link_status") == "up",
+            follows,
+            has_followed: follows || down_for.is_some_and(|seconds| seconds <= number("uptime_in_seconds")),
+            is_append_only: number("aof_enabled") == 1,
             copied: is_copying.then(|| (number("master_sync_read_bytes"), number("master_sync_total_bytes"))),
             replicas: replicas.filter_map(|line| Follower::parse(&line)).collect(),
             is_full: text("maxmemory_policy") == "noeviction"
