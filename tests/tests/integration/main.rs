@@ -32,6 +32,7 @@ mod keys;
 mod links;
 mod loss;
 mod mariadb;
+mod mariadb_backlog;
 mod mariadb_people;
 mod memory;
 mod moving_over;

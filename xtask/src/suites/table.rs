@@ -358,7 +358,10 @@ pub(crate) static SUITES: &[Suite] = &[
         name: "mariadb",
         about: "MariaDB pairs on machines",
         tier: Tier::Ci,
-        work: Tests(Percent(50), &["integration::mariadb", "integration::mariadb_people"]),
+        work: Tests(
+            Percent(50),
+            &["integration::mariadb", "integration::mariadb_backlog", "integration::mariadb_people"],
+        ),
         needs: DATABASES,
         guards: &[
             "agent/services/src/databases/mariadb/",

@@ -14,7 +14,8 @@ use super::settings;
 use super::wire::{Row, Session, WireError};
 use super::words::{self, DialectWords};
 
-const OF_BOTH: &str = "@@version AS version, @@read_only AS closed, @@max_connections AS connections";
+const OF_BOTH: &str =
+    "@@version AS version, @@server_id AS id, @@read_only AS closed, @@max_connections AS connections";
 const OF_MARIADB: &str = "@@log_bin AND @@gtid_strict_mode AS logs, @@server_id AS server, @@gtid_binlog_pos AS position, \
      @@gtid_binlog_state AS written, @@gtid_slave_pos AS received";
 /// A transaction is *owned* while its commit waits, and *executed* afterwards. In this order none is missed.
@@ -32,6 +33,7 @@ const NO_LOG: [u16; 2] = [1236, 13114];
 pub(super) struct Facts {
     pub(super) asked_at: Instant,
     pub(super) version: String,
+    pub(super) server_id: u32,
     /// Whether clients can only read.
     pub(super) only_reads: bool,
     pub(super) max_connections: u64,
@@ -60,6 +62,8 @@ pub(super) struct Follows {
     pub(super) host: String,
     pub(super) receiving: Receiving,
     pub(super) applies: bool,
+    /// Whether a MariaDB goes by file and position, as while it applies its relay log after a restart.
+    pub(super) is_by_position: bool,
     /// What the server has received, in its own words. MariaDB forgets that at each start.
     pub(super) received: String,
     /// How old the newest transaction is that it has applied.
@@ -93,6 +97,7 @@ impl Follows {
                 _ => Receiving::Connecting,
             },
             applies: row.is_on(&format!("{replica}_SQL_Running")),
+            is_by_position: row.text("Using_Gtid") == "No",
             received: row.text(received).to_owned(),
             behind: seconds(&format!("Seconds_Behind_{source}")),
             delay: seconds("SQL_Delay"),
@@ -151,6 +156,7 @@ impl Facts {
         Ok(Self {
             asked_at,
             version: row.text("version").to_owned(),
+            server_id: row.number("id").ok_or(WireError::Odd)?,
             only_reads: row.is_on("closed"),
             max_connections: row.number("connections").unwrap_or(u64::MAX),
             can_lead: row.is_on("logs") && commits.is_some(),
@@ -164,6 +170,14 @@ impl Facts {
             is_safe: is_on("safe"),
             follows,
         })
+    }
+
+    /// Notes that the relay log of a MariaDB reaches to `last`, which the server itself has forgotten.
+    pub(super) fn note_received(&mut self, last: Position) {
+        if let Some(follows) = self.follows.as_mut().filter(|_| last.number > self.position) {
+            follows.received = last.to_string();
+            self.position = last.number;
+        }
     }
 
     /// Whether the server is a replica that receives, confirms and applies. What is not applied can never be promoted.

@@ -9,6 +9,7 @@ use agent_kernel::clock;
 use tokio::task::{JoinHandle, spawn_local};
 use tracing::info;
 
+use super::gtid::Position;
 use super::login::Login;
 use super::place::Place;
 use super::{Here, Keeper, PAUSE, SOON};
@@ -24,8 +25,10 @@ pub(super) struct Job {
 #[derive(Clone)]
 pub(super) enum JobKind {
     Start,
-    /// A MariaDB applies what it has received from its relay log.
-    Replay,
+    /// A MariaDB is told to apply its relay log. The job finds out where that ends.
+    Replay {
+        last: Rc<Cell<Option<Position>>>,
+    },
     Rewind {
         from: String,
     },
@@ -39,7 +42,7 @@ pub(super) enum JobKind {
 
 impl JobKind {
     pub(super) const fn changes_data(&self) -> bool {
-        !matches!(self, Self::Start | Self::Replay)
+        !matches!(self, Self::Start | Self::Replay { .. })
     }
 }
 
@@ -112,7 +115,9 @@ impl Keeper {
                 self.attempts.start_failed(false, now);
                 self.channel.fail(wishes, Outcome::Failed(reason));
             }
-            (JobKind::Replay, done) => self.replica.replayed(done),
+            (JobKind::Replay { last }, done) => {
+                self.replica.note_replay(self.process, done.map(|()| last.get()))
+            }
             (JobKind::Rewind { .. }, Ok(())) => {
                 self.feed = Feed::REWOUND;
                 self.attempts.rewound();

@@ -3,6 +3,7 @@
 //! ```text
 //! act        carries out the next step; replica: follows; promotion: promotes; primary: leads and stops leading
 //! jobs       steps that take long; renew: starts a server, and brings its data in line with those of the primary
+//! relay_log  has a MariaDB apply what it had received before a restart
 //! floats     mends what a dump rounds
 //! tell       reports the state of the server; obstacles: what keeps it from its role; pace: how long a takeover would take
 //! flaws      what would lose something, or stop the replica
@@ -38,6 +39,7 @@ mod password;
 mod place;
 mod primary;
 mod promotion;
+mod relay_log;
 mod renew;
 mod replica;
 mod settings;
@@ -276,7 +278,8 @@ impl Keeper {
                 closed.insert(session)
             }
         };
-        let facts = Facts::ask(session).await?;
+        let mut facts = Facts::ask(session).await?;
+        self.replica.complete(&mut facts, self.process);
         if let Some(neighbour) = &self.neighbour
             && (!facts.only_reads || self.primary.is_some())
         {
@@ -492,6 +495,14 @@ impl Here {
 
     fn gets_data(&self) -> bool {
         self.facts.as_ref().is_some_and(Facts::gets_data)
+    }
+
+    /// Whether the server is set up to follow the other node, whether or not it does.
+    fn has_followed(&self, facts: &Facts) -> bool {
+        let (Some(follows), Some(addresses)) = (&facts.follows, self.wishes.settings.addresses()) else {
+            return false;
+        };
+        addresses.values().any(|address| *address == follows.host)
     }
 
     fn is_dead(&self, node: &str) -> bool {

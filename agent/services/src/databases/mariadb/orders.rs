@@ -98,6 +98,11 @@ pub(super) async fn follow(session: &mut Session, place: &Place, login: &Login) 
     for (name, value) in settings::following(place) {
         session.run(&format!("SET GLOBAL {name} = {value}")).await?;
     }
+    let threads = place.options.get("slave-parallel-threads").and_then(|count| count.parse::<u32>().ok());
+    if let Some(threads) = threads.filter(|_| place.dialect == Dialect::Mariadb) {
+        // A replay of the relay log has set it to 0.
+        session.run(&format!("SET GLOBAL slave_parallel_threads = {threads}")).await?;
+    }
     if let Some(last) = Facts::ask(session).await?.last {
         // What it wrote itself counts, too.
         session.run(&format!("SET GLOBAL gtid_slave_pos = '{last}'")).await?;

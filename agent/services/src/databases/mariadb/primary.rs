@@ -93,7 +93,7 @@ impl Keeper {
             (kept.successors, kept.last_number) = (primary.successors().clone(), primary.last());
         }
         self.note(here, kept).await?;
-        self.server(here).write(Settings { leads: true, waits }).await?;
+        self.server(here).write_with_id(Settings { leads: true, waits }, facts.server_id).await?;
         self.trouble = None;
         let is_busy = self.primary.as_ref().is_none_or(|it| it.is_busy(&self.awaited));
         let is_departing = here.wishes.surroundings.as_ref().is_some_and(|it| it.is_departing);

@@ -23,7 +23,8 @@ use crate::databases::kept::Kept;
 impl Keeper {
     pub(super) async fn promote(&mut self, here: &Here, seen: Seen) -> Result<Duration, String> {
         let (Some(facts), None) = (&here.facts, &self.job) else { return Ok(SOON) };
-        if here.files.has_led() && facts.receiving() == Receiving::Stopped {
+        // The option file may have been copied from the primary, so what the server says counts first.
+        if here.files.has_led() && facts.receiving() == Receiving::Stopped && !here.has_followed(facts) {
             // The server was primary, and has only been started anew.
             return self.open(here, facts).await;
         }
@@ -34,7 +35,8 @@ impl Keeper {
         let is_reserved = self.reserve(here, seen).await;
         // A MariaDB that was told so receives nothing more, but says so only once it has looked for its dead primary.
         self.stop_receiving(facts).await?;
-        let facts = &Facts::ask(self.session()?).await?;
+        let facts = &mut Facts::ask(self.session()?).await?;
+        self.replica.complete(facts, self.process);
         if facts.unapplied() > 0 || self.job.is_some() {
             return self.hurry(facts).await;
         }

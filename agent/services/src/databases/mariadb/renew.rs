@@ -35,7 +35,6 @@ use crate::tools::blocking;
 use crate::tools::program::{Running, as_user, command, input};
 use crate::tools::words::{amount, reason};
 
-const REPLAY: &str = include_str!("replay.sh");
 const TAKE_BACK: &str = include_str!("take-back.sh");
 const DUMP: &str = include_str!("dump.sh");
 const CLONE: &str = include_str!("clone.sh");
@@ -61,6 +60,11 @@ impl Server {
     pub(super) async fn write(&self, settings: Settings) -> Result<(), String> {
         let me = self.me.clone();
         self.blocking(move |place| settings.write(&place, &me)).await
+    }
+
+    /// Like [`Self::write`], with the id of the running server. The file may have been copied from the other node.
+    pub(super) async fn write_with_id(&self, settings: Settings, server_id: u32) -> Result<(), String> {
+        self.blocking(move |place| settings.write_with_id(&place, server_id)).await
     }
 
     /// Starts the server in a role. Returns once it answers.
@@ -92,23 +96,6 @@ impl Server {
     pub(super) async fn kill(&self) {
         self.systemd.allow(&self.place.unit, false);
         self.systemd.kill(&self.place.unit).await;
-    }
-
-    /// Applies what is in the relay log of a MariaDB.
-    pub(super) async fn replay(&self) -> Result<(), String> {
-        let (_, mut session) = login::open(&self.place).await?;
-        let state = session.row("SHOW SLAVE STATUS").await?;
-        let first = state.text("Relay_Log_File");
-        let Some((name, _)) = first.rsplit_once('.') else { return Ok(()) };
-        let stem = self.place.logs("relay-log").unwrap_or_else(|| self.place.directory.join(name));
-        let mut logs = self.blocking(move |place| numbered(&place, &stem)).await?;
-        // The logs before that one are applied.
-        logs.retain(|log| log.file_name() >= Path::new(first).file_name());
-        if logs.is_empty() {
-            return Ok(());
-        }
-        let last = Facts::ask(&mut session).await?.last.map(|it| it.to_string()).unwrap_or_default();
-        self.run(REPLAY, [self.place.socket.clone(), last.into()].into_iter().chain(logs), "").await
     }
 
     /// Runs a script as the server's user. The error is its last message.

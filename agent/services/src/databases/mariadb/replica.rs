@@ -1,5 +1,7 @@
 //! A replica: it follows the primary, and never throws away what it has confirmed to it.
 
+use std::cell::Cell;
+use std::rc::Rc;
 use std::time::Duration;
 
 use agent_config::services::Dialect;
@@ -10,9 +12,10 @@ use nix::unistd::Pid;
 use tracing::{info, warn};
 
 use super::facts::{Facts, Follows, Receiving};
+use super::gtid::Position;
 use super::history::GtidHistory;
 use super::settings::Settings;
-use super::{Here, JobKind, Keeper, PAUSE, SOON, orders};
+use super::{Here, JobKind, Keeper, PAUSE, SOON, orders, relay_log};
 use crate::databases::kept::Kept;
 
 /// What is remembered of a replica from one check to the next.
@@ -25,9 +28,15 @@ pub(super) struct ReplicaNotes {
     told_at: Option<Instant>,
     /// How many transactions it had applied when it could not apply the next one, and asked for that again.
     stumbled_at: Option<u64>,
-    /// Which process has applied what from its relay log, and why that failed.
-    replayed: Option<(Option<Pid>, String)>,
-    replay_failure: Option<String>,
+    replay: Option<Replay>,
+}
+
+/// What was found in the relay log of a MariaDB. It holds until the server restarts or receives again.
+#[derive(Debug)]
+struct Replay {
+    process: Option<Pid>,
+    /// The last transaction to apply, if there was any; or why the log cannot be applied.
+    last: Result<Option<Position>, String>,
 }
 
 /// What the newest check has found out about a replica's data and those of its primary.
@@ -90,8 +99,16 @@ impl ReplicaNotes {
         stumbles_again || follows.lacks_log && has_asked
     }
 
-    pub(super) fn replayed(&mut self, done: Result<(), String>) {
-        self.replay_failure = done.err();
+    pub(super) fn note_replay(&mut self, process: Option<Pid>, last: Result<Option<Position>, String>) {
+        self.replay = Some(Replay { process, last });
+    }
+
+    /// Adds to what a server says the transactions that were found in its relay log.
+    pub(super) fn complete(&mut self, facts: &mut Facts, process: Option<Pid>) {
+        self.replay.take_if(|replay| replay.process != process || facts.receiving() != Receiving::Stopped);
+        if let Some(Replay { last: Ok(Some(last)), .. }) = self.replay {
+            facts.note_received(last);
+        }
     }
 }
 
@@ -110,6 +127,7 @@ impl Keeper {
             return Ok(SOON);
         }
         if facts.gets_data() && !is_newer {
+            self.server(here).write_with_id(Settings::REPLICA, facts.server_id).await?;
             self.attempts.follows();
             (self.trouble, self.replica.told_at) = (None, None);
             self.last_successors = Successors::default();
@@ -168,6 +186,7 @@ impl Keeper {
             (Receiving::Stopped, Unapplied::Nothing) => {}
         }
         self.replica.told_at = Some(now);
+        self.replica.replay = None;
         info!("{} follows {}", here.place.directory.display(), login.host);
         Ok(orders::follow(self.session()?, &here.place, &login).await?)
     }
@@ -183,34 +202,50 @@ impl Keeper {
     pub(super) async fn apply_rest(&mut self, here: &Here, facts: &Facts) -> Result<Unapplied, String> {
         let Some(follows) = &facts.follows else { return Ok(Unapplied::Nothing) };
         let has_rest = facts.unapplied() > 0;
-        if follows.applies {
-            return Ok(if has_rest { Unapplied::Applying } else { Unapplied::Nothing });
-        }
-        let is_in_log_only =
-            here.place.dialect == Dialect::Mariadb && follows.receiving == Receiving::Stopped;
-        match &follows.apply_error {
-            Some(error) if has_rest => Ok(Unapplied::Stuck(error.clone())),
-            // After a start, MariaDB does not know what it had received.
-            _ if is_in_log_only && (has_rest || follows.received.is_empty()) => {
-                Ok(self.replay(here, follows))
+        if here.place.dialect == Dialect::Mariadb && follows.receiving == Receiving::Stopped {
+            match &self.replica.replay {
+                None if needs_replay(follows, has_rest) => return Ok(self.replay(here)),
+                Some(Replay { last: Err(error), .. }) => return Ok(Unapplied::Stuck(error.clone())),
+                Some(Replay { last: Ok(None), .. }) if has_rest => {
+                    return Ok(Unapplied::Stuck(
+                        "its relay log lacks transactions that it has received".to_owned(),
+                    ));
+                }
+                Some(_) | None => {}
             }
-            _ if has_rest => {
-                orders::start_applying(self.session()?).await?;
-                Ok(Unapplied::Applying)
-            }
-            _ => Ok(Unapplied::Nothing),
         }
+        if !has_rest {
+            return Ok(Unapplied::Nothing);
+        }
+        if !follows.applies {
+            if let Some(error) = &follows.apply_error {
+                return Ok(Unapplied::Stuck(error.clone()));
+            }
+            orders::start_applying(self.session()?).await?;
+        }
+        Ok(Unapplied::Applying)
     }
 
-    /// Applies the relay log of a MariaDB whose threads have both stopped, once. `START SLAVE` would throw that log away.
-    fn replay(&mut self, here: &Here, follows: &Follows) -> Unapplied {
-        let log = (self.process, follows.received.clone());
-        if self.replica.replayed.as_ref() == Some(&log) {
-            return self.replica.replay_failure.clone().map_or(Unapplied::Nothing, Unapplied::Stuck);
-        }
-        self.replica.replayed = Some(log);
-        let server = self.server(here);
-        self.begin(JobKind::Replay, async move { server.replay().await });
+    fn replay(&mut self, here: &Here) -> Unapplied {
+        let (place, last) = (here.place.clone(), Rc::new(Cell::new(None)));
+        self.begin(JobKind::Replay { last: Rc::clone(&last) }, async move {
+            let found = relay_log::start_applying(&place).await.map_err(|error| error.to_string())?;
+            if let Some(found) = found {
+                info!("{} applies its relay log up to {found}", place.directory.display());
+            }
+            last.set(found);
+            Ok(())
+        });
         Unapplied::Applying
     }
+}
+
+/// Returns whether the relay log of a MariaDB that receives nothing may have transactions that it would not apply by itself.
+fn needs_replay(follows: &Follows, has_rest: bool) -> bool {
+    if follows.is_by_position {
+        // An earlier executor has begun a replay, and only it knew the end.
+        return true;
+    }
+    // After a start, MariaDB does not know what it had received.
+    !follows.applies && (follows.received.is_empty() || has_rest && follows.apply_error.is_none())
 }

@@ -98,13 +98,21 @@ impl Settings {
         let kept = before.lines().find_map(|line| line.strip_prefix("server_id = "));
         let of_users = self.leads.then(|| place.options.get("server-id").unwrap_or("1"));
         let number = kept.or(of_users).and_then(|number| number.parse().ok());
-        let text = self.text(place, number.unwrap_or_else(|| number_of(me)));
-        if text == before { Ok(()) } else { place.owner.replace(&place.settings, &text, 0o644) }
+        self.write_with_id(place, number.unwrap_or_else(|| number_of(me)))
+    }
+
+    /// Writes the settings with this `server_id`, if they have changed.
+    pub(super) fn write_with_id(self, place: &Place, server_id: u32) -> io::Result<()> {
+        let text = self.text(place, server_id);
+        if place.owner.text(&place.settings)?.is_some_and(|before| before == text) {
+            return Ok(());
+        }
+        place.owner.replace(&place.settings, &text, 0o644)
     }
 
     /// Writes the settings for a new copy. The file that is there may have come from the other node, with its number.
     pub(super) fn write_for_copy(place: &Place, me: &str) -> io::Result<()> {
-        place.owner.replace(&place.settings, &Self::REPLICA.text(place, number_of(me)), 0o644)
+        Self::REPLICA.write_with_id(place, number_of(me))
     }
 
     fn text(self, place: &Place, number: u32) -> String {

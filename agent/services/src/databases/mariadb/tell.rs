@@ -74,7 +74,7 @@ impl Keeper {
                 let (from, total_bytes) = (from.clone(), total.get());
                 return ReplicationRole::Copying { from, done_bytes: self.copied(here).await, total_bytes };
             }
-            Some(JobKind::Start | JobKind::Replay | JobKind::Replace) | None => {}
+            Some(JobKind::Start | JobKind::Replay { .. } | JobKind::Replace) | None => {}
         }
         match (seen.map(|seen| seen.server), &here.facts) {
             (Some(Server::Primary), Some(facts)) => self.as_primary(here, facts),

@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use agent_config::services::Dialect;
 use thiserror::Error;
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufReader};
+use tokio::io::{
+    AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufReader,
+};
 use tokio::time::timeout;
 
 use super::password::Method;
@@ -24,6 +26,8 @@ const ABILITIES: u32 = 0x1 | 0x200 | 0x2000 | 0x8000 | 0x8_0000;
 const TLS: u32 = 0x800;
 /// The longest packet that this client takes, in bytes.
 const PACKET_MAX: u32 = 1 << 24;
+/// How many bytes of each row [`Session::scan`] keeps.
+const SCANNED_MAX: u32 = 1024;
 /// `utf8mb4`.
 const TEXT: u8 = 45;
 const COM_QUIT: u8 = 1;
@@ -220,7 +224,46 @@ impl Session {
         self.rows(statement).await.map(drop)
     }
 
+    /// Passes the rows of an answer of any size to `visit`, each cut to [`SCANNED_MAX`] bytes. `limit` applies to each row.
+    pub(super) async fn scan(
+        &mut self,
+        limit: Duration,
+        statement: &str,
+        mut visit: impl FnMut(Row),
+    ) -> Result<()> {
+        let names = timeout(limit, self.query(statement)).await.map_err(|_| WireError::Late)??;
+        if names.is_empty() {
+            return Ok(());
+        }
+        loop {
+            let row = timeout(limit, self.read_beginning()).await.map_err(|_| WireError::Late)??;
+            if is_end(&row) {
+                return Ok(());
+            }
+            let mut values = Reader(&row);
+            visit(Row(names.iter().map(|name| (name.clone(), values.text_or_rest())).collect()));
+        }
+    }
+
     async fn ask(&mut self, statement: &str) -> Result<Vec<Row>> {
+        let names = self.query(statement).await?;
+        let mut rows = Vec::new();
+        if names.is_empty() {
+            return Ok(rows);
+        }
+        loop {
+            let row = self.read().await?;
+            if is_end(&row) {
+                return Ok(rows);
+            }
+            let mut values = Reader(&row);
+            let value = |name: &String| Some((name.clone(), values.text()?));
+            rows.push(Row(names.iter().map(value).collect::<Option<_>>().ok_or(WireError::Odd)?));
+        }
+    }
+
+    /// Sends a statement. Returns the names of the columns whose rows follow, if any do.
+    async fn query(&mut self, statement: &str) -> Result<Vec<String>> {
         self.allowance.renew();
         self.number = 0;
         self.write(&[&[COM_QUERY], statement.as_bytes()].concat()).await?;
@@ -241,25 +284,50 @@ impl Session {
         if !is_end(&self.read().await?) {
             return Err(WireError::Odd);
         }
-        let mut rows = Vec::new();
-        loop {
-            let row = self.read().await?;
-            if is_end(&row) {
-                return Ok(rows);
-            }
-            let mut values = Reader(&row);
-            let value = |name: &String| Some((name.clone(), values.text()?));
-            rows.push(Row(names.iter().map(value).collect::<Option<_>>().ok_or(WireError::Odd)?));
-        }
+        Ok(names)
     }
 
-    /// Reads a packet. A message about an error becomes one.
-    async fn read(&mut self) -> Result<Vec<u8>> {
+    /// Returns the length of the next packet.
+    async fn read_header(&mut self) -> Result<u32> {
         let mut head = [0; 4];
         self.stream.read_exact(&mut head).await?;
         let [low, middle, high, number] = head;
         self.number = number.wrapping_add(1);
-        let (length, mut packet) = (u32::from_le_bytes([low, middle, high, 0]), Vec::new());
+        Ok(u32::from_le_bytes([low, middle, high, 0]))
+    }
+
+    /// Reads a packet. A message about an error becomes one.
+    async fn read(&mut self) -> Result<Vec<u8>> {
+        let length = self.read_header().await?;
+        self.read_payload(length).await
+    }
+
+    /// Reads the first [`SCANNED_MAX`] bytes of a packet, and discards the rest, with the packets that continue it.
+    async fn read_beginning(&mut self) -> Result<Vec<u8>> {
+        self.allowance.renew();
+        let mut length = self.read_header().await?;
+        let beginning = self.read_payload(length.min(SCANNED_MAX)).await?;
+        let mut left = length.saturating_sub(SCANNED_MAX) as usize;
+        loop {
+            while left > 0 {
+                self.allowance.renew();
+                let count = self.stream.fill_buf().await?.len().min(left);
+                if count == 0 {
+                    return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
+                }
+                self.stream.consume(count);
+                left -= count;
+            }
+            if length < PACKET_MAX - 1 {
+                return Ok(beginning);
+            }
+            length = self.read_header().await?;
+            left = length as usize;
+        }
+    }
+
+    async fn read_payload(&mut self, length: u32) -> Result<Vec<u8>> {
+        let mut packet = Vec::new();
         // Memory grows only with what really comes.
         (&mut self.stream).take(length.into()).read_to_end(&mut packet).await?;
         if packet.len() < length as usize {
@@ -351,6 +419,16 @@ impl<'a> Reader<'a> {
         let length = usize::try_from(self.number()?).ok()?;
         Some(Some(String::from_utf8_lossy(self.bytes(length)?).into_owned()))
     }
+
+    /// Like [`Self::text`], in a packet that may be cut short.
+    fn text_or_rest(&mut self) -> Option<String> {
+        if self.0.first() == Some(&FILE) {
+            self.bytes(1);
+            return None;
+        }
+        let length = usize::try_from(self.number()?).ok()?.min(self.0.len());
+        Some(String::from_utf8_lossy(self.bytes(length)?).into_owned())
+    }
 }
 
 #[cfg(test)]
@@ -398,6 +476,20 @@ mod tests {
         let row = session.row("SELECT 1 AS one, NULL AS none").await.unwrap();
         assert_eq!((session.id, row.number("One"), row.text("none")), (7, Some(1), ""));
         assert!(row.is_on("one") && !row.is_on("none"));
+    }
+
+    #[tokio::test]
+    async fn a_scan_keeps_only_the_beginning_of_a_row_that_spans_packets() {
+        let (ok, end) = (vec![OK, 0, 0, 2, 0, 0, 0], vec![END, 0, 0, 2, 0]);
+        let mut huge = [&[1, b'1', 0xfe][..], &20_000_000_u64.to_le_bytes()].concat();
+        huge.resize(PACKET_MAX as usize - 1, b'x');
+        let rows = [huge, vec![b'x'; 99], vec![1, b'2', 1, b'y'], end.clone()];
+        let head = [greeting(), ok.clone(), ok, vec![2], column("pos"), column("info"), end];
+        let mut session = open(head.into_iter().chain(rows).collect(), "x").await.unwrap();
+        let mut found = Vec::new();
+        let visit = |row: Row| found.push((row.number::<u8>("pos"), row.text("info").len()));
+        session.scan(Duration::from_secs(120), "SHOW RELAYLOG EVENTS", visit).await.unwrap();
+        assert_eq!(found, [(Some(1), SCANNED_MAX as usize - 11), (Some(2), 1)]);
     }
 
     #[tokio::test]

@@ -1,0 +1,227 @@
+//! Has a MariaDB apply its own relay log after both replication threads have stopped, as at each restart.
+//!
+//! With GTIDs, `START SLAVE` would purge that log and ask a primary that may be dead. By file and position it does not. The server no longer knows
+//! where it stopped or what it had received, so both are read from `SHOW RELAYLOG EVENTS`, which also decrypts.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use thiserror::Error;
+
+use super::facts::Facts;
+use super::gtid::Position;
+use super::login;
+use super::place::Place;
+use super::wire::{Row, Session, WireError};
+use super::words::literal;
+use crate::databases::owner::Owner;
+use crate::tools::blocking;
+
+/// How long the applier may take to stop, or the server to list the next event.
+const STEP_LIMIT: Duration = Duration::from_secs(90);
+/// The largest `max_allowed_packet`. The server lists no event that is larger than this setting of the session.
+const PACKET_MAX: u64 = 1 << 30;
+/// The length of the magic number before the first event of a file.
+const FIRST_EVENT: u64 = 4;
+/// Where an event's header has the length of the event. That field is not encrypted.
+const EVENT_LEN_OFFSET: u64 = 9;
+
+#[derive(Debug, Error)]
+pub(super) enum RelayLogError {
+    #[error(transparent)]
+    Server(#[from] WireError),
+    #[error(transparent)]
+    File(#[from] io::Error),
+    #[error("the server cannot read its relay log {} from byte {offset} on", file.display())]
+    Unreadable { file: PathBuf, offset: u64 },
+}
+
+/// The transactions of the relay log that are not applied.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Backlog {
+    /// The number of the last applied transaction.
+    applied: u64,
+    /// The file and offset at which the first one begins.
+    start: Option<(String, u64)>,
+    /// The last one that is complete. Half a transaction was never acknowledged.
+    last: Option<Position>,
+    /// The transaction whose end has not been read, and whether it is a single statement without `BEGIN`.
+    open: Option<(Position, bool)>,
+}
+
+impl Backlog {
+    fn read_event(&mut self, file: &str, offset: u64, kind: &str, info: &str) {
+        if kind == "Gtid" {
+            // `BEGIN GTID 0-1-7 cid=9`, `GTID 0-1-7`, or `XA START X'61',X'',1 GTID 0-1-7`.
+            let gtid = info.split(' ').skip_while(|word| *word != "GTID").nth(1).and_then(Position::last);
+            self.open =
+                gtid.filter(|gtid| gtid.number > self.applied).map(|gtid| (gtid, info.starts_with("GTID")));
+            if self.open.is_some() && self.start.is_none() {
+                self.start = Some((file.to_owned(), offset));
+            }
+            return;
+        }
+        let Some((gtid, is_standalone)) = self.open else { return };
+        let is_end = match kind {
+            "Xid" | "XA_prepare" => true,
+            "Query" | "Query_compressed" => is_standalone || ["COMMIT", "ROLLBACK"].contains(&info),
+            _ => false,
+        };
+        if is_end {
+            (self.last, self.open) = (Some(gtid), None);
+        }
+    }
+}
+
+/// Starts the applier at the first transaction that is not applied. Returns the last one that it must reach, or `None` if there is nothing to apply.
+pub(super) async fn start_applying(place: &Place) -> Result<Option<Position>, RelayLogError> {
+    let mut session = open_for_large_events(place).await?;
+    // An earlier executor may have started it.
+    session.rows_within(STEP_LIMIT, "STOP SLAVE").await?;
+    let applied = Facts::ask(&mut session).await?.applied;
+    let current = session.row("SHOW SLAVE STATUS").await?.text("Relay_Log_File").to_owned();
+    let mut backlog = Backlog { applied, ..Backlog::default() };
+    for file in files_from(place, &current).await? {
+        read_file(&mut session, &place.owner, file, &mut backlog).await?;
+    }
+    let (Some((file, offset)), Some(last)) = (backlog.start, backlog.last) else { return Ok(None) };
+    let file = literal(&file);
+    // MariaDB 10.11.19 crashes here with parallel appliers. They come back when the server follows again.
+    session.run("SET GLOBAL slave_parallel_threads = 0").await?;
+    session
+        .run(&format!(
+            "CHANGE MASTER TO MASTER_USE_GTID = no, MASTER_DELAY = 0, RELAY_LOG_FILE = {file}, RELAY_LOG_POS = {offset}"
+        ))
+        .await?;
+    session.run("START SLAVE SQL_THREAD").await?;
+    session.close().await;
+    Ok(Some(last))
+}
+
+/// A session takes `max_allowed_packet` from the global setting when it opens, and cannot change it.
+async fn open_for_large_events(place: &Place) -> Result<Session, WireError> {
+    let (_, mut first) = login::open(place).await?;
+    let row = first.row("SELECT @@GLOBAL.max_allowed_packet AS bytes").await?;
+    let before: u64 = row.number("bytes").ok_or(WireError::Odd)?;
+    first.run(&format!("SET GLOBAL max_allowed_packet = {PACKET_MAX}")).await?;
+    let second = login::open(place).await;
+    first.run(&format!("SET GLOBAL max_allowed_packet = {before}")).await?;
+    first.close().await;
+    Ok(second?.1)
+}
+
+/// Returns the relay log `current`, such as `mysqld-relay-bin.000007`, and all later ones. Those before it are applied.
+async fn files_from(place: &Place, current: &str) -> io::Result<Vec<PathBuf>> {
+    let Some((name, Ok(first))) =
+        current.rsplit_once('.').map(|(name, number)| (name, number.parse::<u64>()))
+    else {
+        return Ok(Vec::new());
+    };
+    let stem = place.logs("relay-log").unwrap_or_else(|| place.directory.join(name));
+    let owner = place.owner.clone();
+    blocking::run(move || {
+        let mut files = Vec::new();
+        for number in first.. {
+            let file = PathBuf::from(format!("{}.{number:06}", stem.display()));
+            if owner.exists(&file)? {
+                files.push(file);
+            } else if number == first {
+                return Err(io::Error::new(
+                    io::ErrorKind::NotFound,
+                    format!("the relay log {} is missing", file.display()),
+                ));
+            } else {
+                break;
+            }
+        }
+        Ok(files)
+    })
+    .await
+}
+
+/// Adds the events of one file. Fails unless the server has read it to its end, or to an event that a crash has cut short.
+async fn read_file(
+    session: &mut Session,
+    owner: &Owner,
+    file: PathBuf,
+    backlog: &mut Backlog,
+) -> Result<(), RelayLogError> {
+    let name = file.file_name().unwrap_or_default().to_string_lossy().into_owned();
+    let mut last_event = None;
+    let read_event = |event: Row| {
+        let Some(offset) = event.number("Pos") else { return };
+        backlog.read_event(&name, offset, event.text("Event_type"), event.text("Info"));
+        last_event = Some(offset);
+    };
+    match session.scan(STEP_LIMIT, &format!("SHOW RELAYLOG EVENTS IN {}", literal(&name)), read_event).await {
+        // The server has one error for a torn tail and for anything else, so the file decides.
+        Ok(()) | Err(WireError::Server { .. }) => {}
+        Err(error) => return Err(error.into()),
+    }
+    let owner = owner.clone();
+    blocking::run(move || match unread_event(&owner, &file, last_event)? {
+        Some(offset) => Err(RelayLogError::Unreadable { file, offset }),
+        None => Ok(()),
+    })
+    .await
+}
+
+/// Returns the offset of the event after `last`, if all its bytes are in the file.
+fn unread_event(owner: &Owner, file: &Path, last: Option<u64>) -> io::Result<Option<u64>> {
+    let length_at = |offset: u64| -> io::Result<u64> {
+        let field = owner.read_part(file, offset.saturating_add(EVENT_LEN_OFFSET), 4)?;
+        Ok(field.try_into().map_or(0, u32::from_le_bytes).into())
+    };
+    let next = match last {
+        Some(offset) => offset.saturating_add(length_at(offset)?),
+        None => FIRST_EVENT,
+    };
+    // After a power loss a file may end in zeros.
+    let length = length_at(next)?;
+    Ok((length > 0 && next.saturating_add(length) <= owner.length(file)?).then_some(next))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_backlog_reaches_from_the_first_unapplied_transaction_to_the_last_whole_one() {
+        let applied = [("Gtid", "BEGIN GTID 0-1-7"), ("Xid", "COMMIT /* xid=9 */")];
+        let begin = ("Gtid", "BEGIN GTID 0-1-8 cid=3");
+        for (events, is_whole) in [
+            (&[begin, ("Write_rows_v1", "table_id: 1"), ("Xid", "COMMIT /* xid=10 */")][..], true),
+            (&[begin, ("Rotate", "relay.000003;pos=4"), ("Query", "COMMIT")], true),
+            (&[("Gtid", "GTID 0-1-8"), ("Query", "CREATE TABLE t (n INT)")], true),
+            (&[("Gtid", "XA START X'61',X'',1 GTID 0-1-8"), ("XA_prepare", "XA PREPARE X'61',X'',1")], true),
+            (&[begin, ("Query", "SAVEPOINT `a`"), ("Annotate_rows", "COMMIT")], false),
+            (&[("Gtid", "GTID 0-1-8")], false),
+        ] {
+            let mut backlog = Backlog { applied: 7, ..Backlog::default() };
+            for (offset, (kind, info)) in (0..).zip(applied.iter().chain(events)) {
+                backlog.read_event("relay.000002", offset, kind, info);
+            }
+            assert_eq!(backlog.start, Some(("relay.000002".to_owned(), 2)), "{events:?}");
+            assert_eq!(backlog.last, Position::last("0-1-8").filter(|_| is_whole), "{events:?}");
+        }
+    }
+
+    #[test]
+    fn only_an_event_that_is_cut_short_may_stay_unread() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("relay.000002");
+        let event = [&[1; 9][..], &30_u32.to_le_bytes(), &[1; 17]].concat();
+        for (tail, expected) in [
+            (&[][..], None),
+            (&event[..10], None),
+            (&event[..29], None),
+            (&[0; 99], None),
+            (&event, Some(34)),
+        ] {
+            std::fs::write(&file, [b"\xfebin", &event[..], tail].concat()).unwrap();
+            assert_eq!(unread_event(&Owner::me(), &file, Some(4)).unwrap(), expected, "{tail:?}");
+        }
+        assert_eq!(unread_event(&Owner::me(), &file, None).unwrap(), Some(4));
+    }
+}

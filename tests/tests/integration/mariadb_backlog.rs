@@ -1,0 +1,111 @@
+//! A MariaDB replica has acknowledged rows that are only in its relay log when its server restarts, or its primary dies.
+
+use agent_tests::lab::mariadb::{Cluster, Server};
+use agent_tests::lab::{TIMEOUT, clock};
+use agent_tests::privileged;
+use anyhow::{Context as _, Result, ensure};
+
+const TABLE: &str = "CREATE TABLE shop.files (number INT PRIMARY KEY, content LONGBLOB)";
+const CONTENTS: &str = "SELECT COUNT(*), SUM(CRC32(content)) FROM shop.files";
+const ENCRYPT: &str = "\
+echo \"1;$(printf '%064d' 7)\" >/etc/mysql/keys
+printf '[mariadbd]\\nplugin_load_add = file_key_management\\nfile_key_management_filename = /etc/mysql/keys\\nencrypt_binlog = ON\\n' \\
+    >/etc/mysql/mariadb.conf.d/y.cnf";
+
+/// Has alpha commit `statements` while a lock keeps beta from applying them. Returns what the table has then.
+fn build_backlog(cluster: &Cluster, statements: &str) -> Result<String> {
+    cluster.query(0, TABLE)?;
+    cluster.wait_answer(1, "SELECT COUNT(*) FROM shop.files", "0")?;
+    cluster.query_behind(1, "report", "LOCK TABLES shop.files READ; DO SLEEP(600)")?;
+    cluster.wait_answer(
+        1,
+        "SELECT COUNT(*) FROM information_schema.PROCESSLIST WHERE STATE = 'User sleep'",
+        "1",
+    )?;
+    cluster.query(0, &format!("USE shop; {statements}"))?;
+    cluster.wait_whole(Some(0))?;
+    ensure!(cluster.query(1, "SELECT COUNT(*) FROM shop.files")? == "0", "the replica has no backlog");
+    cluster.query(0, CONTENTS)
+}
+
+/// Checks the rows that beta has at the moment when it takes writes.
+fn expect_promoted_with(cluster: &Cluster, contents: &str) -> Result<()> {
+    cluster.wait_holder(1)?;
+    assert_eq!(cluster.query(1, CONTENTS)?, contents, "{}", cluster.describe());
+    Ok(())
+}
+
+fn lose_power_and_boot_the_replica(cluster: &mut Cluster) -> Result<()> {
+    cluster.ask(0, "systemctl kill -s STOP xbeat-executor")?;
+    cluster.machines.cut_power(1)?;
+    cluster.machines.cut_power(0)?;
+    cluster.boot(1)
+}
+
+/// With default settings the relay log rotates after 64 MB, in the middle of a statement.
+#[test]
+fn a_replica_that_is_restarted_with_a_backlog_across_relay_logs_has_every_row() -> Result<()> {
+    if privileged::skip() {
+        return Ok(());
+    }
+    let cluster = Cluster::start(Server::Mariadb, true)?;
+    let insert =
+        |at| format!("INSERT INTO files SELECT {at}000 + seq, REPEAT(MD5(seq), 32) FROM seq_0_to_999;");
+    let contents = build_backlog(&cluster, &(1..=75).map(insert).collect::<String>())?;
+    cluster.ask(1, "systemctl kill -s KILL mariadb; systemctl restart mariadb")?;
+    cluster.query(0, "INSERT INTO shop.written VALUES (-1)")?;
+    cluster.wait_answer(1, "SELECT COUNT(*) FROM shop.written", "1")?;
+    assert_eq!(cluster.query(1, CONTENTS)?, contents, "{}", cluster.describe());
+    cluster.wait_whole(Some(0))?;
+    ensure!(cluster.logged(1, "gets a copy of")? == 1, "{}", cluster.describe());
+    assert_eq!(cluster.query(1, "SELECT @@slave_parallel_threads")?, "16");
+    Ok(())
+}
+
+/// One event is larger than `max_allowed_packet`, and the log ends in half an event.
+#[test]
+fn an_encrypted_backlog_is_applied_after_both_nodes_lost_power() -> Result<()> {
+    if privileged::skip() {
+        return Ok(());
+    }
+    let mut cluster = Cluster::prepared(Server::Mariadb)?;
+    cluster.ask(1, ENCRYPT)?;
+    cluster.ask(0, &format!("{ENCRYPT}; systemctl restart mariadb"))?;
+    cluster.join()?;
+    cluster.wait_whole(Some(0))?;
+    let statements = "INSERT INTO files VALUES (1, REPEAT('a', 10000000)); UPDATE files SET content = REPEAT('b', 10000000); \
+         CREATE TABLE later (number INT); INSERT INTO files SELECT seq, 'c' FROM seq_2_to_99";
+    let contents = build_backlog(&cluster, statements)?;
+    cluster.ask(1, "printf torn >>$(ls /var/lib/mysql/*relay-bin.0* | tail -n 1)")?;
+    lose_power_and_boot_the_replica(&mut cluster)?;
+    expect_promoted_with(&cluster, &contents)?;
+    cluster.boot(0)?;
+    cluster.wait_whole(Some(1))?;
+    cluster.wait_answer(0, CONTENTS, &contents)
+}
+
+/// The manual copies `/etc/mysql` to beta. Typed again, that brings xbeat's own file of the primary.
+#[test]
+fn settings_that_were_copied_from_the_primary_cost_no_row() -> Result<()> {
+    if privileged::skip() {
+        return Ok(());
+    }
+    let mut cluster = Cluster::start(Server::Mariadb, true)?;
+    let file = "/etc/mysql/mariadb.conf.d/zz-xbeat.cnf";
+    let copy = format!("tar -C / -c {} | ssh beta tar -C / -x", &file[1..]);
+    let own = cluster.ask(1, &format!("cat {file}"))?;
+    let contents = build_backlog(
+        &cluster,
+        "INSERT INTO files SELECT seq, 'a' FROM seq_1_to_99; DELETE FROM files LIMIT 9",
+    )?;
+    cluster.ask(0, &copy)?;
+    let is_corrected = || Ok((cluster.ask(1, &format!("cat {file}"))? == own).then_some(()));
+    clock::wait_for("beta to correct its file", TIMEOUT, is_corrected).with_context(|| cluster.describe())?;
+
+    // This time the primary dies first.
+    cluster.ask(1, "systemctl kill -s STOP xbeat-executor")?;
+    cluster.ask(0, &format!("systemctl kill -s STOP xbeat-executor; {copy}"))?;
+    cluster.machines.cut_power(0)?;
+    cluster.ask(1, "systemctl kill -s CONT xbeat-executor")?;
+    expect_promoted_with(&cluster, &contents)
+}
