@@ -190,6 +190,40 @@ fn data_that_the_group_never_had_are_not_replaced_and_full_disks_are_named() -> 
     cluster.expect_nothing_lost(&writers)
 }
 
+/// A copy corrects `FLOAT` values by their row's key, with all rights. The last byte of `表` in Shift JIS is a backslash.
+#[test]
+fn a_copy_takes_the_key_of_a_row_for_a_value_whatever_its_type() -> Result<()> {
+    if privileged::skip() {
+        return Ok(());
+    }
+    let cluster = Cluster::prepared(Server::Mariadb)?;
+    let keys = [
+        ("a VARCHAR(9) CHARSET sjis, b VARBINARY(99)", "_sjis x'955c', '; CREATE DATABASE marker; #'"),
+        ("a VARCHAR(9) CHARSET latin1, b BINARY(3)", "_latin1 x'4bf66c6e', x'ff27'"),
+        ("a BIT(8), b BIGINT UNSIGNED", "b'10100111', 18446744073709551615"),
+        ("a ENUM('x', '1', '''') CHARSET utf16, b UUID", "'''', '6ccd780c-baba-1026-9564-5b8c656024db'"),
+        ("a TIMESTAMP(3), b DECIMAL(30, 2)", "'2024-03-31 02:30:00.125', 1234567890123456789012345.67"),
+        ("a INET6, b YEAR", "'2001:db8::1', 2024"),
+    ];
+    let mut contents = "SET NAMES utf8mb4; SHOW DATABASES;".to_owned();
+    for (index, (columns, values)) in keys.iter().enumerate() {
+        let table = format!("shop.`{index} ';\\`");
+        cluster.query(
+            0,
+            &format!("CREATE TABLE {table} ({columns}, f FLOAT, PRIMARY KEY (a, b)); INSERT INTO {table} VALUES ({values}, 1234567)"),
+        )?;
+        contents += &format!("SELECT HEX(a), HEX(b), f + 0e0 FROM {table};");
+    }
+    cluster.join()?;
+    cluster.wait_for("the copy to end", 1, |group| {
+        let beta = &group["databases"][0]["nodes"][1];
+        beta["state"] == "follows" || beta["obstacle"].to_string().contains("has failed")
+    })?;
+    let copied = cluster.query(1, &contents).with_context(|| cluster.describe())?;
+    assert_eq!(copied, cluster.query(0, &contents)?);
+    Ok(())
+}
+
 /// MySQL has an image of its own, and a later tier.
 mod mysql {
     use super::*;

@@ -24,7 +24,7 @@ dump=(mariadb-dump "${other[@]}" --all-databases --single-transaction --quick --
     echo 'SET unique_checks = 0, foreign_key_checks = 0;'
     "${dump[@]}"
     echo "SET NAMES utf8mb4, sql_mode = '', time_zone = '+00:00'; BEGIN;"
-    mariadb "${other[@]}" --default-character-set=utf8mb4 --init-command="SET time_zone = '+00:00'" --raw --quick -N <<<"$questions"
+    mariadb "${other[@]}" --default-character-set=utf8mb4 --init-command="SET sql_mode = '', time_zone = '+00:00'" --binary-mode --raw --quick -N <<<"$questions"
     echo 'COMMIT;'
     # Triggers come last, so that no correction sets one off.
     mariadb-dump "${other[@]}" --all-databases --single-transaction --no-data --no-create-info --no-create-db --triggers

@@ -9,6 +9,7 @@ use super::words::{literal, name};
 /// The columns that a correction needs: those of the key, those that are rounded, and those that would take the time of the correction. A table that
 /// keeps the history of its rows would note it as a change.
 const COLUMNS: &str = "SELECT TABLE_SCHEMA AS base, TABLE_NAME AS tab, COLUMN_NAME AS name, COLUMN_KEY = 'PRI' AS of_key, \
+     DATA_TYPE AS type, CHARACTER_SET_NAME AS charset, CHARACTER_OCTET_LENGTH IS NOT NULL AS is_string, \
      DATA_TYPE = 'float' AND IS_GENERATED = 'NEVER' AS rounded FROM information_schema.COLUMNS \
      WHERE (COLUMN_KEY = 'PRI' OR DATA_TYPE = 'float' AND IS_GENERATED = 'NEVER' OR EXTRA LIKE '%on update%') \
      AND (TABLE_SCHEMA, TABLE_NAME) IN (SELECT TABLE_SCHEMA, TABLE_NAME FROM information_schema.COLUMNS WHERE DATA_TYPE = 'float') \
@@ -26,6 +27,21 @@ fn table(column: &Row) -> String {
     format!("{}.{}", name(column.text("base")), name(column.text("tab")))
 }
 
+/// Returns an expression that writes the value of a key column as a literal. It has only digits of the row: a quoted value would be
+/// escaped in one character set, and parsed in another.
+fn key_literal(row: &Row, column: &str) -> String {
+    if row.text("type") == "bit" {
+        return format!("{column} + 0");
+    }
+    let (charset, value) = match row.text("charset") {
+        "" if row.is_on("is_string") => ("binary", column.to_owned()),
+        // Numbers, times, UUIDs and addresses are compared with their text.
+        "" => ("utf8mb4", format!("CONCAT({column})")),
+        charset => (charset, column.to_owned()),
+    };
+    format!("{}, HEX({value}), {}", literal(&format!("_{charset} x'")), literal("'"))
+}
+
 /// `None` if the table has no key by which a row could be found.
 fn question(columns: &[Row]) -> Option<String> {
     let table = table(columns.first()?);
@@ -34,7 +50,7 @@ fn question(columns: &[Row]) -> Option<String> {
         let column = name(row.text("name"));
         let is = literal(&format!("{column} = "));
         if row.is_on("of_key") {
-            key.push(format!("{is}, QUOTE({column})"));
+            key.push(format!("{is}, {}", key_literal(row, &column)));
         } else if row.is_on("rounded") {
             // As a `DOUBLE` it is written with all its digits.
             changes.push(format!("{is}, IFNULL({column} + 0e0, 'NULL')"));
