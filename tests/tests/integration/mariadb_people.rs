@@ -190,6 +190,41 @@ fn data_that_the_group_never_had_are_not_replaced_and_full_disks_are_named() -> 
     cluster.expect_nothing_lost(&writers)
 }
 
+#[test]
+fn no_node_reports_a_password_that_a_server_quotes_in_an_error() -> Result<()> {
+    const SECRET: &str = "Wk93pRz";
+    if privileged::skip() {
+        return Ok(());
+    }
+    let cluster = Cluster::start(Server::Mariadb, true)?;
+    let expect_reported_without_secret = |words: &str| {
+        for node in 0..3 {
+            let status =
+                cluster.wait_told(node, words).and_then(|()| cluster.ask(node, "xbeat status --json"))?;
+            ensure!(!status.contains(SECRET), "{status}");
+        }
+        ensure!(cluster.logged(1, SECRET)? == 0, "{}", cluster.describe());
+        Ok(())
+    };
+    // The primary's executor would soon give the replica up, which then gets a copy.
+    cluster.query(1, "SET sql_log_bin = 0; CREATE USER report")?;
+    cluster.ask(0, "systemctl kill -s STOP xbeat-executor")?;
+    cluster.query(0, &format!("CREATE USER report IDENTIFIED BY '{SECRET}'"))?;
+    expect_reported_without_secret("it does not follow")?;
+    cluster.ask(0, "systemctl kill -s CONT xbeat-executor")?;
+
+    let long = SECRET.repeat(18);
+    cluster.query(0, &format!("ALTER USER xbeat IDENTIFIED BY '{long}'"))?;
+    cluster.ask(
+        1,
+        &format!(
+            "sed -i 's/^password.*/password = {long}/' /etc/mysql/xbeat.cnf; systemctl restart xbeat-executor"
+        ),
+    )?;
+    ensure!(cluster.ask(1, "xbeat check 2>&1 || true")?.contains("more than the 96 bytes"));
+    expect_reported_without_secret("more than the 96 bytes")
+}
+
 /// A copy corrects `FLOAT` values by their row's key, with all rights. The last byte of `表` in Shift JIS is a backslash.
 #[test]
 fn a_copy_takes_the_key_of_a_row_for_a_value_whatever_its_type() -> Result<()> {

@@ -7,6 +7,7 @@ use agent_core::Instant;
 use agent_core::copies::{Receiver, Said};
 use agent_kernel::clock;
 
+use super::error_code::ErrorCode;
 use super::gtid::{Position, Positions, has_domains};
 use super::gtid_set::{self, GtidSet};
 use super::history::GtidHistory;
@@ -71,8 +72,8 @@ pub(super) struct Follows {
     /// How late somebody has told it to apply them.
     pub(super) delay: Duration,
     /// Why it has stopped applying, and why it receives nothing.
-    pub(super) apply_error: Option<String>,
-    pub(super) receive_error: Option<String>,
+    pub(super) apply_error: Option<ErrorCode>,
+    pub(super) receive_error: Option<ErrorCode>,
     /// Whether its primary has no log that continues its own.
     pub(super) lacks_log: bool,
 }
@@ -87,8 +88,7 @@ pub(super) enum Receiving {
 impl Follows {
     fn of(row: &Row, DialectWords { source, replica, received, .. }: &DialectWords) -> Self {
         let seconds = |column: &str| Duration::from_secs(row.number(column).unwrap_or_default());
-        let error =
-            |column: &str| Some(row.text(column).replace(char::is_control, " ")).filter(|it| !it.is_empty());
+        let error = |column: &str| row.number(column).filter(|code| *code != 0).map(ErrorCode);
         Self {
             host: row.text(&format!("{source}_Host")).to_owned(),
             receiving: match row.text(&format!("{replica}_IO_Running")) {
@@ -101,8 +101,8 @@ impl Follows {
             received: row.text(received).to_owned(),
             behind: seconds(&format!("Seconds_Behind_{source}")),
             delay: seconds("SQL_Delay"),
-            apply_error: error("Last_SQL_Error"),
-            receive_error: error("Last_IO_Error"),
+            apply_error: error("Last_SQL_Errno"),
+            receive_error: error("Last_IO_Errno"),
             lacks_log: row.number("Last_IO_Errno").is_some_and(|code| NO_LOG.contains(&code)),
         }
     }

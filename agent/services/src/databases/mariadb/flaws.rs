@@ -209,6 +209,10 @@ async fn of_login(place: &Place) -> Option<Flaw> {
         Ok(login) => login,
         Err(why) => return Some(flaw(why, "write it on both nodes")),
     };
+    if let Err(what) = login.check_password_length() {
+        let file = place.login.display();
+        return Some(flaw(what, format!("choose a shorter one, on the primary and in {file} on both nodes")));
+    }
     let needs_tls =
         place.dialect == Dialect::Mysql || place.options.is_on("require-secure-transport") == Some(true);
     (needs_tls && login.authority.is_none()).then(|| {

@@ -47,6 +47,22 @@ impl Login {
         })
     }
 
+    /// Checks that a replica can take the password. The error of a server that cannot would quote it.
+    pub(super) fn check_password_length(&self) -> Result<(), String> {
+        // `MAX_PASSWORD_LENGTH` of each, in bytes.
+        let limit = match self.dialect {
+            Dialect::Mariadb => 96,
+            Dialect::Mysql => 32,
+        };
+        if self.password.len() <= limit {
+            return Ok(());
+        }
+        Err(format!(
+            "the password of the user {} has more than the {limit} bytes that a replica can use",
+            self.user
+        ))
+    }
+
     fn from_file(place: &Place, host: String) -> io::Result<Self> {
         let text = place.owner.read(&place.login)?;
         let needed =

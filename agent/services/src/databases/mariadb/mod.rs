@@ -13,6 +13,7 @@
 //! files      what its files say; settings: the file with which it starts in its role
 //! login      how xbeat gets in; wire: the protocol; password: its proof
 //! place      where the server's parts are; options: what the users' files say
+//! error_code what may be reported of a server's error
 //! words      what the two dialects call the same thing
 //! ```
 //!
@@ -20,6 +21,7 @@
 //! transactions that only it has: the node that has the group keeps them, and any other one takes them back.
 
 mod act;
+mod error_code;
 mod events;
 mod facts;
 mod files;

@@ -125,7 +125,10 @@ impl Here {
         self.holder()?;
         let follows = self.facts.as_ref().filter(|facts| !facts.gets_data())?.follows.as_ref()?;
         let error = follows.apply_error.as_ref().or(follows.receive_error.as_ref())?;
-        Some(format!("it does not follow: {error}"))
+        Some(format!(
+            "it does not follow ({error}): `SHOW REPLICA STATUS` on {} has the details",
+            self.wishes.node
+        ))
     }
 
     /// Why this node cannot ask its server, and what to do.

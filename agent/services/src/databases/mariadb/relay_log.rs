@@ -156,7 +156,7 @@ async fn read_file(
     };
     match session.scan(STEP_LIMIT, &format!("SHOW RELAYLOG EVENTS IN {}", literal(&name)), read_event).await {
         // The server has one error for a torn tail and for anything else, so the file decides.
-        Ok(()) | Err(WireError::Server { .. }) => {}
+        Ok(()) | Err(WireError::Server(_)) => {}
         Err(error) => return Err(error.into()),
     }
     let owner = owner.clone();

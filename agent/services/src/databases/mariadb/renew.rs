@@ -17,6 +17,7 @@ use agent_config::services::Dialect;
 use agent_kernel::cgroup::Cgroup;
 use tracing::{info, warn};
 
+use super::error_code::ErrorCode;
 use super::facts::Facts;
 use super::gtid::{Position, Positions};
 use super::gtid_set::GtidSet;
@@ -98,7 +99,7 @@ impl Server {
         self.systemd.kill(&self.place.unit).await;
     }
 
-    /// Runs a script as the server's user. The error is its last message.
+    /// Runs a script as the server's user. Its messages may quote rows, so they go only to the log.
     async fn run(
         &self,
         script: &str,
@@ -113,7 +114,12 @@ impl Server {
         };
         match run.await {
             Ok(ended) if ended.code == Some(0) => Ok(()),
-            Ok(ended) => Err(reason(&ended)),
+            Ok(ended) => {
+                warn!("{}: {}", self.place.directory.display(), reason(&ended));
+                let code =
+                    ErrorCode::in_output(&ended.output).map(|code| format!("{code}: ")).unwrap_or_default();
+                Err(format!("{code}`journalctl -u xbeat-executor` on {} has the details", self.me))
+            }
             Err(error) => Err(error.to_string()),
         }
     }

@@ -185,6 +185,7 @@ impl Keeper {
             (Receiving::Stopped, Unapplied::Stuck(_)) => self.replica.stumbled_at = Some(facts.applied),
             (Receiving::Stopped, Unapplied::Nothing) => {}
         }
+        login.check_password_length()?;
         self.replica.told_at = Some(now);
         self.replica.replay = None;
         info!("{} follows {}", here.place.directory.display(), login.host);
@@ -218,8 +219,11 @@ impl Keeper {
             return Ok(Unapplied::Nothing);
         }
         if !follows.applies {
-            if let Some(error) = &follows.apply_error {
-                return Ok(Unapplied::Stuck(error.clone()));
+            if let Some(error) = follows.apply_error {
+                return Ok(Unapplied::Stuck(format!(
+                    "`SHOW REPLICA STATUS` on {} explains {error}",
+                    here.wishes.node
+                )));
             }
             orders::start_applying(self.session()?).await?;
         }

@@ -12,7 +12,9 @@ use tokio::io::{
     AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufReader,
 };
 use tokio::time::timeout;
+use tracing::debug;
 
+use super::error_code::ErrorCode;
 use super::password::Method;
 use crate::databases::limited::{Allowance, Limited};
 use crate::databases::tls::Certificates;
@@ -51,8 +53,8 @@ const END_MAX: usize = 8;
 pub(super) enum WireError {
     #[error("{0}")]
     Connection(#[from] io::Error),
-    #[error("{message} (error {code})")]
-    Server { code: u16, message: String },
+    #[error("{0}")]
+    Server(ErrorCode),
     #[error("it wants the password itself, which is told only over TLS: name its authority with `ssl-ca`")]
     WantsPassword,
     #[error("its user logs in by {0}: give the user a plain password")]
@@ -72,7 +74,7 @@ impl WireError {
     }
 
     pub(super) const fn code(&self) -> Option<u16> {
-        if let Self::Server { code, .. } = self { Some(*code) } else { None }
+        if let Self::Server(ErrorCode(code)) = self { Some(*code) } else { None }
     }
 }
 
@@ -335,12 +337,9 @@ impl Session {
         }
         match *packet {
             [ERROR, low, high, ref message @ ..] => {
-                let message = String::from_utf8_lossy(message);
-                // Once the session has begun, a state of five digits comes before the text.
-                let message =
-                    message.strip_prefix('#').and_then(|it| it.get(5..)).unwrap_or(&message).to_owned();
-                let message = message.replace(char::is_control, " ");
-                Err(WireError::Server { code: u16::from_le_bytes([low, high]), message })
+                let code = ErrorCode(u16::from_le_bytes([low, high]));
+                debug!("the server answers {code}: {:?}", String::from_utf8_lossy(message));
+                Err(WireError::Server(code))
             }
             _ => Ok(packet),
         }
@@ -493,10 +492,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_a_server_says_against_it_is_told() {
-        let refused = [&[ERROR, 0x10, 0x04][..], b"#08004Too many connections"].concat();
+    async fn an_error_has_the_number_and_none_of_the_text() {
+        let refused = [&[ERROR, 0x10, 0x04][..], b"#08004secret"].concat();
         let error = open(vec![refused], "x").await.err().unwrap();
-        assert_eq!(error.to_string(), "Too many connections (error 1040)");
+        assert_eq!(error.to_string(), "error 1040, too many connections");
         assert!(error.is_refusal());
 
         for odd in [vec![], vec![10], vec![9; 100], vec![FILE]] {

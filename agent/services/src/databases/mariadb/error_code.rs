@@ -1,0 +1,69 @@
+//! Describes a server's error by its number. The server's own text may quote a password or a row, and what xbeat reports reaches all nodes, the
+//! web page and the wire.
+
+use std::fmt;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct ErrorCode(pub(super) u16);
+
+impl ErrorCode {
+    /// Returns the number of the last error in the output of a client program, such as `ERROR 1062 (23000) at line 7: ...`.
+    pub(super) fn in_output(output: &str) -> Option<Self> {
+        let number = |line: &str| {
+            let rest =
+                line.strip_prefix("ERROR ").or_else(|| Some(line.split_once("-dump: Got error: ")?.1))?;
+            rest.split([' ', ':']).next()?.parse().ok()
+        };
+        output.lines().rev().find_map(number).map(Self)
+    }
+
+    /// Returns what the common errors mean. MariaDB and MySQL share these numbers.
+    const fn meaning(self) -> Option<&'static str> {
+        Some(match self.0 {
+            1021 | 1114 => "the disk is full",
+            1032 => "a row is missing",
+            1040 => "too many connections",
+            1044 | 1142 | 1227 => "a privilege is missing",
+            1045 | 1698 => "access denied",
+            1062 => "duplicate key",
+            1129 => "this host is blocked after too many connection errors",
+            1130 => "no account admits this host",
+            1146 => "a table is missing",
+            1236 | 13114 => "the primary has no binary log that continues the replica's",
+            1356 => "a view refers to a table or column that is missing",
+            1396 => "a user exists already, or is missing",
+            1412 => "a table was altered meanwhile",
+            2002 | 2003 => "cannot connect",
+            2006 | 2013 => "the connection was lost",
+            2026 => "TLS has failed",
+            3159 => "the server demands TLS",
+            _ => return None,
+        })
+    }
+}
+
+impl fmt::Display for ErrorCode {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "error {}", self.0)?;
+        self.meaning().map_or(Ok(()), |meaning| write!(f, ", {meaning}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::ErrorCode;
+
+    #[test]
+    fn the_number_is_found_in_what_client_programs_print() {
+        for (output, expected) in [
+            (
+                "ERROR 1062 (23000) at line 7: Duplicate entry 'x'\nmariadb-dump: Got errno 32 on write",
+                Some(1062),
+            ),
+            ("mariadb-dump: Got error: 1356: \"View 'a.b' references invalid table(s)\"", Some(1356)),
+            ("bash: mariadb-dump: command not found", None),
+        ] {
+            assert_eq!(ErrorCode::in_output(output), expected.map(ErrorCode), "{output}");
+        }
+    }
+}
