@@ -125,9 +125,10 @@ impl Owner {
             Task::Replace { file: path, .. }
             | Task::Touch(path)
             | Task::MakeDirectory(path)
-            | Task::RemoveName(path)
-            | Task::Rename { from: path, .. }
-            | Task::Exchange { one: path, .. } => is_names(path),
+            | Task::RemoveName(path) => is_names(path),
+            Task::Rename { from, to } | Task::Exchange { one: from, other: to } => {
+                is_names(from) && is_names(to)
+            }
             // Those above the data may be missing, too.
             Task::MakeDirectories(path) => {
                 !self.is_me()
@@ -196,7 +197,7 @@ impl Owner {
     /// What is in a directory, by name. Nothing if it cannot be read.
     pub(super) fn entries(&self, directory: &Path) -> io::Result<Vec<PathBuf>> {
         let entries = self.ask::<Vec<Name>>(&Task::Entries(directory.into()))?;
-        Ok(entries.into_iter().map(PathBuf::from).collect())
+        children(directory, entries.into_iter().map(PathBuf::from).collect())
     }
 
     /// Where a link leads. `None` if there is none.
@@ -337,6 +338,15 @@ fn if_there<T>(found: io::Result<T>) -> io::Result<Option<T>> {
     }
 }
 
+/// Checks that a helper has listed only entries of `directory`. Root may rename or remove what it names.
+fn children(directory: &Path, entries: Vec<PathBuf>) -> io::Result<Vec<PathBuf>> {
+    let is_child = |entry: &PathBuf| entry.file_name().is_some() && parent(entry) == directory;
+    if entries.iter().all(is_child) {
+        return Ok(entries);
+    }
+    Err(io::Error::other(format!("the list of {} names a path outside of it", directory.display())))
+}
+
 /// The directory in which a path is.
 fn parent(path: &Path) -> &Path {
     path.parent().unwrap_or(Path::new("/"))
@@ -367,6 +377,34 @@ mod tests {
             let text = error.to_string();
             assert!(text.starts_with(&format!("{} cannot be ", file.display())), "{text}");
             assert!(text.ends_with(" (no such file or directory)"), "{text}");
+        }
+    }
+
+    #[test]
+    fn root_renames_only_between_names_that_it_has_chosen() {
+        let Some(mut owner) = Owner::other("daemon") else { return };
+        let home = tempfile::tempdir().unwrap();
+        fs::set_permissions(home.path(), fs::Permissions::from_mode(0o755)).unwrap();
+        let [told, beside, theirs] = ["data", "data.xbeat-old", "theirs"].map(|name| home.path().join(name));
+        let (stolen, planted) = (theirs.join("stolen"), theirs.join("planted"));
+        fs::create_dir(&theirs).unwrap();
+        std::os::unix::fs::chown(&theirs, Some(owner.user.as_raw()), None).unwrap();
+        fs::write(&told, "root's").unwrap();
+        owner.tell(told.clone());
+        owner.touch(&planted).unwrap();
+
+        assert!(owner.rename(&told, &stolen).is_err(), "root has given its file away");
+        assert!(owner.exchange(&told, &planted).is_err(), "root has taken the user's file");
+        owner.rename(&told, &beside).unwrap();
+        assert_eq!(fs::read_to_string(beside).unwrap(), "root's");
+    }
+
+    #[test]
+    fn a_listing_with_a_path_outside_of_its_directory_is_refused() {
+        let list = |entry: &str| children(Path::new("/data/next"), vec![entry.into()]);
+        assert!(list("/data/next/base").is_ok());
+        for entry in ["/data", "/data/next/..", "/data/next/../../etc/passwd", "/data/next/a/b", "base"] {
+            assert!(list(entry).is_err(), "{entry}");
         }
     }
 
