@@ -152,6 +152,19 @@ fn check_with_services(services: &str) -> (Option<i32>, String) {
     (output.status.code(), said)
 }
 
+/// 0.2.0 ran this check.
+#[test]
+fn an_argument_that_looks_like_shell_syntax_is_only_a_warning() {
+    let (code, said) = check_with_services(
+        "[[group.check]]\ntype = \"exec\"\nrun = [\"/bin/echo\", \"-t\", \"$SYS/broker/uptime\"]\n",
+    );
+    assert_eq!(code, Some(0), "{said}");
+    assert!(
+        said.contains("warning") && said.contains("`$SYS/broker/uptime` reaches the program as it is"),
+        "{said}"
+    );
+}
+
 #[test]
 fn a_machine_that_cannot_send_mail_is_warned_of() {
     let (code, said) = check_with_services("[[notice]]\nmail = \"root\"\n");

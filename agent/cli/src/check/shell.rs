@@ -1,10 +1,11 @@
 //! Commands that people have written as for a shell. No shell reads `run`, so the program would get `&&` and `$HOME` as they are.
+//! A program may want exactly that, as with the MQTT topic `$SYS/broker`, so this is only ever a warning.
 
 use std::path::Path;
 
 use agent_config::passwords::{self, MASKED};
 
-use super::remark::{Remark, mistake};
+use super::remark::{Remark, doubt};
 
 /// Programs that read a language in which these signs mean something: shells, and what gives its arguments to one.
 const INTERPRETERS: &str =
@@ -22,11 +23,11 @@ pub(super) fn of_command(run: &Path, arguments: &[String]) -> Option<Remark> {
     let line = passwords::command_line(run, &arguments.iter().map(quoted).collect::<Vec<_>>());
     let list = ["/bin/sh", "-c", &line];
     let shown = if passwords::is_in(sign) { MASKED } else { sign };
-    let message = format!("`{shown}` means something only to a shell, and no shell reads `run`");
-    Some(mistake("run", message, format!("write run = {list:?}")))
+    let message = format!("`{shown}` reaches the program as it is, since no shell reads `run`");
+    Some(doubt("run", message, format!("if it is meant for a shell, write run = {list:?}")))
 }
 
-/// Whether the word at `place` can only be meant for a shell.
+/// Whether the word at `place` looks as if it were meant for a shell.
 fn is_for_shell(words: &[String], place: usize) -> bool {
     let [before, word, next] =
         [place.wrapping_sub(1), place, place + 1].map(|place| words.get(place).map_or("", String::as_str));
@@ -65,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_only_a_shell_understands_is_a_mistake_and_nothing_else_is() {
+    fn what_looks_like_shell_syntax_is_named_and_nothing_else_is() {
         for (words, sign) in [
             ("/bin/check-a && /bin/check-b", "&&"),
             ("/usr/bin/mysql -e SELECT | grep -q 1", "|"),
@@ -89,12 +90,9 @@ mod tests {
             let found = of_command(Path::new(&run), &words.collect::<Vec<_>>());
             let found = found.map(|it| (String::from(it.problem.what), String::from(it.problem.remedy)));
             let (what, remedy) = found.unwrap_or_default();
-            let expected = if sign.is_empty() { String::new() } else { format!("`{sign}` means") };
+            let expected = if sign.is_empty() { String::new() } else { format!("`{sign}` reaches") };
             assert!(what.starts_with(&expected) && what.is_empty() == sign.is_empty(), "{run}: {what}");
-            assert!(
-                sign.is_empty() || remedy.starts_with("write run = [\"/bin/sh\", \"-c\", \"/"),
-                "{remedy}"
-            );
+            assert!(sign.is_empty() || remedy.contains("write run = [\"/bin/sh\", \"-c\", \"/"), "{remedy}");
         }
     }
 }
