@@ -12,8 +12,8 @@ use agent_config::reader::{self, FILE_MAX, Finding};
 use agent_config::settings::{
     AddressSettings, Autojoin, Cast, GroupSettings, LinkSettings, Medium, PingSettings, SerialLink, Settings,
 };
-use agent_config::text;
 use agent_config::value::show_duration;
+use agent_config::{passwords, text};
 use agent_core::config::{Policy, TieBreak};
 use agent_daemon::handover::{self, reader::READY};
 use agent_daemon::run::obstacles;
@@ -51,6 +51,9 @@ pub(super) struct CheckArgs {
     /// Fail also if this machine lacks something that the file names, as a unit or a disk
     #[arg(long)]
     complete: bool,
+    /// Print only whether the file may contain a password, and should be for root alone: yes or no
+    #[arg(long, conflicts_with_all = ["complete", "loss"])]
+    has_secrets: bool,
     /// Show the false deaths to expect if every link loses this part of the frames [default: one line for 1%]
     #[arg(long, value_name = "PART", value_parser = agent_config::loss::part)]
     loss: Option<f64>,
@@ -124,6 +127,10 @@ fn read_pipe(file: &Path) -> io::Result<Option<String>> {
 fn check_file(config: &Path, args: &CheckArgs) -> Result<Exit, Failure> {
     let file = args.file.as_deref().unwrap_or(config);
     let Source { name, text, settings, warnings } = Source::read(config, file)?;
+    if args.has_secrets {
+        print::out(if passwords::may_be_among(&settings) { "yes\n" } else { "no\n" })?;
+        return Ok(Exit::Done);
+    }
     let is_elsewhere = !args.complete && is_elsewhere(file, &settings);
     let mut lines = describe(&settings);
     lines.extend(units::starters(&settings));

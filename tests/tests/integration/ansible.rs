@@ -18,6 +18,8 @@ use agent_tests::privileged;
 use anyhow::{Context as _, Result, ensure};
 use serde_json::{Value, json};
 
+use crate::repository::{Publisher, URL, WEB_SERVER};
+
 const NAMES: [&str; 4] = ["alpha", "beta", "gamma", "delta"];
 const SERVICE: &str = "10.77.0.100";
 /// How each key in the vault begins.
@@ -37,6 +39,21 @@ const NEXT: &str = "dpkg-deb --raw-extract \"$0\" next
     sed -i 's/^Version: .*/&+next/' next/DEBIAN/control
     dpkg-deb -Zgzip -z1 --build next next.deb >/dev/null
     rm -r next";
+
+/// Reads every file in /etc/xbeat whenever something changes there, and prints what it gets.
+const SNOOPER: &str = "
+import ctypes, glob, os
+libc = ctypes.CDLL(None)
+events = libc.inotify_init()
+libc.inotify_add_watch(events, b'/etc/xbeat', 0x1c6)
+print('watching', flush=True)
+opened = []
+while os.read(events, 65536):
+    for path in glob.glob('/etc/xbeat/*') + glob.glob('/etc/xbeat/.*'):
+        try: opened.append(os.open(path, os.O_RDONLY))
+        except OSError: pass
+    for file in opened: print(os.read(file, 65536).decode(), end='', flush=True)
+";
 
 /// An administrator's machine in the client's place, with an inventory.
 struct Lab {
@@ -260,6 +277,55 @@ fn a_playbook_with_a_vault_goes_back_or_moves_a_group_or_removes_a_node() -> Res
     let gap = client.longest_gap(began).map(|gap| gap.ms());
     println!("the longest gap of three moves was {gap:?} ms");
     a_limit_keeps_the_list_of_nodes(&mut lab)
+}
+
+#[test]
+fn the_role_shows_no_secret_trusts_the_web_server_once_and_survives_a_misspelt_variable() -> Result<()> {
+    if privileged::skip() {
+        return Ok(());
+    }
+    let (mut lab, publisher) = (Lab::new(2)?, Publisher::new()?);
+    publisher.run("cp \"$0\" www", &[&package()?])?;
+    for machine in &lab.machines {
+        publisher.publish(&["old"], machine)?;
+        machine.ask(&["bash", "-ec", WEB_SERVER])?;
+        let snoop = "rm -rf /etc/apt/sources.list /etc/apt/sources.list.d/*; mkdir -p /etc/xbeat
+            systemd-run --unit snooper --uid nobody -p CPUSchedulingPolicy=fifo -p CPUSchedulingPriority=1 /usr/bin/python3 -c \"$0\"";
+        machine.ask(&["sh", "-ec", snoop, SNOOPER])?;
+    }
+    lab.settings["xbeat_package"] = json!("xbeat");
+    lab.settings["xbeat_repository"] = json!(URL);
+    let check = json!({ "type": "http", "url": format!("http://monitor:{SECRET}@127.0.0.1:8000/") });
+    lab.settings["xbeat_groups"]["web"]["check"] = json!([check]);
+    lab.keep_in_vault(&[1])?;
+    let run = lab.play(2, None, &["--diff", "-vvv"])?;
+    ensure!(run.succeeded, "{}", run.said);
+
+    let trusted = "cat /usr/share/keyrings/xbeat.asc /etc/apt/sources.list.d/xbeat.sources";
+    let before = lab.machine("alpha")?.ask(&["sh", "-ec", trusted])?;
+    publisher.publish(&["new"], lab.machine("alpha")?)?;
+    lab.machine("alpha")?.ask(&["sh", "-ec", "echo 'Trusted: yes' >>/srv/www/xbeat.sources"])?;
+    lab.keep_in_vault(&[1, 2])?;
+    lab.succeed(2, None)?;
+    ensure!(
+        lab.machine("alpha")?.ask(&["sh", "-ec", trusted])? == before,
+        "the web server has changed what apt trusts"
+    );
+    for machine in &lab.machines {
+        let seen = machine.ask(&["journalctl", "-q", "-o", "cat", "-u", "snooper"])?;
+        ensure!(
+            seen.contains("watching") && !seen.contains(SECRET),
+            "a user without rights has read: {seen}"
+        );
+    }
+
+    let settings = lab.settings.as_object_mut().context("no settings")?;
+    let groups = settings.remove("xbeat_groups").context("no groups")?;
+    settings.insert("xbeat_group".to_owned(), groups);
+    let run = lab.play(2, None, &[])?;
+    ensure!(!run.succeeded && run.said.contains("`xbeat_groups` is not set"), "{}", run.said);
+    wait_for_group(lab.machine("alpha")?, "the group to be served", |group| group["progress"] == "serving")
+        .map(drop)
 }
 
 /// delta has lost its files, and `--limit` leaves beta out. alpha has left, so the ids are not the places in the inventory.

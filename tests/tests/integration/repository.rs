@@ -11,7 +11,7 @@ use agent_tests::lab::systemd::Systemd;
 use agent_tests::privileged;
 use anyhow::{Context as _, Result, ensure};
 
-const URL: &str = "http://127.0.0.1:8000";
+pub(crate) const URL: &str = "http://127.0.0.1:8000";
 /// Makes the next version of a package.
 const NEXT: &str = "\
 dpkg-deb --raw-extract \"$0\" next
@@ -39,17 +39,17 @@ printf 'Provides: system-release\n%%description\n%%files\n' >>system.spec
 rpmbuild -bb --quiet --define '_topdir /srv/rpm' system.spec
 rpm --install rpm/RPMS/*/*.rpm
 mkdir -p /etc/yum.repos.d"#;
-const WEB_SERVER: &str = "\
+pub(crate) const WEB_SERVER: &str = "\
 systemd-run --quiet python3 -m http.server --bind 127.0.0.1 --directory /srv/www 8000
 until (exec 3<>/dev/tcp/127.0.0.1/8000) 2>/dev/null; do sleep 0.1; done";
 
 /// Where the repository is made, with the keys that sign it.
-struct Publisher {
+pub(crate) struct Publisher {
     scratch: Scratch,
 }
 
 impl Publisher {
-    fn new() -> Result<Self> {
+    pub(crate) fn new() -> Result<Self> {
         let publisher = Self { scratch: Scratch::new()? };
         publisher.run("mkdir -m 700 keys; mkdir www", &[])?;
         for key in ["old", "new"] {
@@ -59,7 +59,7 @@ impl Publisher {
         Ok(publisher)
     }
 
-    fn run(&self, script: &str, arguments: &[&Path]) -> Result<()> {
+    pub(crate) fn run(&self, script: &str, arguments: &[&Path]) -> Result<()> {
         let mut command = Command::new("sh");
         command.args(["-ec", script]).args(arguments).current_dir(self.scratch.root());
         let output = command.env("GNUPGHOME", self.scratch.root().join("keys")).output()?;
@@ -72,7 +72,7 @@ impl Publisher {
     }
 
     /// Signs the repository with these keys, and has a machine give it out.
-    fn publish(&self, keys: &[&str], machine: &Systemd) -> Result<()> {
+    pub(crate) fn publish(&self, keys: &[&str], machine: &Systemd) -> Result<()> {
         let (program, folder) = (std::env::current_exe()?, self.folder());
         let mut programs = program.ancestors().map(|directory| directory.join("xtask"));
         let xtask = programs.find(|xtask| xtask.is_file()).context("there is no xtask: build it")?;

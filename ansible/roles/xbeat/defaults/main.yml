@@ -5,7 +5,8 @@ xbeat_nodes: "{{ groups['xbeat'] }}"
 xbeat_cluster: xbeat
 
 # What the cluster serves: each `[[group]]` of xbeat.toml by its name. `addresses` is short for its resources with an address.
-xbeat_groups: {}
+# It has no default, so that a misspelt name does not remove the groups.
+# xbeat_groups: {}
 
 # Fine for virtual machines. Hardware takes 10ms and 50ms.
 xbeat_timing:

@@ -1,25 +1,4 @@
 ---
-- name: Learn of the repository of apt
-  ansible.builtin.get_url:
-    url: "{{ xbeat_repository }}/{{ item.name }}"
-    dest: "{{ item.folder }}/{{ item.name }}"
-    mode: "0644"
-    # Later keys come with the package.
-    force: "{{ item.name != 'xbeat.asc' }}"
-  loop:
-    - {name: xbeat.asc, folder: /usr/share/keyrings}
-    - {name: xbeat.sources, folder: /etc/apt/sources.list.d}
-  register: xbeat__repository
-  when: xbeat_repository | length > 0 and ansible_facts.pkg_mgr == 'apt'
-
-- name: Learn of the repository of dnf
-  ansible.builtin.get_url:
-    url: "{{ xbeat_repository }}/xbeat.repo"
-    dest: /etc/yum.repos.d/xbeat.repo
-    mode: "0644"
-    force: true
-  when: xbeat_repository | length > 0 and ansible_facts.pkg_mgr in ['dnf', 'dnf5']
-
 - name: Send the package
   ansible.builtin.copy:
     src: "{{ xbeat_package }}"

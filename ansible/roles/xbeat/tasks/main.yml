@@ -14,6 +14,20 @@
 - name: Look at what is there
   ansible.builtin.import_tasks: look.yml
 
+- name: Remove no group by mistake
+  ansible.builtin.assert:
+    that: "'[[group]]' not in xbeat__old_file"
+    fail_msg: >-
+      `xbeat_groups` is not set, so this run would remove every group and its addresses: correct the name of the variable.
+      To remove them all, write `xbeat_groups: {}`.
+    quiet: true
+  any_errors_fatal: true
+  when: xbeat_groups is not defined and inventory_hostname in xbeat__members
+
+- name: Add the repository
+  ansible.builtin.include_tasks: repository.yml
+  when: inventory_hostname in xbeat__members and xbeat_repository | length > 0
+
 - name: Get the package
   ansible.builtin.include_tasks: get.yml
   when: inventory_hostname in xbeat__members

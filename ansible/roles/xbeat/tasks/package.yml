@@ -4,7 +4,7 @@
     deb: "{{ xbeat__package_file if xbeat__is_file else omit }}"
     name: "{{ omit if xbeat__is_file else xbeat_package ~ ('=' ~ xbeat_version ~ '*' if xbeat_version else '') }}"
     update_cache: "{{ omit if xbeat__is_file else true }}"
-    cache_valid_time: "{{ omit if xbeat__is_file or xbeat__repository is changed else 3600 }}"
+    cache_valid_time: "{{ omit if xbeat__is_file else 3600 }}"
     allow_downgrade: true
   register: xbeat__apt
   any_errors_fatal: true

@@ -49,6 +49,15 @@
 - name: Check the files on every node before one is replaced
   any_errors_fatal: true
   block:
+    # `copy` makes a new file readable for all, and only then sets its mode. It keeps the mode of a file that it replaces.
+    - name: Make an empty key file for root alone
+      ansible.builtin.file:
+        path: /etc/xbeat/keys.toml.new
+        state: touch
+        mode: "0600"
+      changed_when: false
+      when: xbeat__keys != xbeat__old_keys
+
     - name: Lay a new key file beside the old one
       ansible.builtin.copy:
         content: "{{ xbeat__keys }}"
@@ -94,3 +103,21 @@
     # An earlier run may have failed before the agent has read them.
     unread: "{{ (xbeat__status.stdout | from_json).process.unread if xbeat__runs else [] }}"
   no_log: true
+
+# The old file is in the diff. A release before 0.4.0 does not answer, so both files count as secret there.
+- name: Ask whether the new and the old configuration may contain a password
+  ansible.builtin.command:
+    cmd: "{{ xbeat__program }} check --has-secrets -"
+    stdin: "{{ item }}"
+  loop: "{{ [xbeat__text, xbeat__old_file] | select | unique }}"
+  register: xbeat__secrets
+  changed_when: false
+  failed_when: false
+  check_mode: false
+  no_log: true
+
+- name: Close the old configuration, whose mode the new one gets
+  ansible.builtin.file:
+    path: /etc/xbeat/xbeat.toml
+    mode: "0600"
+  when: xbeat__old_file | length > 0 and xbeat__diff_has_secret

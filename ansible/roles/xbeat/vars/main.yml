@@ -8,8 +8,14 @@ xbeat__leaving: >-
   | map(attribute='inventory_hostname') | list }}
 xbeat__members: "{{ xbeat_nodes | reject('in', xbeat__leaving) | list }}"
 
-# Whoever knows the URL of a web hook can write to it.
-xbeat__has_secret: "{{ [xbeat_settings.notice | default([])] | flatten | selectattr('url', 'defined') | list | length > 0 }}"
+xbeat__groups: "{{ xbeat_groups | default({}) }}"
+
+# Where the package has the keys that sign the repository.
+xbeat__keyring: /usr/share/keyrings/xbeat.asc
+
+xbeat__secret_answers: "{{ xbeat__secrets.results | map(attribute='stdout', default='') | list }}"
+xbeat__has_secret: "{{ xbeat__secret_answers[0] != 'no' }}"
+xbeat__diff_has_secret: "{{ xbeat__secret_answers | reject('eq', 'no') | list | length > 0 }}"
 
 xbeat__running: "{{ ansible_play_hosts | map('extract', hostvars) | selectattr('xbeat__runs') }}"
 
