@@ -157,9 +157,7 @@ impl Takeover {
                 self.look_at = self.look_at.min(now.after(LOOK_AFTER));
             }
             if self.interfaces_seen != self.queues.interfaces.changes() {
-                self.interfaces_seen = self.queues.interfaces.changes();
-                (self.look_at, self.outlook_at) = (now, now);
-                self.announce_anew();
+                self.follow_interfaces(now);
             }
             if self.outlook_at <= now {
                 self.look_ahead(now);
@@ -323,6 +321,15 @@ impl Takeover {
             self.queues.holdings.announced(address.at.group);
         }
         left
+    }
+
+    /// Catches up with interfaces that have come, gone, or got their carrier back.
+    fn follow_interfaces(&mut self, now: Instant) {
+        self.interfaces_seen = self.queues.interfaces.changes();
+        (self.look_at, self.outlook_at) = (now, now);
+        // An interface loses its routes when it goes down, and takes none until it is up.
+        self.request(&self.held(), ServiceAddress::route);
+        self.announce_anew();
     }
 
     /// Announces the held addresses again where the carrier came back.

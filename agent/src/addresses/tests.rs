@@ -141,6 +141,19 @@ fn clients_are_reached_with_and_without_an_address_of_the_node_in_their_network(
 }
 
 #[test]
+fn clients_are_reached_again_as_soon_as_an_interface_is_back_up() {
+    let Some(mut bed) = Bed::new() else { return test_support::skip("no network namespace") };
+    let reaches =
+        |client: &str| ip(&format!("route get {client}")).is_some_and(|route| route.contains("dev svc0"));
+    ip("link set svc0 down").expect("it goes down");
+    bed.work(Task::Acquire { attempt: 1 });
+    ip("link set svc0 up").expect("it comes up");
+    assert!(!reaches("fd00:9::7"), "the kernel has taken a route while the interface was down");
+    bed.takeover.follow_interfaces(clock::now());
+    assert!(reaches("10.9.0.7") && reaches("fd00:9::7"), "{:?}", ip("-6 route"));
+}
+
+#[test]
 fn the_nodes_own_connections_keep_their_address_in_a_larger_network() {
     let Some(mut bed) = Bed::new() else { return test_support::skip("no network namespace") };
     ip("addr add 10.9.1.1/16 dev svc0").expect("its own address");
