@@ -9,6 +9,7 @@ use agent_kernel::cgroup::{self, Cgroup};
 use agent_kernel::files;
 use agent_kernel::{log, notify};
 use agent_services::executor;
+use nix::sys::signal::SigSet;
 use nix::unistd::setsid;
 
 use crate::print::{Exit, Failure};
@@ -21,6 +22,8 @@ pub(super) fn executor(
     control_socket: Option<PathBuf>,
     hung_after: Duration,
 ) -> Result<Exit, Failure> {
+    // Where there are no cgroups, an agent that starts it passes on its own mask, with which SIGTERM would never end it.
+    SigSet::empty().thread_set_mask().map_err(|errno| Failure::of(&errno))?;
     let settings = settings(path, control_socket)?;
     log::init(&settings.log);
     let is_ready = || {

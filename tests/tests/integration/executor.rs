@@ -1,4 +1,4 @@
-//! An executor on a machine with systemd that hangs, and one whose log and hooks are on dead disks.
+//! An executor on a machine with systemd that hangs, one whose log and hooks are on dead disks, and one that inherits blocked signals.
 
 use agent_tests::lab::TIMEOUT;
 use agent_tests::lab::clock;
@@ -87,4 +87,19 @@ fn dead_disks_do_not_hold_up_the_executor_and_one_that_hangs_is_replaced() -> Re
     wait_for_service(&machine, 3)?;
     ensure!(obstacle()?.is_null(), "status still says that it hangs: {}", said(&machine));
     end_service(&machine, 2)
+}
+
+#[test]
+fn an_executor_that_inherits_blocked_signals_ends_at_sigterm() -> Result<()> {
+    if privileged::skip() {
+        return Ok(());
+    }
+    let machine = Systemd::boot()?;
+    install(&machine, &[ALONE, WEB].concat())?;
+    let start =
+        "systemd-run --unit blocked -p Type=notify -p KillMode=mixed env --block-signal=TERM xbeat executor";
+    machine.ask(&["sh", "-ec", start])?;
+    let status = machine.ask(&["cat", &format!("/proc/{}/status", main_process(&machine, "blocked")?)])?;
+    machine.ask(&["systemctl", "kill", "--kill-whom=main", "blocked"])?;
+    clock::wait_until("its end", || Ok(main_process(&machine, "blocked")? == "0")).context(status)
 }
