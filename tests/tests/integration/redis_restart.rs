@@ -17,6 +17,8 @@ echo 'repl-diskless-sync no' >>/etc/redis/redis.conf
 mount --bind /etc/redis/redis.conf /etc/redis/redis.conf
 mount -o remount,bind,ro /etc/redis/redis.conf";
 const KILL: &str = "systemctl kill -s KILL redis-server";
+const START: &str = "systemctl start redis-server xbeat";
+const RUN: &str = "redis-cli info server | grep run_id";
 /// A server that says nothing is given up before that.
 const GIVEN_UP: Duration = Duration::from_secs(15);
 
@@ -150,15 +152,9 @@ fn restart_without_the_replica(prepare: &str, cut: impl FnOnce(&Machines) -> Res
     cluster.ask(0, "redis-cli client kill type replica")?;
     clock::wait_until("beta to leave the sync set", || Ok(cluster.group(0)?["reserved"] == "alpha"))?;
 
-    let before = cluster.ask(0, "redis-cli info server | grep run_id")?;
+    let old_run = cluster.ask(0, RUN)?;
     cluster.ask(0, KILL)?;
-    clock::wait_until("alpha's new server to lead or to wait", || {
-        let info = cluster.ask(0, "redis-cli info || true")?;
-        let obstacle = cluster.group(0)?["databases"][0]["nodes"][0]["obstacle"].to_string();
-        Ok(info.contains("role:master") && !info.contains(&before)
-            || obstacle.contains("waits for that of beta"))
-    })
-    .with_context(|| cluster.describe())?;
+    wait_for_the_decision(&cluster, &old_run).with_context(|| cluster.describe())?;
     cluster.machines.rejoin()?;
     writer.wait_written().with_context(|| cluster.describe())?;
     let holder = cluster.wait_whole(None)?;
@@ -189,4 +185,74 @@ fn a_restarted_primary_serves_its_snapshot_when_the_other_node_stays_off() -> Re
     cluster.ask(0, &format!("redis-cli save; {KILL}"))?;
     writer.wait_written().with_context(|| cluster.describe())?;
     expect_keys(&cluster, &writer, 0, saved_ns)
+}
+
+/// Both servers have a snapshot, and the replica's is newer. `fault` restarts both, the primary's first.
+fn restart_both(fault: impl FnOnce(&mut Cluster) -> Result<()>) -> Result<()> {
+    if privileged::skip() {
+        return Ok(());
+    }
+    let mut cluster = Cluster::start_after(AT_ONCE)?;
+    cluster.ask(0, "redis-cli save; redis-cli set newer 1")?;
+    clock::wait_until("beta to have the key", || Ok(cluster.keys(1)?.contains("newer")))?;
+    cluster.ask(1, "redis-cli save")?;
+    fault(&mut cluster).with_context(|| cluster.describe())?;
+    let holder = cluster.wait_whole(None)?;
+    ensure!(cluster.keys(holder)?.contains("newer"), "the key is lost: {}", cluster.describe());
+    Ok(())
+}
+
+/// Waits until alpha's restarted server has decided whether to lead.
+fn wait_for_the_decision(cluster: &Cluster, old_run: &str) -> Result<()> {
+    clock::wait_until("alpha's new server to lead or to wait", || {
+        let info = cluster.ask(0, "redis-cli info || true")?;
+        let status = cluster.ask(0, "xbeat status || true")?;
+        Ok(info.contains("role:master") && !info.contains(old_run)
+            || status.contains("waits for that of beta"))
+    })
+}
+
+#[test]
+fn a_restarted_primary_waits_for_the_snapshot_of_a_stopped_replica() -> Result<()> {
+    restart_both(|cluster| {
+        let old_run = cluster.ask(0, RUN)?;
+        cluster.ask(1, "systemctl stop redis-server")?;
+        clock::wait_until("beta to leave the sync set", || Ok(cluster.group(0)?["reserved"] == "alpha"))?;
+        cluster.ask(0, KILL)?;
+        wait_for_the_decision(cluster, &old_run)?;
+        cluster.ask(1, "systemctl start redis-server").map(drop)
+    })
+}
+
+#[test]
+fn a_restarted_primary_waits_for_a_node_that_boots_later() -> Result<()> {
+    restart_both(|cluster| {
+        let old_run = cluster.ask(0, RUN)?;
+        cluster.machines.cut_power(1)?;
+        cluster.machines.cut_power(0)?;
+        cluster.machines.boot(0)?;
+        cluster.ask(0, START)?;
+        wait_for_the_decision(cluster, &old_run)?;
+        cluster.machines.boot(1)?;
+        cluster.ask(1, START).map(drop)
+    })
+}
+
+#[test]
+fn a_restarted_primary_with_a_later_snapshot_does_not_wait_for_a_broken_replica() -> Result<()> {
+    if privileged::skip() {
+        return Ok(());
+    }
+    let cluster = Cluster::start_after(AT_ONCE)?;
+    cluster.ask(1, "systemctl mask --now redis-server")?;
+    clock::wait_until("alpha to be without replicas", || {
+        Ok(cluster.ask(0, "cat /var/lib/redis/xbeat")?.contains("without replicas"))
+    })?;
+    // A snapshot has its time in seconds.
+    clock::pause(Duration::from_secs(1))?;
+    cluster.ask(0, "redis-cli set newer 1; systemctl restart redis-server")?;
+    let writer = Writer::start(&cluster.machines).with_context(|| cluster.describe())?;
+    writer.wait_written().with_context(|| cluster.describe())?;
+    ensure!(cluster.keys(0)?.contains("newer"), "the key is lost: {}", cluster.describe());
+    Ok(())
 }

@@ -9,6 +9,7 @@ use super::owner::Owner;
 
 const FILE: &str = "xbeat";
 const NEWER: &str = "newer than the primary";
+const ALONE: &str = "without replicas since ";
 const HEADING: &str = "# Written by xbeat: these data belong to a group. On a node that follows, those of its primary replace them.\n";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -19,6 +20,8 @@ pub(super) struct Kept {
     pub(super) run: String,
     /// For MariaDB: these data were seen to have transactions that the primary had lost. Once it has used their numbers again, nobody could tell.
     pub(super) is_newer: bool,
+    /// For Redis: since when no replica has received a write of this primary, in seconds since 1970.
+    pub(super) alone_since: Option<u64>,
 }
 
 impl Kept {
@@ -32,8 +35,14 @@ impl Kept {
         let mut lines = text.lines().filter(|line| !line.starts_with('#'));
         let (successors, last_number) = Successors::parse(lines.next().unwrap_or_default());
         let run = lines.next().unwrap_or_default().to_owned();
-        let is_newer = lines.next() == Some(NEWER);
-        Ok(Some(Self { successors, last_number: Successors::last_of_earlier(last_number), run, is_newer }))
+        let remark = lines.next().unwrap_or_default();
+        Ok(Some(Self {
+            successors,
+            last_number: Successors::last_of_earlier(last_number),
+            run,
+            is_newer: remark == NEWER,
+            alone_since: remark.strip_prefix(ALONE).and_then(|seconds| seconds.parse().ok()),
+        }))
     }
 
     /// Writes the note. The main loop must not call this.
@@ -41,6 +50,8 @@ impl Kept {
         let mut text = format!("{HEADING}{}\n{}\n", self.successors.to_text(self.last_number), self.run);
         if self.is_newer {
             text += NEWER;
+        } else if let Some(seconds) = self.alone_since {
+            text += &format!("{ALONE}{seconds}");
         }
         owner.replace(&file(directory), &text, 0o644)
     }
@@ -60,11 +71,14 @@ mod tests {
         let (me, directory) = (Owner::me(), tempfile::tempdir().unwrap());
         assert_eq!(Kept::read(&me, directory.path()).unwrap(), None);
         let successors = Successors { edition: 3, nodes: ["beta".to_owned()].into() };
-        let kept = Kept { successors, last_number: 8, run: "f00".to_owned(), is_newer: true };
+        let kept =
+            Kept { successors, last_number: 8, run: "f00".to_owned(), is_newer: true, alone_since: None };
         kept.write(&me, directory.path()).unwrap();
         let read = Kept::read(&me, directory.path()).unwrap().unwrap();
         assert!(read.last_number > 8, "{read:?}");
         assert_eq!((read.successors, read.run, read.is_newer), (kept.successors, kept.run, true));
+        Kept { alone_since: Some(7), ..Kept::default() }.write(&me, directory.path()).unwrap();
+        assert_eq!(Kept::read(&me, directory.path()).unwrap().unwrap().alone_since, Some(7));
     }
 
     #[test]

@@ -24,6 +24,8 @@ use crate::tools::blocking;
 const NEIGHBOUR: Duration = Duration::from_secs(1);
 /// For so long after a replica last followed, its dead node may be merely cut off, and a restarted primary waits for it.
 const CUT_OFF: Duration = Duration::from_secs(15);
+/// For so long after the executor's start, a dead node may still be booting from the same power failure.
+const BOOT: Duration = Duration::from_secs(60);
 
 /// How the data of a restarted server compare with those of the other nodes.
 enum Comparison {
@@ -100,13 +102,13 @@ impl Keeper {
             return Comparison::Newest;
         };
         let may_be_behind = own.is_some_and(|own| !restarted::has_own_log(own));
-        let was_just_followed = self.followed_at.is_some_and(|at| clock::now() < at.after(CUT_OFF));
+        let awaits_dead_until = self.followed_at.map_or(self.started_at.after(BOOT), |at| at.after(CUT_OFF));
         let mut pending = None;
         let mut newer = Vec::new();
         for node in here.wishes.others() {
             let is_successor = kept.successors.include(node);
             let is_pending = if here.is_dead(node) {
-                was_just_followed
+                clock::now() < awaits_dead_until
             } else {
                 match ask(here, node).await {
                     Ok(info) if info.is_loading => true,
@@ -123,8 +125,8 @@ impl Keeper {
                     Err(error) if is_successor && is_refusal(&error) => {
                         return Comparison::Outdated(node.clone());
                     }
-                    // Only a closed port shows that there is no server.
-                    Err(error) => !error.is_connection_refusal(),
+                    // A server that is stopped, or has not started yet, may have a newer snapshot.
+                    Err(_) => true,
                 }
             };
             if is_pending && may_be_behind {
@@ -136,6 +138,23 @@ impl Keeper {
             (_, Some(node)) => Comparison::Pending(node.clone()),
             (None, None) => Comparison::Newest,
         }
+    }
+
+    /// Returns whether the snapshot that the server has loaded is newer than all that any replica has received.
+    ///
+    /// Offsets cannot tell that: an hour after its last replica, a primary frees its backlog and saves no offset.
+    async fn has_latest_snapshot(&mut self, here: &Here) -> Result<bool, String> {
+        let Some(kept) = self.kept.clone().filter(|kept| kept.alone_since.is_some()) else {
+            return Ok(false);
+        };
+        let (owner, file) = (here.conf.owner.clone(), here.conf.directory.join(&here.conf.snapshot));
+        let header = blocking::run(move || owner.read_part(&file, 0, restarted::RDB_HEADER)).await;
+        if header.ok().and_then(|header| restarted::snapshot_time(&header)) > kept.alone_since {
+            return Ok(true);
+        }
+        // The server may save the old data again, with a new time.
+        self.note(here, Kept { alone_since: None, ..kept }).await?;
+        Ok(false)
     }
 
     /// The replica that would lose its data if the server here started. Unless its file says something else, that server takes itself for
@@ -208,7 +227,8 @@ impl Keeper {
         if info.copied.is_some() || info.is_loading {
             return Ok(SOON);
         }
-        if self.kept.as_ref().is_some_and(|kept| kept.run != info.run) {
+        let is_restarted = self.kept.as_ref().is_some_and(|kept| kept.run != info.run);
+        if is_restarted && !(info.has_data && self.has_latest_snapshot(here).await?) {
             match self.compare(here, Some(info)).await {
                 Comparison::Newest => {}
                 Comparison::Outdated(node) => return self.give_way(here, node).await,
@@ -225,20 +245,20 @@ impl Keeper {
         let mut last_number = self.kept.as_ref().map_or(0, |kept| kept.last_number);
         let successors = Successors::next(BTreeSet::new(), &mut last_number, here.written());
         self.primary = None;
-        self.note(here, Kept { successors, last_number, run: info.run.clone(), is_newer: false }).await?;
+        self.note(here, Kept { successors, last_number, run: info.run.clone(), ..Kept::default() }).await?;
         Ok(Duration::ZERO)
     }
 
     /// Stores who may take over.
     async fn keep(&mut self, here: &Here, info: &Info) -> Result<Duration, String> {
-        let run = info.run.clone();
-        let kept = match &self.primary {
-            Some(it) => {
-                Kept { successors: it.successors().clone(), last_number: it.last(), run, is_newer: false }
-            }
-            // If there is no note yet, these data become those of the group.
-            None => Kept { run, ..self.kept.clone().unwrap_or_default() },
-        };
+        // If there is no note yet, these data become those of the group.
+        let mut kept = Kept { run: info.run.clone(), ..self.kept.clone().unwrap_or_default() };
+        if let Some(primary) = &self.primary {
+            (kept.successors, kept.last_number) = (primary.successors().clone(), primary.last());
+        }
+        let has_replica = here.wishes.others().any(|node| here.follower(node, info).is_some());
+        let now = Duration::from_nanos(clock::wall_ns()).as_secs();
+        kept.alone_since = if has_replica { None } else { kept.alone_since.or(Some(now)) };
         self.note(here, kept).await?;
         let is_busy = self.primary.as_ref().is_none_or(|primary| primary.is_busy(&BTreeSet::new()));
         Ok(if is_busy { SOON } else { PAUSE })
@@ -315,6 +335,8 @@ impl Keeper {
         if has_all {
             kept.run.clone_from(&info.run);
         }
+        // Another node has written since.
+        kept.alone_since.take_if(|_| address.is_some());
         self.note(here, kept).await?;
         Ok(if has_all { PAUSE } else { SOON })
     }

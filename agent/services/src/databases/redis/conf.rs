@@ -33,6 +33,8 @@ pub struct Conf {
     pub is_protected: bool,
     /// The data directory.
     pub directory: PathBuf,
+    /// The name of the snapshot in it.
+    pub(super) snapshot: String,
     /// What in the file makes the server useless for a group.
     pub unfit: Option<&'static str>,
     /// The address of the primary that the server follows after its start.
@@ -56,6 +58,7 @@ impl Conf {
         let mut conf = Self {
             port: PORT,
             password: None,
+            snapshot: "dump.rdb".to_owned(),
             addresses: Vec::new(),
             bound_in: file.to_owned(),
             is_protected: true,
@@ -116,6 +119,7 @@ impl Conf {
                 "protected-mode" => self.is_protected = value != "no",
                 "replicaof" | "slaveof" => self.source = source(values),
                 "dir" if value.starts_with('/') => self.directory = value.into(),
+                "dbfilename" => value.clone_into(&mut self.snapshot),
                 "bind" => (self.addresses, self.bound_in) = (listens_at(values), file.to_owned()),
                 "cluster-enabled" if value == "yes" => {
                     self.unfit = Some(
@@ -292,6 +296,7 @@ mod tests {
         assert_eq!(
             conf,
             Conf {
+                snapshot: "dump.rdb".to_owned(),
                 port: 7000,
                 password: Some("two words".to_owned()),
                 addresses: vec![address("10.0.0.1"), address("::1")],

@@ -63,6 +63,7 @@ pub(crate) struct Keeper {
     primary: Option<copies::Primary>,
     /// The successors of a primary that became a replica, until another node has the group.
     last_successors: Successors,
+    started_at: Instant,
     /// When a replica last followed the server here.
     followed_at: Option<Instant>,
     /// The node whose server has not answered the last comparison after a restart.
@@ -108,6 +109,7 @@ impl Keeper {
             kept: None,
             primary: None,
             last_successors: Successors::default(),
+            started_at: clock::now(),
             followed_at: None,
             awaited: None,
             halted: None,
