@@ -335,7 +335,7 @@ pub(crate) static SUITES: &[Suite] = &[
             "agent/services/src/databases/",
             "agent/core/src/copies/",
         ],
-        seconds: 145,
+        seconds: 155,
     },
     Suite {
         name: "postgresql",
@@ -369,7 +369,7 @@ pub(crate) static SUITES: &[Suite] = &[
             "agent/services/src/databases/",
             "agent/core/src/copies/",
         ],
-        seconds: 135,
+        seconds: 160,
     },
     Suite {
         name: "redis",
@@ -382,7 +382,7 @@ pub(crate) static SUITES: &[Suite] = &[
             "agent/services/src/databases/",
             "agent/core/src/copies/",
         ],
-        seconds: 40,
+        seconds: 95,
     },
     Suite {
         name: "database-upgrade",
@@ -436,7 +436,7 @@ pub(crate) static SUITES: &[Suite] = &[
         work: Tests(Percent(70), &["integration::ansible"]),
         needs: &[Root, Installed(NetTools), Installed(Ansible), Installed(Services), Package],
         guards: &["ansible/"],
-        seconds: 360,
+        seconds: 440,
     },
     Suite {
         name: "mysql",
@@ -445,7 +445,7 @@ pub(crate) static SUITES: &[Suite] = &[
         work: Tests(Percent(70), &["integration::mariadb::mysql", "integration::mariadb_people::mysql"]),
         needs: &[Root, Installed(NetTools), Installed(Mysql), Agent],
         guards: &["agent/services/src/databases/mariadb/", "docs/mysql.md"],
-        seconds: 230,
+        seconds: 250,
     },
     Suite {
         name: "tie-breaks",
