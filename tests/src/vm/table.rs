@@ -238,7 +238,7 @@ mod tests {
         absent.skip_the_rest("no network");
         let table = Table::new(vec![old, absent]);
         let summary = table.summary;
-        assert_eq!(summary.to_string(), "kernels 1, checks 1 passed, 1 failed, 30 skipped");
+        assert_eq!(summary.to_string(), "kernels 1, checks 1 passed, 1 failed, 32 skipped");
         assert!(!summary.is_good());
         assert!(!Table::new(vec![Row::new("6.1")]).summary.is_good(), "nothing ran");
         let text = table.markdown();
