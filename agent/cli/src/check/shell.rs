@@ -27,7 +27,7 @@ pub(super) fn of_command(run: &Path, arguments: &[String]) -> Option<Remark> {
     Some(doubt("run", message, format!("if it is meant for a shell, write run = {list:?}")))
 }
 
-/// Whether the word at `place` looks as if it were meant for a shell.
+/// Returns whether the word at `place` looks like shell syntax.
 fn is_for_shell(words: &[String], place: usize) -> bool {
     let [before, word, next] =
         [place.wrapping_sub(1), place, place + 1].map(|place| words.get(place).map_or("", String::as_str));

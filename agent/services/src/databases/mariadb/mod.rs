@@ -499,7 +499,7 @@ impl Here {
         self.facts.as_ref().is_some_and(Facts::gets_data)
     }
 
-    /// Whether the server is set up to follow the other node, whether or not it does.
+    /// Returns whether the other node is configured as the server's source, connected or not.
     fn has_followed(&self, facts: &Facts) -> bool {
         let (Some(follows), Some(addresses)) = (&facts.follows, self.wishes.settings.addresses()) else {
             return false;

@@ -18,7 +18,7 @@ use super::words::literal;
 use crate::databases::owner::Owner;
 use crate::tools::blocking;
 
-/// How long the applier may take to stop, or the server to list the next event.
+/// Timeout for stopping the applier, and for listing the next event.
 const STEP_LIMIT: Duration = Duration::from_secs(90);
 /// The largest `max_allowed_packet`. The server lists no event that is larger than this setting of the session.
 const PACKET_MAX: u64 = 1 << 30;

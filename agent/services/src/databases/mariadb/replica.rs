@@ -31,7 +31,7 @@ pub(super) struct ReplicaNotes {
     replay: Option<Replay>,
 }
 
-/// What was found in the relay log of a MariaDB. It holds until the server restarts or receives again.
+/// Result of scanning a MariaDB relay log. It is valid until the server restarts or receives again.
 #[derive(Debug)]
 struct Replay {
     process: Option<Pid>,

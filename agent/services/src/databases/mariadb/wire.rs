@@ -28,7 +28,7 @@ const ABILITIES: u32 = 0x1 | 0x200 | 0x2000 | 0x8000 | 0x8_0000;
 const TLS: u32 = 0x800;
 /// The longest packet that this client takes, in bytes.
 const PACKET_MAX: u32 = 1 << 24;
-/// How many bytes of each row [`Session::scan`] keeps.
+/// Number of bytes that [`Session::scan`] keeps of each row.
 const SCANNED_MAX: u32 = 1024;
 /// `utf8mb4`.
 const TEXT: u8 = 45;

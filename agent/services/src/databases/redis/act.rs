@@ -20,14 +20,14 @@ use crate::databases::kept::Kept;
 use crate::sequence::{Action, Halted, Outcome};
 use crate::tools::blocking;
 
-/// How long to wait for an answer from the server of another node.
+/// Timeout for a reply from another node's server.
 const NEIGHBOUR: Duration = Duration::from_secs(1);
-/// For so long after a replica last followed, its dead node may be merely cut off, and a restarted primary waits for it.
+/// Grace period after a replica was last connected: its node may only be partitioned, so a restarted primary waits for it.
 const CUT_OFF: Duration = Duration::from_secs(15);
-/// For so long after the executor's start, a dead node may still be booting from the same power failure.
+/// Grace period after the executor's start: a node that is down may still be booting after the same power failure.
 const BOOT: Duration = Duration::from_secs(60);
 
-/// How the data of a restarted server compare with those of the other nodes.
+/// Result of comparing a restarted server's data with those of the other nodes.
 enum Comparison {
     Newest,
     /// This node has newer data. Of several, it is one from the sync set, or else the one with the most writes.

@@ -2,14 +2,14 @@
 
 use super::server::Info;
 
-/// How many bytes of an RDB file contain its auxiliary field `ctime`.
+/// Length of the RDB file prefix that contains the auxiliary field `ctime`.
 pub(super) const RDB_HEADER: u64 = 256;
 /// `RDB_OPCODE_AUX` and the length-prefixed key.
 const RDB_CTIME: &[u8] = b"\xfa\x05ctime";
 /// `RDB_ENCVAL` with `RDB_ENC_INT32`. Later than 2038, the value is a decimal string.
 const RDB_INT32: u8 = 0xc2;
 
-/// What is known about the server of another node.
+/// Observed state of another node's server.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Peer<'a> {
     pub(super) info: &'a Info,
