@@ -32,13 +32,13 @@ const LAYERS: &[(&str, &[&str])] = &[
             "event request verdict",
             "status",
             "clients moves notices services silences voters",
-            "drill problem time version words",
+            "drill version words",
+            "executor",
+            "problem",
+            "sentence time",
         ],
     ),
-    (
-        "agent/services/src",
-        &["executor", "beside fencing group", "databases", "kinds protocol", "sequence tools"],
-    ),
+    ("agent/services/src", &["executor", "beside fencing group", "databases", "kinds", "sequence tools"]),
     ("agent/kernel/src", &["connections", "xdp", "net", "netlink"]),
     (
         "agent/config/src",
@@ -50,7 +50,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "hosts",
             "addresses alike loss",
             "settings",
-            "files machine sentence text value",
+            "files machine shell text value",
         ],
     ),
     (

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use agent_services::protocol::Commits;
+use crate::executor::protocol::Commits;
 use serde::{Deserialize, Serialize};
 
 use crate::time::{millis, span};

@@ -1,11 +1,11 @@
 //! Events as `xbeat events --json` prints them, one object a line, and as text for the log and for people. Programs read
 //! them, so they only grow. The services thread tells its own; the control thread makes the others from notes.
 
+use crate::executor::protocol::Commits;
+use crate::executor::service::Phase;
 use agent_common::NodeId;
 use agent_core::{GateBy, GroupState, Instant, LinkState, PeerState, ServicesState};
 use agent_kernel::clock;
-use agent_services::protocol::Commits;
-use agent_services::sequence::Phase;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 

@@ -5,10 +5,12 @@ pub mod clients;
 pub mod databases;
 pub mod drill;
 pub mod event;
+pub mod executor;
 pub mod moves;
 pub mod notices;
 pub mod problem;
 pub mod request;
+pub mod sentence;
 pub mod services;
 pub mod silences;
 pub mod status;
@@ -18,9 +20,6 @@ pub mod verdict;
 pub mod version;
 pub mod voters;
 pub mod words;
-
-/// All layers write sentences.
-pub use agent_config::sentence;
 
 /// What people and programs read as the version: `0.2.0 (5e75c87c1a)`. A debug build names no commit.
 pub const VERSION: &str = env!("XBEAT_VERSION");

@@ -1,7 +1,5 @@
 //! What is wrong, and what to do about it. Lower layers have findings of their own, which know more; what people see of them is a [`Problem`].
 
-use agent_services::tools::obstacle::Obstacle;
-
 use crate::sentence::{Command, Sentence};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,12 +37,6 @@ impl From<Problem> for Sentence {
             Some(_) => ": ",
         };
         what + joint + remedy
-    }
-}
-
-impl From<Obstacle> for Problem {
-    fn from(Obstacle { what, remedy }: Obstacle) -> Self {
-        Self::new(what, remedy)
     }
 }
 

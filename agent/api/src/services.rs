@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use crate::executor::protocol::HowOff;
+use crate::executor::service::Phase;
 use agent_core::ServicesState;
-use agent_services::protocol::HowOff;
-use agent_services::sequence::Phase;
 use serde::{Deserialize, Serialize};
 
 use crate::sentence::Sentence;

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use crate::executor::protocol::Commits;
+use crate::executor::service::Phase;
 use agent_core::{GateBy, GroupState, LinkState, PeerState, ServicesState};
-use agent_services::protocol::Commits;
-use agent_services::sequence::Phase;
 
 use crate::clients::not_back;
 use crate::event::{AgentEvent, Event, EventKind};

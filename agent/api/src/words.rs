@@ -3,12 +3,12 @@
 use std::fmt;
 use std::ops::Deref;
 
+use crate::executor::protocol::{Commits, HowOff, ReplicationRole};
+use crate::executor::service::Phase;
 use agent_common::{Cause, Progress};
 use agent_core::config::GateKind;
 use agent_core::{GateBy, GroupState, LinkState, PeerState, Reason, ServicesState};
 use agent_kernel::sched::Granted;
-use agent_services::protocol::{Commits, HowOff, ReplicationRole};
-use agent_services::sequence::Phase;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// What programs and people know by a word.

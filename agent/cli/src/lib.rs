@@ -9,9 +9,9 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use agent_api::executor::service::ACCEPT_TIMEOUT;
 use agent_api::request::Request;
 use agent_services::databases;
-use agent_services::group::backlog;
 use clap::{Args, CommandFactory as _, Parser, Subcommand};
 
 use crate::client::EventsArgs;
@@ -86,7 +86,7 @@ enum Command {
         #[arg(long)]
         background: bool,
         /// For tests: so many seconds clients wait in vain before their service counts as hung
-        #[arg(long, value_name = "S", default_value_t = backlog::LIMIT.as_secs(), hide = true)]
+        #[arg(long, value_name = "S", default_value_t = ACCEPT_TIMEOUT.as_secs(), hide = true)]
         hung_after: u64,
     },
     /// Work on a database's files as its user; the executor starts this

@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
 use agent_api::event::Event;
+use agent_api::executor::protocol::{Configuration, ReplicationRole, Report, Request};
 use agent_api::request::{Answer, Request as ControlRequest};
 use agent_api::status::Status;
 use agent_common::wire::{Names, TAG_LEN, decode, sign};
@@ -27,7 +28,6 @@ use agent_daemon::connections::message::{self, derived};
 use agent_daemon::handover::basis::Basis;
 use agent_daemon::handover::changes::refused;
 use agent_daemon::handover::{Handover, accept, generation};
-use agent_services::protocol::{Configuration, ReplicationRole, Report, Request};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::Serialize;

@@ -16,7 +16,7 @@ use zeroize::{Zeroize as _, Zeroizing};
 use crate::reader::report::{Finding, Findings};
 use crate::reader::section::Section;
 use crate::reader::syntax;
-use crate::sentence::shell_word;
+use crate::shell::shell_word;
 use crate::{files, text};
 
 pub mod generate;

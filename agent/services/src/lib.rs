@@ -7,7 +7,6 @@
 //! kinds        the other kinds of services: systemd units, agents, file systems, DRBD
 //! fencing      switches other nodes off, and asks the etcd for the third vote
 //! beside       programs that are no services: hooks, what runs beside the agent, sendmail
-//! protocol     the messages between daemon and executor
 //! sequence     decides which service is started or stopped next
 //! tools        programs, work that may hang, and words for errors
 //! ```
@@ -18,6 +17,5 @@ pub mod executor;
 pub mod fencing;
 pub mod group;
 pub mod kinds;
-pub mod protocol;
 pub mod sequence;
 pub mod tools;

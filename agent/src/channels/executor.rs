@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
+use agent_api::executor::protocol::{FenceReport, GroupReport, ProgramReport, RegisterReport};
 use agent_api::sentence::{Command, Sentence};
 use agent_api::words::State as _;
 use agent_common::ids::{MAX_GROUPS, MAX_NODES};
 use agent_common::{GroupId, NodeId, NodeSet, Progress};
 use agent_core::{Instant, PeerState, ServicesOrder, ServicesReport, ServicesState, Snapshot};
 use agent_kernel::bell::Bell;
-use agent_services::protocol::{FenceReport, GroupReport, ProgramReport, RegisterReport};
 
 /// Between the realtime thread and the services thread. Neither waits for the other.
 pub struct ExecutorBoard {

@@ -2,6 +2,7 @@
 //! takes from the group: whoever serves it is the primary.
 
 use agent_api::databases::{DataStatus, DatabaseStatus};
+use agent_api::executor::protocol::{Commits, Follower, Lag, Replication, ReplicationRole, Transactions};
 use agent_api::status::{GroupStatus, Status};
 use agent_api::words::{
     DataState,
@@ -12,7 +13,6 @@ use agent_config::services::{ServiceKind, ServiceSettings};
 use agent_config::settings::GroupSettings;
 use agent_core::GroupView;
 use agent_core::PeerState::{Late, Up};
-use agent_services::protocol::{Commits, Follower, Lag, Replication, ReplicationRole, Transactions};
 
 use crate::control::inputs::StatusInputs;
 

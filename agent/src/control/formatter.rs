@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use agent_api::event::{AgentEvent, EventKind};
+use agent_api::executor::protocol::Commits;
 use agent_api::problem::Problem;
 use agent_api::sentence::Sentence;
 use agent_api::time::whole;
@@ -19,7 +20,6 @@ use agent_core::{
     AddressRef, Change, Differences, Failure, GateBy, GroupState, LeaseReason, LinkState, PeerState,
     Transition,
 };
-use agent_services::protocol::Commits;
 
 use crate::channels::clients::CONNECTIONS_MAX;
 use crate::channels::notes::{AddressGuard, ConnectionNews, InterfaceView, LineChange, Note, Sighting};

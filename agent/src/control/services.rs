@@ -2,6 +2,13 @@
 
 use std::time::Duration;
 
+use agent_api::executor::protocol::{
+    CheckReport, DeviceReport, Failure, FenceReport, GroupReport, HowOff, LeftOff, ProgramReport,
+    ServiceReport,
+};
+use agent_api::executor::service::{
+    ACCEPT_TIMEOUT, FAILOVER_DELAY, Halt, Interference, Phase, RESTART_GRACE, UPGRADE_GRACE,
+};
 use agent_api::sentence::{Command, Sentence};
 use agent_api::services::{
     CheckStatus, DeviceStatus, EtcdStatus, ExecutorStatus, FenceStatus, HookStatus, LastFailure,
@@ -14,13 +21,6 @@ use agent_config::services::{ServiceKind, ServiceSettings, is_database};
 use agent_config::settings::{GroupSettings, Settings};
 use agent_config::value::show_duration;
 use agent_core::{Instant, NodeView, PeerState, ServicesState};
-use agent_services::group::backlog;
-use agent_services::group::patience::PATIENCE;
-use agent_services::protocol::{
-    CheckReport, DeviceReport, Failure, FenceReport, GroupReport, HowOff, LeftOff, ProgramReport,
-    ServiceReport,
-};
-use agent_services::sequence::{HALT, Halt, Interference, Phase, UPGRADE};
 
 use crate::channels::executor::{ExecutorView, advice};
 
@@ -190,9 +190,9 @@ fn question(group: &GroupSettings, service: &ServiceSettings, shares: Option<&st
 
 /// What somebody else has done to a service, and what follows. `can_move`: whether another node could run the group's services at once.
 fn note(interference: Interference, service: &ServiceSettings, can_move: bool) -> Sentence {
-    let (wait, longest) = (show_duration(HALT), show_duration(UPGRADE));
+    let (wait, longest) = (show_duration(RESTART_GRACE), show_duration(UPGRADE_GRACE));
     let moves = if can_move {
-        format!(". After {}, a node that is ready takes the group", show_duration(PATIENCE))
+        format!(". After {}, a node that is ready takes the group", show_duration(FAILOVER_DELAY))
     } else {
         String::new()
     };
@@ -221,7 +221,7 @@ fn neglect(address: &str) -> String {
     format!(
         "clients at {address} have waited for more than {}, and nobody takes their connections. xbeat does not restart it, since it is at \
          work, or waits for others: its log may say for whom",
-        show_duration(backlog::LIMIT)
+        show_duration(ACCEPT_TIMEOUT)
     )
 }
 

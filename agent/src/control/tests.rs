@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 
 use agent_api::event::EventKind;
+use agent_api::executor::protocol::{Commits, Replication, ReplicationRole};
 use agent_api::words::AddressChange;
 use agent_common::maps::{COUNTERS, Counter, Direction, Refused};
 use agent_common::{GroupId, NodeId, Reject};
@@ -18,7 +19,6 @@ use agent_core::{AddressRef, GroupState, GroupView, Instant};
 use agent_kernel::bell::Bell;
 use agent_kernel::clock;
 use agent_kernel::xdp::counters::KernelView;
-use agent_services::protocol::{Commits, Replication, ReplicationRole};
 
 use super::*;
 use crate::channels::queue::queue;

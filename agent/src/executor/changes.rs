@@ -1,12 +1,12 @@
 //! What is new in a report, as events.
 
 use agent_api::event::EventKind;
-use agent_api::words::{CheckState, ConnectionState, DataState, Fencing, ProgramState, Word::Known};
-use agent_core::ServicesState;
-use agent_services::protocol::{
+use agent_api::executor::protocol::{
     CheckReport, Failure, FenceReport, Follower, GroupReport, ProgramReport, RegisterReport, ReplicationRole,
     ServiceReport,
 };
+use agent_api::words::{CheckState, ConnectionState, DataState, Fencing, ProgramState, Word::Known};
+use agent_core::ServicesState;
 
 use crate::channels::executor::advice;
 

@@ -2,9 +2,9 @@
 
 use std::path::Path;
 
+use agent_api::executor::protocol::{Configuration, PROTOCOL};
 use agent_config::services::{OnNodes, ProgramSettings};
 use agent_config::settings::Settings;
-use agent_services::protocol::{Configuration, PROTOCOL};
 
 use crate::handover::process::{Invocation, program};
 

@@ -3,10 +3,10 @@
 use std::thread::park_timeout;
 use std::time::Duration;
 
+use agent_api::executor::protocol::Request;
+use agent_api::executor::state_file;
 use agent_config::settings::Settings;
 use agent_kernel::clock;
-use agent_services::executor;
-use agent_services::protocol::Request;
 
 use super::configuration::configuration;
 use super::connection::Connection;
@@ -23,7 +23,7 @@ pub(super) fn stop(settings: &Settings, mut starter: Option<Starter>, is_fresh: 
     let mut executor: Option<Connection> = None;
     let (mut heard_at, mut said_at) = (clock::now(), None);
     loop {
-        let mut earlier = executor::groups(&socket);
+        let mut earlier = state_file::groups(&socket);
         earlier.retain(|group, _| !configuration.groups.contains_key(group));
         let must_wait = is_fresh && earlier.values().any(|is_exclusive| *is_exclusive);
         if earlier.is_empty() {

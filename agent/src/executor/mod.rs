@@ -22,6 +22,9 @@ use std::thread::{Builder, JoinHandle};
 use std::time::Duration;
 
 use agent_api::event::EventKind;
+use agent_api::executor::protocol::{
+    self, Configuration, Failure, FenceReport, GroupReport, Report, Request,
+};
 use agent_api::sentence::{Command, Sentence};
 use agent_api::words::{ConnectionState, Word::Known};
 use agent_common::{GroupId, NodeId};
@@ -31,7 +34,6 @@ use agent_core::config::Start;
 use agent_core::{Instant, ServicesOrder, ServicesReport, ServicesState};
 use agent_kernel::bell::Bell;
 use agent_kernel::clock;
-use agent_services::protocol::{self, Configuration, Failure, FenceReport, GroupReport, Report, Request};
 
 use crate::channels::commands::Purpose;
 use crate::channels::executor::{ExecutorBoard, ExecutorRequest, ExecutorView, Surroundings};

@@ -3,9 +3,9 @@
 
 use std::path::PathBuf;
 
+use agent_api::executor::protocol::GroupReport;
+use agent_api::executor::service::Phase;
 use agent_kernel::cgroup::Cgroup;
-use agent_services::protocol::GroupReport;
-use agent_services::sequence::Phase;
 
 #[derive(Default)]
 pub(super) struct Processes {

@@ -6,13 +6,13 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::net::{UnixListener, UnixStream};
 
 use agent_api::event::Event;
+use agent_api::executor::protocol::{
+    CheckReport, Commits, Follower, Lag, ProgramReport, Replication, ReplicationRole, ServiceReport,
+};
+use agent_api::executor::service::Phase;
 use agent_common::NodeSet;
 use agent_config::services::{CheckMode, CheckSettings, GroupServices, OnNodes, Probe, ProgramSettings};
 use agent_core::{GroupView, NodeView, PeerState, Snapshot};
-use agent_services::protocol::{
-    CheckReport, Commits, Follower, Lag, ProgramReport, Replication, ReplicationRole, ServiceReport,
-};
-use agent_services::sequence::Phase;
 
 use super::*;
 use crate::channels::executor::REQUESTS;

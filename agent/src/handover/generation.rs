@@ -10,8 +10,8 @@ use std::path::{Path, PathBuf};
 
 use agent_config::files;
 use agent_config::hosts::replace_file;
-use agent_config::sentence::shell_word;
 use agent_config::settings::{Generation, RuntimeSettings};
+use agent_config::shell::shell_word;
 use nix::errno::Errno;
 use thiserror::Error;
 

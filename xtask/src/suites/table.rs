@@ -390,11 +390,7 @@ pub(crate) static SUITES: &[Suite] = &[
         tier: Tier::Ci,
         work: Tests(Percent(70), &["integration::redis_upgrade", "integration::release_databases"]),
         needs: &[Root, Installed(NetTools), Installed(Databases), Agent, LastRelease],
-        guards: &[
-            "agent/services/src/protocol.rs",
-            "agent/src/handover/",
-            "agent/services/src/databases/kept.rs",
-        ],
+        guards: &["agent/api/src/executor/", "agent/src/handover/", "agent/services/src/databases/kept.rs"],
         seconds: 55,
     },
     Suite {

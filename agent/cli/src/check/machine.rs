@@ -8,12 +8,12 @@ use agent_config::import::program_for;
 use agent_config::reader::place::{self, Step};
 use agent_config::reader::{Finding, advice};
 use agent_config::secrets;
-use agent_config::sentence::shell_word;
 use agent_config::services::{
     FenceSettings, Filesystem, OcfAgent, Probe, Receiver, ServiceKind, ServiceSettings, ServiceTimes,
     is_database,
 };
 use agent_config::settings::Settings;
+use agent_config::shell::shell_word;
 use agent_config::value::show_duration;
 use agent_services::beside::delivery;
 use agent_services::databases::installed_redis;

@@ -2,9 +2,9 @@
 
 use std::io;
 
-use agent_config::sentence::shell_word;
 use agent_config::services::ServiceKind;
 use agent_config::settings::Settings;
+use agent_config::shell::shell_word;
 use agent_services::kinds::systemd;
 use agent_services::tools::obstacle::Obstacle;
 use agent_services::tools::program;

@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 use std::time::Duration;
 
 use agent_api::databases::DatabaseStatus;
+use agent_api::executor::protocol::Commits;
 use agent_api::moves::Move;
 use agent_api::services::{LastFailure, ServiceStatus, ServicesStatus};
 use agent_api::status::{GateDrops, GroupStatus, LinkStatus, NodeStatus, Status, TargetStatus};
@@ -17,7 +18,6 @@ use agent_common::{Progress, Reject};
 use agent_core::config::GateKind;
 use agent_core::{PeerState, Reason};
 use agent_kernel::sched::Granted;
-use agent_services::protocol::Commits;
 
 /// How long a failure is shown that a restart has mended.
 pub(crate) const RECENT: Duration = Duration::from_secs(3600);
@@ -397,8 +397,8 @@ pub(super) fn columns<const N: usize>(
 #[cfg(test)]
 mod tests {
     use agent_api::databases::DataStatus;
+    use agent_api::executor::service::Phase;
     use agent_core::ServicesState;
-    use agent_services::sequence::Phase;
 
     use super::{
         Commits, DataState, DatabaseStatus, GroupStatus, Known, ServiceStatus, ServicesStatus, Status,

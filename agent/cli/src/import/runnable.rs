@@ -30,7 +30,7 @@ fn obstacle(script: &TrackScript) -> Option<Problem> {
     }
     let Some(path) = find(program) else { return Some(Problem::of(format!("there is no {program}"))) };
     if let Some(obstacle) = Obstacle::of(&path) {
-        return Some(obstacle.into());
+        return Some(Problem::new(obstacle.what, obstacle.remedy));
     }
     let what = match user {
         Some(user) if matches!(User::from_name(user), Ok(None)) => Some(format!("there is no user {user}")),

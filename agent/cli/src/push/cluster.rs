@@ -7,8 +7,8 @@ use std::{env, io};
 use agent_common::NodeId;
 use agent_config::machine::ThisMachine;
 use agent_config::reader;
-use agent_config::sentence::shell_word;
 use agent_config::settings::{Cast, LinkSettings, Settings};
+use agent_config::shell::shell_word;
 use clap::Args;
 
 use crate::print::{Exit, Failure};

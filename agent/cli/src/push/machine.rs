@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use agent_api::status::Status;
-use agent_config::sentence::shell_word;
+use agent_config::shell::shell_word;
 use agent_config::text;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;

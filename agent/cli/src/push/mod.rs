@@ -19,8 +19,8 @@ use std::path::{Path, PathBuf};
 use agent_api::sentence::Sentence;
 use agent_api::status::Status;
 use agent_config::keys::KEY_MODE;
-use agent_config::sentence::shell_word;
 use agent_config::settings::Settings;
+use agent_config::shell::shell_word;
 use agent_config::text;
 use clap::Args;
 

@@ -5,7 +5,7 @@ use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use agent_config::sentence::shell_word;
+use agent_config::shell::shell_word;
 use zeroize::Zeroizing;
 
 use crate::push::password;

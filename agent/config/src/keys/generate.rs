@@ -11,7 +11,7 @@ use zeroize::Zeroizing;
 
 use crate::files;
 use crate::keys::{KEY_MODE, KeyError, SECRET_MIN, parse, read};
-use crate::sentence::shell_word;
+use crate::shell::shell_word;
 
 /// Why no key was made. The file is unchanged.
 #[derive(Debug, Error)]

@@ -12,8 +12,8 @@ use tokio::task::spawn_local;
 use tokio::time::timeout;
 use tracing::warn;
 
-use crate::protocol::Report;
 use crate::tools::program;
+use agent_api::executor::protocol::Report;
 
 /// How many runs of a hook may have processes in the background. What further runs leave ends with them.
 const RUNS_MAX: usize = 100;

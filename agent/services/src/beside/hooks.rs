@@ -15,9 +15,9 @@ use tokio::task::spawn_local;
 use tracing::warn;
 
 use super::background::Background;
-use crate::protocol::Report;
 use crate::tools::program::{self, Running};
 use crate::tools::words;
+use agent_api::executor::protocol::Report;
 
 /// How many events may wait for a hook. Further ones are dropped.
 const WAITING_MAX: usize = 100;

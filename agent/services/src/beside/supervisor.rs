@@ -27,10 +27,10 @@ use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::{sleep, timeout};
 use tracing::{error, info, warn};
 
-use crate::protocol::{Failure, ProgramReport};
 use crate::tools::lasting::lasting;
 use crate::tools::program::{self, Ended, Running};
 use crate::tools::words;
+use agent_api::executor::protocol::{Failure, ProgramReport};
 
 /// A program exits with this code if it does not want to be restarted.
 const DO_NOT_RESTART: i32 = 100;

@@ -15,8 +15,8 @@ use tokio::sync::watch;
 
 use super::keeping::limited;
 use super::{Life, Promotion, Status, Wishes};
-use crate::protocol::{Replication, ReplicationRole};
 use crate::sequence::Outcome;
+use agent_api::executor::protocol::{Replication, ReplicationRole};
 
 /// How often to check a server that does what it should.
 pub(super) const PAUSE: Duration = Duration::from_secs(1);

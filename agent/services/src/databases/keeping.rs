@@ -7,8 +7,8 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::Status;
-use crate::protocol::{Replication, ReplicationRole};
 use crate::tools::lasting::lasting;
+use agent_api::executor::protocol::{Replication, ReplicationRole};
 
 /// The message that people read until the next keeper has checked the server.
 const DEFECT: &str = "nobody looks after the server for a moment, because of a defect of xbeat: please report what the log of xbeat-executor says";

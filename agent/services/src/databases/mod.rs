@@ -47,8 +47,8 @@ use tokio::task::{AbortHandle, spawn_local};
 use tokio::time::timeout;
 
 use crate::kinds::systemd::Systemd;
-use crate::protocol::{Commits, Replication, ReplicationRole, Surroundings};
 use crate::sequence::{Action, Outcome};
+use agent_api::executor::protocol::{Commits, Replication, ReplicationRole, Surroundings};
 use driver::Channel;
 use keeping::{Keeping, keep};
 

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use agent_config::sentence::shell_word;
+use agent_config::shell::shell_word;
 
 /// A path as one word of a command.
 pub fn word(path: &Path) -> String {

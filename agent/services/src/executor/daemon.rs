@@ -11,7 +11,7 @@ use tokio::sync::mpsc::UnboundedSender;
 use tracing::{debug, error, warn};
 
 use crate::group::unknown::{self, Unknown};
-use crate::protocol::{Report, Request, WITH_SIGNS_OF_LIFE};
+use agent_api::executor::protocol::{Report, Request, WITH_SIGNS_OF_LIFE};
 
 /// A request, with the connection that it came from.
 pub(crate) struct Asked {

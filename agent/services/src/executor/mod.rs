@@ -15,14 +15,12 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::Duration;
 
-use agent_config::files;
+use agent_api::executor::state_file;
 use agent_config::services::{GroupServices, Mariadb, Postgresql, Redis, ServiceKind};
 use agent_core::{Instant, ServicesOrder};
 use agent_kernel::cgroup::Cgroup;
 use agent_kernel::clock;
 use agent_kernel::socket::{CommandSocket, LOOK_EVERY, SocketError};
-use serde::Deserialize;
-use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::sync::Notify;
 use tokio::sync::mpsc::{Sender, UnboundedSender, channel, unbounded_channel};
@@ -44,8 +42,8 @@ use crate::group::{Group, News, ServiceNews};
 use crate::kinds::agents::shared::SharedAgents;
 use crate::kinds::systemd::{Systemd, mount_unit};
 use crate::kinds::{agents, filesystem};
-use crate::protocol::{ALIVE_EVERY, Configuration, GroupReport, Report, Request};
 use crate::tools::blocking::HANGING_MAX;
+use agent_api::executor::protocol::{ALIVE_EVERY, Configuration, GroupReport, Report, Request};
 
 use daemon::{Asked, Daemon};
 use told::Told;
@@ -101,7 +99,7 @@ struct Foreign {
 }
 
 /// Serves daemons on the socket, and tells them its version. Returns if another executor has the socket. `is_alive` is called every
-/// [`ALIVE_EVERY`]. `hung_after` is [`crate::group::backlog::LIMIT`], except in tests.
+/// [`ALIVE_EVERY`]. `hung_after` is [`agent_api::executor::service::ACCEPT_TIMEOUT`], except in tests.
 pub fn run(
     path: &Path,
     version: &'static str,
@@ -120,7 +118,8 @@ pub fn run(
         let (failures, mut failed_hooks) = channel(HOOK_FAILURES_MAX);
         let changed = Rc::new(Notify::new());
         let backlogs = Backlogs::new(hung_after, news.clone());
-        let mut executor = Executor::new(version, &memory(path), news, failures, backlogs, &changed);
+        let mut executor =
+            Executor::new(version, &state_file::path(path), news, failures, backlogs, &changed);
         let mut seconds = interval(ALIVE_EVERY);
         seconds.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut sign_of_life: Option<JoinHandle<()>> = None;
@@ -254,7 +253,7 @@ impl Executor {
 
     /// Takes over the groups of the last executor.
     fn recall(&mut self, memory: &Path) {
-        let remembered: BTreeMap<String, Value> = read(memory);
+        let remembered: BTreeMap<String, Value> = state_file::read(memory);
         for (name, settings) in remembered {
             match unknown::recall(&name, &settings, memory, clock::now()) {
                 Ok(Remembered { settings, doubtful_checks }) => {
@@ -481,50 +480,11 @@ impl Executor {
     }
 }
 
-/// The groups whose services the executor with this socket may run, or has not stopped yet. For each group: whether its services must
-/// not run twice. Another version may have written the file.
-pub fn groups(socket: &Path) -> BTreeMap<String, bool> {
-    #[derive(Default, Deserialize)]
-    struct Known {
-        #[serde(default)]
-        services: Vec<Flag>,
-    }
-    #[derive(Deserialize)]
-    struct Flag {
-        exclusive: Option<bool>,
-    }
-    let known: BTreeMap<String, Known> = read(&memory(socket));
-    let are_exclusive = |known: &Known| known.services.iter().any(|service| service.exclusive != Some(false));
-    known.into_iter().map(|(name, known)| (name, are_exclusive(&known))).collect()
-}
-
 /// Creates cgroups below the executor's own.
 fn cgroups<const N: usize>(names: [&str; N]) -> io::Result<[Cgroup; N]> {
     let own = Cgroup::own()?;
     let cgroups = names.map(|name| own.below(name));
     cgroups.iter().try_for_each(Cgroup::make).map(|()| cgroups)
-}
-
-/// What an executor remembers of all groups is far shorter, in bytes.
-const MEMORY_MAX: u64 = 64 * 1024 * 1024;
-
-fn memory(socket: &Path) -> PathBuf {
-    socket.with_extension("services")
-}
-
-fn read<T: DeserializeOwned + Default>(memory: &Path) -> T {
-    let text = match files::read(memory, MEMORY_MAX) {
-        Ok(text) => text,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return T::default(),
-        Err(error) => {
-            warn!("{} cannot be read: {error}", memory.display());
-            return T::default();
-        }
-    };
-    serde_json::from_slice(&text).unwrap_or_else(|error| {
-        warn!("{} is of another version, or damaged: {error}", memory.display());
-        T::default()
-    })
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use agent_core::Instant;
 
-use crate::protocol::{GroupReport, Report};
+use agent_api::executor::protocol::{GroupReport, Report};
 
 #[derive(Default)]
 pub(crate) struct Told {

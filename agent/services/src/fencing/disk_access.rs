@@ -16,7 +16,7 @@ use tracing::{info, warn};
 
 use super::fence_agent::{self, Traits, Verb};
 use crate::kinds::agents::metadata;
-use crate::protocol::{DeviceReport, Failure, FenceReport};
+use agent_api::executor::protocol::{DeviceReport, Failure, FenceReport};
 
 /// Pause before a device that refused is asked again.
 const PAUSE: Duration = if cfg!(test) { Duration::from_millis(10) } else { Duration::from_secs(5) };

@@ -19,8 +19,8 @@ use tracing::{info, warn};
 
 use super::fence_agent::{self, Said, Traits, Verb};
 use crate::kinds::agents::metadata;
-use crate::protocol::{DeviceReport, Failure, FenceReport, HowOff, LeftOff};
 use crate::tools::lasting::lasting;
+use agent_api::executor::protocol::{DeviceReport, Failure, FenceReport, HowOff, LeftOff};
 
 /// How often a device is asked whether it works.
 const LOOK_EVERY: Duration = Duration::from_secs(60);

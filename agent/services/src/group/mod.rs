@@ -16,7 +16,7 @@ pub mod backlog;
 pub mod checks;
 pub(crate) mod memory;
 mod outlook;
-pub mod patience;
+mod patience;
 pub(crate) mod unknown;
 mod work;
 
@@ -37,8 +37,8 @@ use tracing::{info, warn};
 use crate::databases::Database;
 use crate::kinds::agents::shared::SharedAgents;
 use crate::kinds::systemd::Systemd;
-use crate::protocol::{Failure, GroupReport, ServiceReport, Surroundings};
 use crate::sequence::{Action, Outcome, Phase, Sequence, Task};
+use agent_api::executor::protocol::{Failure, GroupReport, ServiceReport, Surroundings};
 
 use answers::Answers;
 use checks::Checks;

@@ -5,6 +5,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use agent_api::executor::service::FAILOVER_DELAY;
 use agent_core::Instant;
 use tokio::task::{AbortHandle, spawn_local};
 use tokio::time::sleep;
@@ -12,9 +13,7 @@ use tokio::time::sleep;
 use super::work::Worker;
 use crate::sequence::start_limit;
 
-/// A service that somebody restarts is back by then. Debian's nginx ends its old connections first, which takes up to 5 seconds.
-pub const PATIENCE: Duration = Duration::from_secs(6);
-/// The same while the services are at work. On the next node they would have to do that work again.
+/// Replaces [`FAILOVER_DELAY`] while the services are at work. On the next node they would have to do that work again.
 const PATIENCE_AT_WORK: Duration = Duration::from_secs(60);
 
 pub(super) struct Patience {
@@ -38,7 +37,7 @@ impl Patience {
                 used.into_iter().sum()
             };
             tokio::select! {
-                () = start_limit::rested(PATIENCE.max(start), usage) => {}
+                () = start_limit::rested(FAILOVER_DELAY.max(start), usage) => {}
                 () = sleep(PATIENCE_AT_WORK.max(start)) => {}
             }
             is_over();

@@ -123,7 +123,7 @@ async fn clients_wait_only_seconds_before_another_node_may_take_the_group() {
             fs::remove_file(&up).unwrap();
             let began_at = clock::now();
             let report = until(&mut group, &mut events, |report| report.comes_last).await;
-            assert!(clock::now().since(began_at) >= patience::PATIENCE);
+            assert!(clock::now().since(began_at) >= agent_api::executor::service::FAILOVER_DELAY);
             assert_eq!((report.state, report.restarts_left), (ServicesState::Starting, 2));
             let reason = &report.services[0].failure.as_ref().unwrap().reason;
             assert!(reason.contains("No such file"), "{reason}");

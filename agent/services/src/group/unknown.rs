@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use agent_config::sentence::{Command, Sentence};
+use agent_api::sentence::{Command, Sentence};
 use agent_config::services::{
     CheckSettings, FenceSettings, GroupServices, HookSettings, ProgramSettings, ServiceSettings,
 };
@@ -17,8 +17,8 @@ use serde_json::Value;
 use tracing::warn;
 
 use super::memory::Remembered;
-use crate::protocol::{CheckReport, Failure, GroupReport, Request, ServiceReport};
 use crate::sequence::Phase;
+use agent_api::executor::protocol::{CheckReport, Failure, GroupReport, Request, ServiceReport};
 
 /// Reads a request. Returns also the parts of groups that were left out.
 pub(crate) fn read(line: &[u8], now: Instant) -> serde_json::Result<(Request, BTreeMap<String, Unknown>)> {

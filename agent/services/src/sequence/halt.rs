@@ -1,26 +1,7 @@
 //! A service that somebody else stopped, as the scripts of its package do. They may start it again, so xbeat does not start it at once.
 
-use std::time::Duration;
-
+use agent_api::executor::service::{Halt, RESTART_GRACE, UPGRADE_GRACE};
 use agent_core::Instant;
-use serde::{Deserialize, Serialize};
-
-/// How long a service that somebody else stopped may take to come back, before it is started here.
-pub const HALT: Duration = Duration::from_secs(15);
-/// The limit while packages are being installed.
-pub const UPGRADE: Duration = Duration::from_secs(300);
-
-/// What a service waits for that somebody else stopped.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Halt {
-    /// The service is still stopping, or starting again.
-    Change,
-    /// Whoever stopped the service may soon start it again.
-    Return,
-    /// Packages are being installed.
-    Upgrade,
-}
 
 /// What the service waits for now, and since when it has not run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,7 +20,7 @@ impl Halted {
             // While the service is still stopping or starting, its time to come back has not begun.
             (Halt::Change, _) | (_, None) => now,
         };
-        let patience = if halt == Halt::Upgrade { UPGRADE } else { HALT };
+        let patience = if halt == Halt::Upgrade { UPGRADE_GRACE } else { RESTART_GRACE };
         (now < since.after(patience)).then_some(Self { halt, since })
     }
 }

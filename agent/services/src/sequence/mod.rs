@@ -17,9 +17,10 @@ mod task;
 use agent_config::services::Restarts;
 use agent_core::{Instant, ServicesOrder as Order, ServicesState as Summary};
 
-pub use halt::{HALT, Halt, Halted, UPGRADE};
-pub use service::{Phase, Service};
-pub use task::{Action, InUse, Interference, Limits, Outcome, Task};
+pub(crate) use agent_api::executor::service::{Halt, Phase};
+pub use halt::Halted;
+pub use service::Service;
+pub use task::{Action, InUse, Limits, Outcome, Task};
 
 use service::Consequence;
 

@@ -14,11 +14,11 @@
 
 use std::time::Duration;
 
+use agent_api::executor::service::{Halt, Interference, Phase};
 use agent_core::Instant;
-use serde::{Deserialize, Serialize};
 
-use super::halt::{Halt, Halted};
-use super::task::{Action, InUse, Interference, Limits, Outcome};
+use super::halt::Halted;
+use super::task::{Action, InUse, Limits, Outcome};
 
 /// How soon a suspect service is checked again.
 const SECOND_LOOK: Duration = Duration::from_millis(100);
@@ -32,16 +32,6 @@ const STUCK_PAUSE: Duration = Duration::from_secs(60);
 const IN_USE_PAUSE: Duration = Duration::from_secs(10);
 /// How often to check a service that somebody else stopped.
 const HALT_LOOK: Duration = Duration::from_millis(200);
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Phase {
-    Unknown,
-    Stopped,
-    Starting,
-    Running,
-    Stopping,
-}
 
 #[derive(Clone, Debug)]
 pub struct Service {

@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
+use agent_api::executor::service::Halt;
 
-use super::halt::Halt;
 use super::start_limit::StartLimit;
 
 /// A service's time limits, and how often it is monitored.
@@ -72,16 +71,6 @@ pub struct InUse {
     pub found: String,
     /// For `status`, after the node's name: `uses /dev/sdb1 at /backup`, and what to do.
     pub doubt: String,
-}
-
-/// What somebody else has done to a service, against the order for it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Interference {
-    /// The service runs although the group is not here.
-    Started,
-    /// The service does not run although the group is here.
-    Stopped(Halt),
 }
 
 impl Limits {

@@ -10,7 +10,8 @@ use proptest::prelude::*;
 
 use crate::sequence::start_limit::StartLimit;
 
-use super::{Action, Halt, InUse, Interference, Limits, Outcome, Phase, Sequence, Task};
+use super::{Action, Halt, InUse, Limits, Outcome, Phase, Sequence, Task};
+use agent_api::executor::service::Interference;
 
 const SECOND: Duration = Duration::from_secs(1);
 const LIMITS: Limits = Limits {

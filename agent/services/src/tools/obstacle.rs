@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 use agent_config::files;
-use agent_config::sentence::shell_word;
+use agent_config::shell::shell_word;
 use thiserror::Error;
 
 /// How many bytes of a first line the kernel reads.

@@ -1,9 +1,9 @@
 //! What becomes of services that run here and that the file has no more. They run on where that does no harm, and people learn how to stop them.
 
+use agent_api::executor::protocol::GroupReport;
+use agent_api::executor::service::Phase;
 use agent_common::GroupId;
 use agent_config::settings::Settings;
-use agent_services::protocol::GroupReport;
-use agent_services::sequence::Phase;
 
 use crate::channels::executor::ExecutorView;
 

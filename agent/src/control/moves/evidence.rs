@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use agent_api::drill::Drill;
 use agent_api::event::{EventKind, time_of};
+use agent_api::executor::service::Phase;
 use agent_api::moves::{Grounds, SET_DOWN, SWITCHED_OFF_BY_DRILL, one_line};
 use agent_api::request::Request;
 use agent_api::words::{CheckState, InterfaceChange, Word::Known};
@@ -14,7 +15,6 @@ use agent_config::addresses::followed;
 use agent_config::settings::{LinkSettings, Settings};
 use agent_core::config::Policy;
 use agent_core::{Change, Instant, LeaseReason, PeerState, Transition};
-use agent_services::sequence::Phase;
 
 use crate::channels::notes::{InterfaceView, Note};
 use crate::control::formatter::why_not_added;

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use agent_api::event::{Event, EventKind};
+use agent_api::executor::service::Phase;
 use agent_api::moves::{Move, SET_DOWN, SWITCHED_OFF_BY_DRILL};
 use agent_api::request::Request;
 use agent_api::words::Word::Known;
@@ -13,7 +14,6 @@ use agent_core::{
     AddressRef, Change, Failure, GroupState, Instant, LeaseReason, NodeView, PeerState, Snapshot, Transition,
 };
 use agent_kernel::clock;
-use agent_services::sequence::Phase;
 use jiff::Timestamp;
 
 use super::memory::Boot;

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use agent_api::databases::{DataStatus, DatabaseStatus};
+use agent_api::executor::protocol::Commits;
 use agent_api::problem::Problem;
 use agent_api::sentence::Command;
 use agent_api::status::{GroupStatus, Status};
 use agent_api::words::DataState;
 use agent_api::words::Word::{Known, Other};
 use agent_core::PeerState::{Late, Up};
-use agent_services::protocol::Commits;
 
 use super::nodes::must_be_asked;
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use agent_api::executor::protocol::HowOff;
 use agent_api::problem::Problem;
 use agent_api::sentence::{Command, Sentence};
 use agent_api::services::DeviceStatus;
@@ -13,7 +14,6 @@ use agent_api::words::Word::{Known, Other};
 use agent_config::alike;
 use agent_core::LinkState;
 use agent_core::PeerState::{Dead, Late, Leaving, Unknown, Up};
-use agent_services::protocol::HowOff;
 
 use crate::control::problems::refused::refusal;
 

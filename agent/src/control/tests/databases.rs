@@ -3,14 +3,14 @@
 use std::path::Path;
 use std::time::Duration;
 
+use agent_api::executor::protocol::ReplicationRole::{Copying, Primary, Replica, Rewinding};
+use agent_api::executor::protocol::{Commits, Follower, Lag, Replication};
 use agent_api::status::{NodeStatus, Status};
 use agent_api::words::{DataState, Word::Known};
 use agent_common::{Electorate, NodeId, NodeSet, Progress, VoterChange};
 use agent_config::services::GroupServices;
 use agent_core::snapshot::VotersView;
 use agent_core::{GroupView, Instant, LinkState, NodeView, PeerState, Snapshot};
-use agent_services::protocol::ReplicationRole::{Copying, Primary, Replica, Rewinding};
-use agent_services::protocol::{Commits, Follower, Lag, Replication};
 
 use super::pages::{database_report, postgresql};
 use super::problems::told;

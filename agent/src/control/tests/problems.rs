@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
+use agent_api::executor::protocol::HowOff;
 use agent_api::moves::Move;
 use agent_api::notices::Notices;
 use agent_api::sentence::Sentence;
@@ -16,7 +17,6 @@ use agent_common::{
 use agent_config::addresses::followed;
 use agent_core::snapshot::VotersView;
 use agent_core::{AddressRef, GroupState, GroupView, Instant, LinkState, NodeView, PeerState, Snapshot};
-use agent_services::protocol::HowOff;
 
 use crate::channels::executor::ExecutorView;
 use crate::channels::notes::{AddressGuard, InterfaceView};

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use agent_api::databases::{DataStatus, DatabaseStatus};
+use agent_api::executor::service::Phase;
 use agent_api::services::{CheckStatus, ServiceStatus, ServicesStatus};
 use agent_api::status::{GroupStatus, Status};
 use agent_api::verdict::Served;
 use agent_api::words::Word::{Known, Other};
 use agent_api::words::{CheckState, DataState};
 use agent_core::GroupState;
-use agent_services::sequence::Phase;
 
 use super::{Fact, Item, Mark, Row, Time};
 use crate::client::table::{RECENT, served_by};

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use agent_core::Instant;
 
-use crate::protocol::Transactions;
+use agent_api::executor::protocol::Transactions;
 
 /// The time between two samples.
 const EVERY: Duration = Duration::from_secs(2);

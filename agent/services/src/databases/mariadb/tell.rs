@@ -7,9 +7,9 @@ use super::pace::Pace;
 use super::{Here, JobKind, Keeper};
 use crate::databases::blocked::Blocked;
 use crate::databases::{Life, Status};
-use crate::protocol::{Commits, Follower, Lag, Replication, ReplicationRole};
 use crate::sequence::Outcome;
 use crate::tools::blocking;
+use agent_api::executor::protocol::{Commits, Follower, Lag, Replication, ReplicationRole};
 
 impl Keeper {
     /// Keeps track of what people are told about: how far the replica is, whether clients could write, and what is wrong with settings and tables.

@@ -7,7 +7,7 @@ use agent_core::copies::{Connection, Receiver, Said};
 use super::place::OWN_SETTINGS;
 use super::session::{Row, Session, SessionError};
 use super::settings;
-use crate::protocol::Lag;
+use agent_api::executor::protocol::Lag;
 
 /// Positions are numbers of bytes since the database was created.
 ///

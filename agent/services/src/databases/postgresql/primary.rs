@@ -10,7 +10,7 @@ use super::look::{self, Facts, literal};
 use super::session::{Session, SessionError};
 use super::settings;
 use crate::databases::Wishes;
-use crate::protocol::{Follower, Surroundings};
+use agent_api::executor::protocol::{Follower, Surroundings};
 
 pub(super) struct Primary {
     pub(super) copies: copies::Primary,

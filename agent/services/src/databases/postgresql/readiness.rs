@@ -6,7 +6,7 @@ use std::path::Path;
 use super::look::literal;
 use super::place::{DEFAULT_PORT, Place};
 use super::session::{Session, SessionError};
-use agent_config::sentence::shell_word;
+use agent_config::shell::shell_word;
 
 use crate::databases::shell::word;
 

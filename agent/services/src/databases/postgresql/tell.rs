@@ -7,8 +7,8 @@ use super::renew::Renewal;
 use super::{Here, Job, JobKind, Keeper};
 use crate::databases::blocked::Blocked;
 use crate::databases::{Life, Status};
-use crate::protocol::{Commits, Follower, Lag, Replication, ReplicationRole};
 use crate::sequence::Outcome;
+use agent_api::executor::protocol::{Commits, Follower, Lag, Replication, ReplicationRole};
 
 impl Keeper {
     /// Reports the state of the server.

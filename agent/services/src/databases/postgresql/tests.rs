@@ -16,9 +16,9 @@ use tokio::task::LocalSet;
 use super::*;
 use crate::databases::owner::Owner;
 use crate::databases::{Database, Life, Status};
-use crate::protocol::{Commits, ReplicationRole, Surroundings};
 use crate::sequence::Action;
 use crate::tools::testing::{Own, take_postgresql_17, take_servers, until};
+use agent_api::executor::protocol::{Commits, ReplicationRole, Surroundings};
 
 mod answers;
 mod commits;

@@ -41,9 +41,9 @@ use super::kept::Kept;
 use super::owner::Owner;
 use super::{Life, Status, Wishes};
 use crate::kinds::systemd::Systemd;
-use crate::protocol::{Commits, Follower, Lag, Replication, ReplicationRole};
 use crate::sequence::{Halt, Halted, Outcome};
 use crate::tools::blocking;
+use agent_api::executor::protocol::{Commits, Follower, Lag, Replication, ReplicationRole};
 
 /// How long to wait for replicas. They answer sooner, unless they are behind.
 const ANSWER: Duration = Duration::from_millis(100);

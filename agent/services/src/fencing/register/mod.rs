@@ -12,7 +12,7 @@ use agent_kernel::clock;
 use tokio::sync::Notify;
 use tokio::task::{AbortHandle, spawn_local};
 
-use crate::protocol::{Failure, RegisterReport};
+use agent_api::executor::protocol::{Failure, RegisterReport};
 use client::Client;
 
 pub struct Registers {

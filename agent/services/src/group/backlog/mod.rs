@@ -23,14 +23,11 @@ use agent_kernel::netlink::backlog::listeners;
 use tokio::task::spawn_local;
 use tracing::warn;
 
-use crate::group::patience::PATIENCE;
 use crate::group::{News, Running, ServiceNews};
 use crate::tools::blocking;
+use agent_api::executor::service::FAILOVER_DELAY;
 use sockets::{Finding, Service, Sockets};
 
-/// How long clients wait in vain until their service counts as hung. A service that could move, and that a signal has stopped, has only
-/// [`PATIENCE`]: nothing but another signal lets it continue.
-pub const LIMIT: Duration = Duration::from_secs(30);
 /// How many looks there must be in the shorter time at least: a machine that stood still has not looked.
 const LOOKS: u32 = 6;
 
@@ -52,7 +49,7 @@ struct Known {
 impl Backlogs {
     pub(crate) fn new(limit: Duration, news: News) -> Self {
         let known = Known { sockets: Some(Sockets::new(limit)), is_blind: false };
-        let pause = limit.min(PATIENCE) / LOOKS;
+        let pause = limit.min(FAILOVER_DELAY) / LOOKS;
         Self { limit, pause, news, looked_at: Instant::ZERO, sockets: Rc::new(RefCell::new(known)) }
     }
 
@@ -79,7 +76,7 @@ impl Backlogs {
         let processes = running.worker.processes.borrow();
         Service {
             cgroups: processes.iter().cloned().map(Cgroup::at).collect(),
-            stopped_max: if running.can_move { self.limit.min(PATIENCE) } else { self.limit },
+            stopped_max: if running.can_move { self.limit.min(FAILOVER_DELAY) } else { self.limit },
         }
     }
 }

@@ -24,7 +24,7 @@ use std::future::Future;
 use std::rc::Rc;
 use std::time::Duration;
 
-use agent_config::sentence::{Command, Sentence};
+use agent_api::sentence::{Command, Sentence};
 use agent_config::services::{CheckMode, CheckSettings};
 use agent_core::Instant;
 use agent_kernel::cgroup::Cgroup;
@@ -36,8 +36,8 @@ use self::pace::Pace;
 use self::probe::Prober;
 use self::standing::Standing;
 use self::verdict::Verdict;
-use crate::protocol::CheckReport;
 use crate::tools::lasting::lasting;
+use agent_api::executor::protocol::CheckReport;
 
 /// The pause between two tries while services start.
 const START_PAUSE: Duration = Duration::from_millis(50);

@@ -6,7 +6,7 @@
 
 use agent_core::Instant;
 
-use crate::protocol::Failure;
+use agent_api::executor::protocol::Failure;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Verdict {

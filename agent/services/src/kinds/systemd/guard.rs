@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::{fs, io};
 
-use agent_config::sentence::shell_word;
+use agent_config::shell::shell_word;
 
 /// The units that systemd may start here. The directory is empty after a boot.
 const ALLOWED: &str = "/run/xbeat/may-start";

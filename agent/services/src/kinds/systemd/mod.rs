@@ -19,7 +19,7 @@ use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 
-use agent_config::sentence::shell_word;
+use agent_config::shell::shell_word;
 use agent_kernel::cgroup::Cgroup;
 use futures_util::future::join;
 use tokio::sync::Mutex;

@@ -1,7 +1,7 @@
 //! Why a unit does not run that has not failed itself. It is done as soon as it has started, or systemd has not started it: because a condition in its
 //! file is not met, or because another unit that it needs did not start.
 
-use agent_config::sentence::shell_word;
+use agent_config::shell::shell_word;
 
 use super::{Member, UnitState, Units};
 use crate::kinds::systemd::guard;

@@ -5,19 +5,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use agent_config::sentence::{Command, Sentence};
 use agent_config::services::{
     CheckSettings, FenceSettings, GroupServices, HookSettings, Probe, ProgramSettings, RegisterSettings,
 };
 use agent_core::{Instant, ServicesOrder, ServicesState};
 use serde::{Deserialize, Serialize};
 
-use crate::sequence::{Interference, Phase};
+use super::service::{Interference, Phase};
+use crate::sentence::{Command, Sentence};
 
 /// The reports that a daemon of this version understands. 0 is the first release.
 pub const PROTOCOL: u32 = 1;
 /// The first protocol with [`Report::Alive`] and [`Report::Passes`].
-pub(crate) const WITH_SIGNS_OF_LIFE: u32 = 1;
+pub const WITH_SIGNS_OF_LIFE: u32 = 1;
 /// How often the executor says that it is alive.
 pub const ALIVE_EVERY: Duration = Duration::from_secs(1);
 
@@ -86,7 +86,7 @@ pub struct Configuration {
 
 impl Configuration {
     /// Whether the executor must run any program.
-    pub(crate) fn has_programs(&self) -> bool {
+    pub fn has_programs(&self) -> bool {
         let Self { groups, hooks, programs, fences, own_fences, .. } = self;
         let runs_exec = |check: &CheckSettings| matches!(check.probe, Probe::Exec { .. });
         groups.values().any(|group| !group.services.is_empty() || group.checks.iter().any(runs_exec))
@@ -169,7 +169,7 @@ impl GroupReport {
     }
 
     /// In JSON a sentence is only its text, so its commands are told beside it.
-    pub(crate) fn with_commands(mut self) -> Self {
+    pub fn with_commands(mut self) -> Self {
         self.commands = self.sentences().map(|sentence| sentence.commands().to_vec()).collect();
         self
     }

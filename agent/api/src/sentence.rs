@@ -1,8 +1,8 @@
 //! Sentences for people that know the commands in them, so that a program can offer those without looking for them in the text.
 
-use std::fmt::Display;
 use std::ops::{Add, Deref};
 
+use agent_config::shell::shell_word;
 use serde::{Deserialize, Serialize};
 
 /// What people read. In JSON it is only the text.
@@ -63,17 +63,6 @@ impl Command {
     /// `which`: tells people which node to choose, as "on a node with a copy".
     pub fn on_some_node(self, which: &'static str) -> Self {
         Self { place: Place::OnSomeNode, place_text: format!(" {which}"), ..self }
-    }
-}
-
-/// A word for a shell that stands for this text: a name or a path may have spaces, or a whole command.
-pub fn shell_word(text: impl Display) -> String {
-    let text = text.to_string();
-    let is_plain = |c: char| c.is_alphanumeric() || "-_./:@=,%+".contains(c);
-    if !text.is_empty() && text.chars().all(is_plain) {
-        text
-    } else {
-        format!("'{}'", text.replace('\'', r"'\''"))
     }
 }
 

@@ -1,0 +1,51 @@
+//! The file in which an executor records the groups that it runs, for its successor and for the daemon.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use agent_config::files;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use tracing::warn;
+
+/// Limit in bytes; real files are far shorter.
+const SIZE_MAX: u64 = 64 * 1024 * 1024;
+
+/// Returns the file of the executor that listens on `socket`.
+pub fn path(socket: &Path) -> PathBuf {
+    socket.with_extension("services")
+}
+
+/// Reads the file. One that is missing or damaged counts as empty.
+pub fn read<T: DeserializeOwned + Default>(file: &Path) -> T {
+    let text = match files::read(file, SIZE_MAX) {
+        Ok(text) => text,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return T::default(),
+        Err(error) => {
+            warn!("{} cannot be read: {error}", file.display());
+            return T::default();
+        }
+    };
+    serde_json::from_slice(&text).unwrap_or_else(|error| {
+        warn!("{} is of another version, or damaged: {error}", file.display());
+        T::default()
+    })
+}
+
+/// The groups whose services the executor with this socket may run, or has not stopped yet. For each group: whether its services must
+/// not run twice. Another version may have written the file.
+pub fn groups(socket: &Path) -> BTreeMap<String, bool> {
+    #[derive(Default, Deserialize)]
+    struct Known {
+        #[serde(default)]
+        services: Vec<Flag>,
+    }
+    #[derive(Deserialize)]
+    struct Flag {
+        exclusive: Option<bool>,
+    }
+    let known: BTreeMap<String, Known> = read(&path(socket));
+    let are_exclusive = |known: &Known| known.services.iter().any(|service| service.exclusive != Some(false));
+    known.into_iter().map(|(name, known)| (name, are_exclusive(&known))).collect()
+}

@@ -1,0 +1,14 @@
+//! Quotes words for a POSIX shell.
+
+use std::fmt::Display;
+
+/// A word for a shell that stands for this text: a name or a path may have spaces, or a whole command.
+pub fn shell_word(text: impl Display) -> String {
+    let text = text.to_string();
+    let is_plain = |c: char| c.is_alphanumeric() || "-_./:@=,%+".contains(c);
+    if !text.is_empty() && text.chars().all(is_plain) {
+        text
+    } else {
+        format!("'{}'", text.replace('\'', r"'\''"))
+    }
+}
