@@ -11,8 +11,8 @@ use agent_config::machine::{Interface, ThisMachine};
 use agent_core::{Instant, Snapshot};
 use agent_daemon::channels::executor::ExecutorView;
 use agent_daemon::channels::pings::PingView;
-use agent_daemon::control::inputs::{AgentInfo, StatusInputs};
-use agent_daemon::control::metrics;
+use agent_daemon::control::status::inputs::{AgentInfo, StatusInputs};
+use agent_daemon::control::status::metrics;
 use agent_daemon::handover::process::{Invocation, Process};
 use agent_kernel::xdp::counters::NoKernel;
 

@@ -1,34 +1,17 @@
 //! The control thread: status, events, metrics and the clients that ask for them. If it hangs, heartbeats go on: it shares
 //! only bounded queues and atomics with the realtime threads, and no lock.
 
-mod addresses;
 pub mod admission;
-mod archive;
-mod clients;
-mod databases;
-mod disk;
-pub mod formatter;
-mod history;
-mod http;
+pub mod events;
 mod hub;
-pub mod inputs;
-pub mod lookout;
-mod majority;
-pub mod metrics;
 pub mod moves;
-mod needed;
-pub mod notices;
-pub mod outside;
 pub mod problems;
-mod ready;
-mod reason;
-pub mod releases;
+pub mod reachability;
 pub mod remarks;
-mod server;
-pub mod services;
 pub(crate) mod signals;
 pub mod silences;
-mod status;
+mod socket;
+pub mod status;
 pub mod voters;
 
 use std::io;
@@ -38,7 +21,7 @@ use std::time::Duration;
 use agent_config::settings::{Access, Settings};
 use agent_core::Snapshot;
 use agent_kernel::bell::Bell;
-use agent_kernel::socket::{self, CommandSocket};
+use agent_kernel::socket::{CommandSocket, LOOK_EVERY};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinSet;
 use tracing::{debug, error, warn};
@@ -50,9 +33,10 @@ use crate::channels::gaps::Measurement;
 use crate::channels::notes::Note;
 use crate::channels::pings::PingView;
 use crate::channels::queue::{Receiver, Sender};
-use crate::control::hub::{Hub, Query};
-use crate::control::inputs::AgentInfo;
+use crate::control::hub::Hub;
 use crate::control::signals::SignalAction;
+use crate::control::socket::{Query, http, server};
+use crate::control::status::inputs::AgentInfo;
 
 /// Requests of clients that wait for the hub.
 const QUERIES: usize = 32;
@@ -145,7 +129,7 @@ async fn serve_commands(settings: Arc<Settings>, places: Arc<Semaphore>, queries
                         "{error}; until the agent has its socket, commands cannot reach it. It tries again every second"
                     );
                 }
-                tokio::time::sleep(socket::LOOK_EVERY).await;
+                tokio::time::sleep(LOOK_EVERY).await;
             }
         }
     }

@@ -131,7 +131,7 @@ impl Agent {
         let (settings, stats) = (Arc::clone(&side.agent.settings), Arc::clone(&side.agent.stats));
         let (signals, received) = mpsc::channel(1);
         let thread = std::thread::spawn(move || within_runtime(async { serve(side, received).await }));
-        while !socket::answers(&settings.control_socket) {
+        while !agent_kernel::socket::answers(&settings.control_socket) {
             assert!(!thread.is_finished(), "the control thread ended");
             std::thread::yield_now();
         }
@@ -310,7 +310,7 @@ fn a_flood_of_notes_is_bounded_and_told() {
     let mut past = agent.ask(r#"{"command":"events"}"#);
     let mut text = String::new();
     past.read_to_string(&mut text).unwrap();
-    assert!(text.lines().count() <= 1 + history::EVENTS_KEPT);
+    assert!(text.lines().count() <= 1 + events::history::EVENTS_KEPT);
     assert!(agent.stats.dropped.load(Ordering::Relaxed) > 0, "nothing was dropped: the flood is too small");
     assert!(text.contains("\"dropped\":"), "{}", text.lines().last().unwrap_or_default());
     agent.end();

@@ -37,7 +37,7 @@ use crate::channels::queue::Sender;
 use crate::channels::stats::Stats;
 use crate::connections;
 use crate::control::ControlSide;
-use crate::control::inputs::AgentInfo;
+use crate::control::status::inputs::AgentInfo;
 use crate::executor;
 use crate::handover::KeptAddresses;
 use crate::handover::generation::GenerationError;

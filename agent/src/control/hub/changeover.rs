@@ -23,10 +23,10 @@ use agent_kernel::xdp::pins;
 use tracing::warn;
 
 use crate::channels::commands::{Command, Purpose};
-use crate::control::clients::Client;
-use crate::control::formatter::Severity;
+use crate::control::events::formatter::Severity;
 use crate::control::hub::comparison::{Comparison, Refused};
 use crate::control::hub::{Hub, QUEUE_FULL};
+use crate::control::socket::pending::Client;
 use crate::handover::basis::Basis;
 use crate::handover::changes;
 use crate::handover::groups;

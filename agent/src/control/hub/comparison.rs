@@ -8,7 +8,7 @@ use agent_core::config::Pair;
 use crate::channels::executor::ExecutorView;
 use crate::control::hub::nodes;
 use crate::control::hub::taken_out::ServiceChanges;
-use crate::control::inputs::AgentInfo;
+use crate::control::status::inputs::AgentInfo;
 use crate::handover::basis::Basis;
 use crate::handover::changes;
 

@@ -15,10 +15,10 @@ use agent_core::{GroupView, Operator};
 use agent_kernel::clock;
 
 use crate::channels::commands::Command;
-use crate::control::clients::Client;
-use crate::control::formatter::Severity;
+use crate::control::events::formatter::Severity;
 use crate::control::hub::{Hub, QUEUE_FULL};
 use crate::control::problems;
+use crate::control::socket::pending::Client;
 
 /// Deadtimes until others have certainly taken over. The first one passes until they notice, another if two nodes have asked at once.
 const DEADTIMES: u32 = 4;

@@ -16,7 +16,7 @@ use agent_core::config::Settled;
 use agent_kernel::clock;
 use tracing::warn;
 
-use crate::control::formatter::Severity;
+use crate::control::events::formatter::Severity;
 use crate::control::hub::Hub;
 
 impl Hub {

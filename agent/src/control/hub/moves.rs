@@ -11,11 +11,11 @@ use jiff::Timestamp;
 
 use crate::channels::commands::Command;
 use crate::channels::notes::Note;
-use crate::control::archive::EventLine;
-use crate::control::formatter::Severity;
+use crate::control::events::archive::EventLine;
+use crate::control::events::formatter::Severity;
 use crate::control::hub::Hub;
-use crate::control::inputs::AgentInfo;
 use crate::control::moves::{Around, Boot, Moves};
+use crate::control::status::inputs::AgentInfo;
 use crate::handover::boot_id;
 use crate::handover::process::Begun;
 

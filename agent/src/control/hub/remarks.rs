@@ -5,8 +5,8 @@ use agent_core::Instant;
 
 use crate::channels::commands::Command;
 use crate::control::hub::Hub;
-use crate::control::inputs::AgentInfo;
 use crate::control::remarks;
+use crate::control::status::inputs::AgentInfo;
 
 impl Hub {
     pub(super) fn tell_remarks(&mut self) {

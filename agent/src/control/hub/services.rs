@@ -10,9 +10,9 @@ use tracing::warn;
 
 use crate::channels::commands::Command;
 use crate::channels::executor::ExecutorRequest;
-use crate::control::clients::Client;
-use crate::control::databases;
 use crate::control::hub::Hub;
+use crate::control::socket::pending::Client;
+use crate::control::status::databases;
 
 impl Hub {
     /// Never waits: while the executor is away for long, hooks miss events.

@@ -5,11 +5,11 @@ use agent_api::request::Answer;
 use agent_core::LinkState;
 use agent_kernel::clock;
 
-use crate::control::formatter::Severity;
+use crate::control::events::formatter::Severity;
 use crate::control::hub::Hub;
-use crate::control::inputs::AgentInfo;
 use crate::control::silences::file::Unsaved;
 use crate::control::silences::tuning;
+use crate::control::status::inputs::AgentInfo;
 
 impl Hub {
     pub(super) fn count_silences(&mut self) {

@@ -17,7 +17,7 @@ use agent_core::config::Policy;
 use agent_core::{Change, Instant, LeaseReason, PeerState, Transition};
 
 use crate::channels::notes::{InterfaceView, Note};
-use crate::control::formatter::why_not_added;
+use crate::control::events::formatter::why_not_added;
 use crate::control::moves::Around;
 
 /// What happened earlier does not explain why a lease has ended.

@@ -11,7 +11,7 @@ use agent_config::settings::Settings;
 use agent_core::Instant;
 use jiff::Timestamp;
 
-use crate::control::archive::EventLine;
+use crate::control::events::archive::EventLine;
 use crate::control::moves::{Holder, KEPT, Moves, Record};
 
 /// An agent that ended fewer seconds before the machine was booted was stopped for that.

@@ -19,7 +19,7 @@ use jiff::Timestamp;
 use super::memory::Boot;
 use super::{Around, Moves, NOBODY_AFTER, PATIENCE};
 use crate::channels::notes::{InterfaceView, Note};
-use crate::control::archive::EventLine;
+use crate::control::events::archive::EventLine;
 
 const CONFIG: &str = include_str!("../../../../configs/three-node-witness.toml");
 const ALPHA: u8 = 0;

@@ -16,8 +16,8 @@ use super::pages::{database_report, postgresql};
 use super::problems::told;
 use crate::channels::executor::ExecutorView;
 use crate::channels::pings::PingView;
-use crate::control::databases;
-use crate::control::inputs::StatusInputs;
+use crate::control::status::databases;
+use crate::control::status::inputs::StatusInputs;
 use crate::control::tests::agent_info;
 
 /// As `me` sees it. `reserved`: a majority has written down that only alpha may have the group.

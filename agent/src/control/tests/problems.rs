@@ -21,10 +21,11 @@ use agent_core::{AddressRef, GroupState, GroupView, Instant, LinkState, NodeView
 use crate::channels::executor::ExecutorView;
 use crate::channels::notes::{AddressGuard, InterfaceView};
 use crate::channels::pings::PingView;
-use crate::control::inputs::StatusInputs;
-use crate::control::releases::Releases;
+use crate::control::problems;
+use crate::control::status::inputs::StatusInputs;
+use crate::control::status::releases::Releases;
+use crate::control::status::services;
 use crate::control::tests::agent_info;
-use crate::control::{problems, services};
 
 const WITNESS: &str = include_str!("../../../../configs/three-node-witness.toml");
 const PAIR: &str = include_str!("../../../../configs/two-node.toml");

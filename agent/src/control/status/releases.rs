@@ -17,7 +17,7 @@ pub struct Releases {
 }
 
 impl Releases {
-    pub(super) fn heard(&mut self, peer: NodeId, release: Release, at: Instant) {
+    pub(in crate::control) fn heard(&mut self, peer: NodeId, release: Release, at: Instant) {
         let known = self.peers.entry(peer).or_insert((release, at));
         if known.0 != release {
             *known = (release, at);
@@ -25,12 +25,12 @@ impl Releases {
     }
 
     /// `None` before the peer has said it.
-    pub(super) fn of(&self, peer: NodeId) -> Option<Release> {
+    pub(in crate::control) fn of(&self, peer: NodeId) -> Option<Release> {
         self.peers.get(&peer).map(|(release, _)| *release)
     }
 
     /// The newest release of this node, which runs since `started_at`, and of `peers`. `None` while somebody may be upgrading them.
-    pub(super) fn settled(
+    pub(in crate::control) fn settled(
         &self,
         peers: impl Iterator<Item = NodeId>,
         started_at: Instant,

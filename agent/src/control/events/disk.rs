@@ -16,7 +16,7 @@ const PATIENCE: Duration = Duration::from_secs(30);
 
 /// How the disk does, for another thread.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Verdict(Arc<Mutex<Work>>);
+pub(in crate::control) struct Verdict(Arc<Mutex<Work>>);
 
 /// The last work on the disk.
 #[derive(Debug, Default)]
@@ -28,7 +28,7 @@ struct Work {
 
 impl Verdict {
     /// Why the disk takes no files.
-    pub(super) fn failure(&self, now: Instant) -> Option<String> {
+    pub(in crate::control) fn failure(&self, now: Instant) -> Option<String> {
         let last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let hangs = last.begun.is_some_and(|begun| now.since(begun) >= PATIENCE);
         if hangs { Some("the disk does not answer".to_owned()) } else { last.failure.clone() }
@@ -40,19 +40,19 @@ impl Verdict {
 }
 
 /// For a thread that may wait for the disk.
-pub(super) struct Trials {
+pub(in crate::control) struct Trials {
     directory: PathBuf,
     next: Instant,
     verdict: Verdict,
 }
 
 impl Trials {
-    pub(super) fn of(directory: PathBuf, verdict: Verdict) -> Self {
+    pub(in crate::control) fn of(directory: PathBuf, verdict: Verdict) -> Self {
         Self { directory, next: Instant::ZERO, verdict }
     }
 
     /// Tries the disk if it is time to, and says how long it is until the next trial.
-    pub(super) fn catch_up(&mut self) -> Duration {
+    pub(in crate::control) fn catch_up(&mut self) -> Duration {
         let now = clock::now();
         if now >= self.next {
             if self.watch(|| files::try_out(&self.directory)).is_ok() {
@@ -64,7 +64,7 @@ impl Trials {
     }
 
     /// Does other work on the disk. That it succeeds does not mean that there can be new files.
-    pub(super) fn watch(&self, work: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+    pub(in crate::control) fn watch(&self, work: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
         let now = clock::now();
         let before = self.verdict.failure(now);
         self.verdict.note(Work { failure: before.clone(), begun: Some(now) });

@@ -16,11 +16,11 @@ use crate::channels::notes::InterfaceView;
 use crate::channels::pings::PingView;
 use crate::channels::stats::Stats;
 use crate::control::moves::Moves;
-use crate::control::notices::NoticesTold;
-use crate::control::outside::Outside;
-use crate::control::releases::Releases;
+use crate::control::reachability::findings::Outside;
 use crate::control::remarks::Remarks;
 use crate::control::silences::Silences;
+use crate::control::status::notices::NoticesTold;
+use crate::control::status::releases::Releases;
 use crate::handover::process::Process;
 
 /// What the control thread knows of its agent, besides the snapshots of the core.
@@ -81,18 +81,18 @@ impl AgentInfo {
     }
 
     /// Whether no interface is called so, as far as the links thread has seen.
-    pub(super) fn lacks_interface(&self, name: &str) -> bool {
+    pub(in crate::control) fn lacks_interface(&self, name: &str) -> bool {
         let mut interfaces = followed(&self.settings).into_iter().zip(&self.interfaces);
         interfaces.any(|(known, view)| known == name && view.index == 0)
     }
 }
 
 impl StatusInputs<'_> {
-    pub(super) fn view(&self, id: NodeId) -> NodeView {
+    pub(in crate::control) fn view(&self, id: NodeId) -> NodeView {
         self.snapshot.nodes.get(id.index()).copied().unwrap_or_default()
     }
 
-    pub(super) fn is_heard(&self, id: NodeId) -> bool {
+    pub(in crate::control) fn is_heard(&self, id: NodeId) -> bool {
         matches!(self.view(id).state, PeerState::Up | PeerState::Late)
     }
 }

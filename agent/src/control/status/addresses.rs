@@ -5,10 +5,10 @@ use agent_common::{GroupId, NodeId};
 use agent_config::settings::{AddressSettings, GroupSettings};
 use agent_core::{AddressRef, Failure, GroupView};
 
-use crate::control::formatter::why_not_added;
-use crate::control::inputs::{AgentInfo, StatusInputs};
+use crate::control::events::formatter::why_not_added;
+use crate::control::status::inputs::{AgentInfo, StatusInputs};
 
-pub(super) fn missing(
+pub(in crate::control) fn missing(
     agent: &AgentInfo,
     group: GroupId,
     settings: &GroupSettings,
@@ -25,7 +25,7 @@ pub(super) fn missing(
 }
 
 /// The addresses that are only in this node's configuration, with the nodes that serve the group without them.
-pub(super) fn unlisted(
+pub(in crate::control) fn unlisted(
     from: &StatusInputs<'_>,
     group: GroupId,
     settings: &GroupSettings,

@@ -11,7 +11,7 @@ pub struct NoticesTold(Vec<(Instant, Notices)>);
 
 impl NoticesTold {
     /// Takes what is told of a receiver, and says whether its failure is new, or over.
-    pub(super) fn take(&mut self, told: Notices, now: Instant) -> bool {
+    pub(in crate::control) fn take(&mut self, told: Notices, now: Instant) -> bool {
         let before = self.0.iter().position(|(_, known)| known.to == told.to);
         let before = before.map(|place| self.0.swap_remove(place).1);
         let is_new = before.and_then(|before| before.failure) != told.failure;
@@ -20,7 +20,7 @@ impl NoticesTold {
     }
 
     /// One for each `[[notice]]`.
-    pub(super) fn of(&self, settings: &Settings, now: Instant) -> Vec<Notices> {
+    pub(in crate::control) fn of(&self, settings: &Settings, now: Instant) -> Vec<Notices> {
         let titles = settings.notices.iter().map(|notice| &notice.title);
         let known = titles.map(|title| match self.0.iter().find(|(_, known)| known.to == *title) {
             Some((at, known)) => {

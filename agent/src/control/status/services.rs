@@ -28,7 +28,7 @@ use crate::channels::executor::{ExecutorView, advice};
 const NODE_UPGRADE_TIME: Duration = Duration::from_secs(600);
 
 /// The etcd that has the third vote.
-pub(super) fn etcd(view: &ExecutorView, now: Instant) -> EtcdStatus {
+pub(in crate::control) fn etcd(view: &ExecutorView, now: Instant) -> EtcdStatus {
     let report = view.register.as_ref();
     let failure = report.and_then(|report| report.failure.as_ref());
     EtcdStatus {
@@ -39,7 +39,7 @@ pub(super) fn etcd(view: &ExecutorView, now: Instant) -> EtcdStatus {
 }
 
 /// What can switch a node off. `None` for a node without a device. For this one, `None` unless a device keeps it from its own disks.
-pub(super) fn fence(
+pub(in crate::control) fn fence(
     settings: &Settings,
     view: &ExecutorView,
     node: &NodeView,
@@ -64,7 +64,7 @@ pub(super) fn fence(
 }
 
 /// Whether no device can switch that node off, as far as this one has asked them.
-pub(super) fn cannot_fence(view: &ExecutorView, node: &str) -> bool {
+pub(in crate::control) fn cannot_fence(view: &ExecutorView, node: &str) -> bool {
     view.fences.get(node).is_some_and(|report| together(&report.devices) == DeviceState::Failed)
 }
 
@@ -100,7 +100,7 @@ fn left_off(report: &FenceReport, state: PeerState) -> Option<HowOff> {
 }
 
 /// The services of a group on this node. `None` without services and checks.
-pub(super) fn of_group(
+pub(in crate::control) fn of_group(
     group: &GroupSettings,
     view: &ExecutorView,
     settings: &Settings,
@@ -244,7 +244,7 @@ fn last_failure(failure: Option<&Failure>, now: Instant) -> LastFailure {
 }
 
 /// `agent_runs_for`: since the agent was started, or restarted.
-pub(super) fn executor(view: &ExecutorView, agent_runs_for: Duration) -> ExecutorStatus {
+pub(in crate::control) fn executor(view: &ExecutorView, agent_runs_for: Duration) -> ExecutorStatus {
     let build = view.version.as_deref().map(version::parts);
     let version = build.map(|(version, _)| version.to_owned());
     let is_other = version.as_ref().is_some_and(|version| *version != agent_core::RELEASE.to_string());
@@ -256,7 +256,7 @@ pub(super) fn executor(view: &ExecutorView, agent_runs_for: Duration) -> Executo
     }
 }
 
-pub(super) fn program(report: &ProgramReport, now: Instant) -> ProgramStatus {
+pub(in crate::control) fn program(report: &ProgramReport, now: Instant) -> ProgramStatus {
     ProgramStatus {
         run: report.run.clone(),
         state: Known(ProgramState::of(report.runs)),
@@ -266,7 +266,7 @@ pub(super) fn program(report: &ProgramReport, now: Instant) -> ProgramStatus {
 }
 
 /// The hooks that have left something in the background.
-pub(super) fn hooks(view: &ExecutorView) -> Vec<HookStatus> {
+pub(in crate::control) fn hooks(view: &ExecutorView) -> Vec<HookStatus> {
     let left = view.background.iter().filter(|(_, runs)| **runs > 0);
     left.map(|(hook, runs)| HookStatus { run: hook.clone(), background: *runs }).collect()
 }

@@ -7,27 +7,27 @@ use agent_core::{Instant, Operator};
 use agent_kernel::clock;
 use tokio::sync::{broadcast, oneshot};
 
-use crate::control::archive::EventLine;
+use crate::control::events::archive::EventLine;
 
 /// Most clients that may wait for a result of the realtime thread.
 const WAITING_MAX: usize = 16;
 
 /// What a client gets: one line, and after [`Answer::Events`] past and new events.
-pub(super) struct Reply {
-    pub(super) answer: Answer,
-    pub(super) past: Vec<EventLine>,
-    pub(super) future: Option<broadcast::Receiver<EventLine>>,
+pub(in crate::control) struct Reply {
+    pub(in crate::control) answer: Answer,
+    pub(in crate::control) past: Vec<EventLine>,
+    pub(in crate::control) future: Option<broadcast::Receiver<EventLine>>,
 }
 
 /// A client that waits for the answer to its request.
-pub(super) struct Client(pub(super) oneshot::Sender<Reply>);
+pub(in crate::control) struct Client(pub(in crate::control) oneshot::Sender<Reply>);
 
 impl Client {
-    pub(super) fn answer(self, answer: impl Into<Answer>) {
+    pub(in crate::control) fn answer(self, answer: impl Into<Answer>) {
         self.reply(Reply { answer: answer.into(), past: Vec::new(), future: None });
     }
 
-    pub(super) fn reply(self, reply: Reply) {
+    pub(in crate::control) fn reply(self, reply: Reply) {
         // A client that has gone away needs no answer.
         let _ = self.0.send(reply);
     }
@@ -35,7 +35,7 @@ impl Client {
 
 /// Who waits for the result of which command to the realtime thread, by its ticket.
 #[derive(Default)]
-pub(super) struct WaitingClients {
+pub(in crate::control) struct WaitingClients {
     clients: BTreeMap<u32, Waiting>,
     last: u32,
 }
@@ -47,14 +47,14 @@ struct Waiting {
 
 /// A command that a client waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Asked {
-    pub(super) at: Instant,
-    pub(super) what: Operator,
+pub(in crate::control) struct Asked {
+    pub(in crate::control) at: Instant,
+    pub(in crate::control) what: Operator,
 }
 
 impl WaitingClients {
     /// A ticket for a client; `None` if too many wait, and then the client is refused.
-    pub(super) fn add(&mut self, client: Client, what: Operator) -> Option<u32> {
+    pub(in crate::control) fn add(&mut self, client: Client, what: Operator) -> Option<u32> {
         self.clients.retain(|_, waiting| !waiting.client.0.is_closed());
         if self.clients.len() >= WAITING_MAX {
             client.answer(Err("too many commands are under way: try again".to_owned()));
@@ -66,17 +66,17 @@ impl WaitingClients {
     }
 
     /// A ticket that no client waits with. It is never 0, which the realtime thread gives to those who do not wait.
-    pub(super) fn ticket(&mut self) -> u32 {
+    pub(in crate::control) fn ticket(&mut self) -> u32 {
         self.last = self.last.wrapping_add(1).max(1);
         self.last
     }
 
     /// `None` if nobody waits for it.
-    pub(super) fn asked(&self, ticket: u32) -> Option<Asked> {
+    pub(in crate::control) fn asked(&self, ticket: u32) -> Option<Asked> {
         self.clients.get(&ticket).map(|waiting| waiting.asked)
     }
 
-    pub(super) fn answer(&mut self, ticket: u32, result: Result<(), String>) {
+    pub(in crate::control) fn answer(&mut self, ticket: u32, result: Result<(), String>) {
         if let Some(Waiting { client, .. }) = self.clients.remove(&ticket) {
             client.answer(result);
         }

@@ -4,7 +4,7 @@ use agent_config::settings::Settings;
 use agent_core::Reason;
 use agent_core::config::{Policy, TieBreak};
 
-pub(super) fn text(reason: Reason, settings: &Settings) -> String {
+pub(in crate::control) fn text(reason: Reason, settings: &Settings) -> String {
     let tie_break = match settings.quorum.policy {
         Policy::TwoNode(tie_break) => Some(tie_break),
         Policy::Majority => settings.quorum.until_third,

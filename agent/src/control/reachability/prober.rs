@@ -14,7 +14,7 @@ use agent_kernel::net::interface::{self, Interface};
 use agent_kernel::net::who_has::{Answers, Mac, own_macs, who_has};
 use agent_kernel::net::{knock, named};
 
-use crate::control::outside::{Sight, Subject, Wrong};
+use crate::control::reachability::findings::{Sight, Subject, Wrong};
 
 /// After this no more ports are tried.
 const LOOK_MAX: Duration = Duration::from_secs(10);
@@ -25,17 +25,17 @@ const FREE_ADDRESSES: usize = 2;
 
 /// An address to ask about.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Question {
+pub(super) struct Question {
     /// Whose status shows what is wrong.
-    pub group: GroupId,
-    pub address: IpAddr,
+    pub(super) group: GroupId,
+    pub(super) address: IpAddr,
     /// The group or the node whose address it is.
-    pub whose: String,
-    pub about: About,
+    pub(super) whose: String,
+    pub(super) about: About,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum About {
+pub(super) enum About {
     /// This node has it, on an interface with this name in the configuration.
     Own { interface: String },
     /// Another node serves it, with these ports.
@@ -43,7 +43,7 @@ pub enum About {
 }
 
 /// Returns whether the machine of another node answers for one of its own addresses.
-pub fn machine_answers(addresses: &[IpAddr], settings: &Settings) -> io::Result<bool> {
+pub(super) fn machine_answers(addresses: &[IpAddr], settings: &Settings) -> io::Result<bool> {
     let machine = ThisMachine { interfaces: machine::interfaces()?, ..ThisMachine::default() };
     for address in addresses {
         let Some((name, _)) = machine.interface_near(*address) else { continue };
@@ -78,7 +78,7 @@ fn arp_sender(
 }
 
 /// What this node sees now. What cannot be asked from here is left out.
-pub fn look(questions: &[Question], settings: &Settings) -> io::Result<Vec<Sight>> {
+pub(super) fn look(questions: &[Question], settings: &Settings) -> io::Result<Vec<Sight>> {
     let (until, own) = (clock::now().after(LOOK_MAX), own_macs()?);
     let machine = ThisMachine { interfaces: machine::interfaces()?, ..ThisMachine::default() };
     let mut networks: BTreeMap<(String, bool), (Interface, Vec<IpAddr>)> = BTreeMap::new();

@@ -9,16 +9,16 @@ use agent_core::Instant;
 use tokio::sync::broadcast;
 use tracing::warn;
 
-use crate::control::archive::{Archive, EventLine};
-use crate::control::disk::Verdict;
+use crate::control::events::archive::{Archive, EventLine};
+use crate::control::events::disk::Verdict;
 
-pub(super) const EVENTS_KEPT: usize = 2048;
+pub(in crate::control) const EVENTS_KEPT: usize = 2048;
 /// Events that may wait for one follower.
 const BACKLOG: usize = 1024;
 /// Most followers among operators, and as many among readers.
-pub(super) const FOLLOWERS: usize = 16;
+pub(in crate::control) const FOLLOWERS: usize = 16;
 
-pub(super) struct History {
+pub(in crate::control) struct History {
     past: VecDeque<EventLine>,
     /// `None` if there can be no thread for it.
     archive: Option<Archive>,
@@ -28,7 +28,7 @@ pub(super) struct History {
 
 impl History {
     /// Goes on with `past`, the events of the agents before.
-    pub(super) fn open(directory: &Path, past: Vec<EventLine>) -> Self {
+    pub(in crate::control) fn open(directory: &Path, past: Vec<EventLine>) -> Self {
         let mut past = VecDeque::from(past);
         past.drain(..past.len().saturating_sub(EVENTS_KEPT));
         let disk = Verdict::default();
@@ -38,11 +38,11 @@ impl History {
     }
 
     /// Why the disk takes no files.
-    pub(super) fn disk_failure(&self, now: Instant) -> Option<String> {
+    pub(in crate::control) fn disk_failure(&self, now: Instant) -> Option<String> {
         self.disk.failure(now)
     }
 
-    pub(super) fn add(&mut self, event: &Event) {
+    pub(in crate::control) fn add(&mut self, event: &Event) {
         let line: EventLine = event.to_json().into();
         if let Some(archive) = &self.archive {
             archive.add(&line);
@@ -56,13 +56,13 @@ impl History {
     }
 
     /// The last `count` events, or all.
-    pub(super) fn past(&self, count: Option<u32>) -> Vec<EventLine> {
+    pub(in crate::control) fn past(&self, count: Option<u32>) -> Vec<EventLine> {
         let count = count.map_or(usize::MAX, |count| count as usize);
         self.past.iter().skip(self.past.len().saturating_sub(count)).cloned().collect()
     }
 
     /// Events from now on; `None` when there are too many followers.
-    pub(super) fn follow(&self) -> Option<broadcast::Receiver<EventLine>> {
+    pub(in crate::control) fn follow(&self) -> Option<broadcast::Receiver<EventLine>> {
         (self.followers.receiver_count() < 2 * FOLLOWERS).then(|| self.followers.subscribe())
     }
 }

@@ -14,7 +14,7 @@ use agent_config::files;
 use serde::de::IgnoredAny;
 use tracing::warn;
 
-use crate::control::disk::{Trials, Verdict};
+use crate::control::events::disk::{Trials, Verdict};
 
 const FILE: &str = "events.jsonl";
 /// What [`FILE`] becomes when it is full.
@@ -30,9 +30,9 @@ const WAITING: usize = 1024;
 const LAST: Duration = Duration::from_millis(300);
 
 /// An event as JSON, shared by all who get it.
-pub(super) type EventLine = Arc<str>;
+pub(in crate::control) type EventLine = Arc<str>;
 
-pub(super) struct Archive {
+pub(in crate::control) struct Archive {
     /// `None` when it ends.
     lines: Option<SyncSender<EventLine>>,
     /// Closed when the last line is written.
@@ -40,7 +40,7 @@ pub(super) struct Archive {
 }
 
 /// The events in this directory, the oldest first.
-pub(super) fn read(directory: &Path) -> Vec<EventLine> {
+pub(in crate::control) fn read(directory: &Path) -> Vec<EventLine> {
     let read = |name| files::read(&directory.join(name), FILE_MAX).unwrap_or_default();
     let text = [read(OLDER), read(FILE)].concat();
     // A full disk or a dead machine leaves half a line.
@@ -50,7 +50,7 @@ pub(super) fn read(directory: &Path) -> Vec<EventLine> {
 
 impl Archive {
     /// `verdict`: where the thread says whether the disk takes files.
-    pub(super) fn open(directory: &Path, verdict: Verdict) -> io::Result<Self> {
+    pub(in crate::control) fn open(directory: &Path, verdict: Verdict) -> io::Result<Self> {
         let (lines, waiting) = mpsc::sync_channel(WAITING);
         let (writing, done) = mpsc::sync_channel(0);
         let mut writer = Writer { directory: directory.to_owned(), file: None };
@@ -62,7 +62,7 @@ impl Archive {
         Ok(Self { lines: Some(lines), done })
     }
 
-    pub(super) fn add(&self, line: &EventLine) {
+    pub(in crate::control) fn add(&self, line: &EventLine) {
         if let Some(lines) = &self.lines {
             let _ = lines.try_send(EventLine::clone(line));
         }

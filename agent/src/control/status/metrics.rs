@@ -24,8 +24,8 @@ use prometheus_client::registry::Registry;
 
 use crate::channels::pings::PingView;
 use crate::channels::stats::{self, BUCKETS_US, Stats};
-use crate::control::inputs::{AgentInfo, StatusInputs};
 use crate::control::moves::{Moves, Outages};
+use crate::control::status::inputs::{AgentInfo, StatusInputs};
 
 /// Every metric in the order of the page: its name without `xbeat_`, its type and its help.
 const METRICS: [(&str, MetricType, &str); 84] = [

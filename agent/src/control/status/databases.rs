@@ -14,10 +14,10 @@ use agent_config::settings::GroupSettings;
 use agent_core::GroupView;
 use agent_core::PeerState::{Late, Up};
 
-use crate::control::inputs::StatusInputs;
+use crate::control::status::inputs::StatusInputs;
 
 /// The services of a group that replicate.
-pub(super) fn of(
+pub(in crate::control) fn of(
     from: &StatusInputs<'_>,
     id: GroupId,
     group: &GroupSettings,
@@ -128,7 +128,7 @@ fn behind(lag: Lag, data: DataStatus) -> DataStatus {
 }
 
 /// The nodes that follow each of the group's databases that is primary here. `None` if there is none.
-pub(super) fn followers(from: &StatusInputs<'_>, group: &GroupSettings) -> Option<NodeSet> {
+pub(in crate::control) fn followers(from: &StatusInputs<'_>, group: &GroupSettings) -> Option<NodeSet> {
     let services = from.services.groups.get(&group.name)?.services.iter();
     let primaries = services.filter_map(|service| match &service.replication.as_ref()?.role {
         ReplicationRole::Primary { followers, .. } => Some(followers),
@@ -146,7 +146,7 @@ pub(super) fn followers(from: &StatusInputs<'_>, group: &GroupSettings) -> Optio
 }
 
 /// Why a group stays where it is, as far as that is because of its databases.
-pub(super) fn stays(group: &GroupStatus, status: &Status) -> Option<String> {
+pub(in crate::control) fn stays(group: &GroupStatus, status: &Status) -> Option<String> {
     let lacks = |data: &&DataStatus| match &data.state {
         Known(DataState::Follows) => data.lacks_writes() || data.unapplied_transactions > Some(0),
         Known(DataState::Stopped | DataState::Disconnected | DataState::Rewinding | DataState::Copying) => {

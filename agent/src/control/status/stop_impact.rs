@@ -1,13 +1,13 @@
-//! What becomes of a group if a node stops now.
+//! Predicts what becomes of the groups if a node stops now.
 
 use agent_api::status::IfStops;
-use agent_common::{GroupId, NodeId};
+use agent_common::{GroupId, NodeId, NodeSet};
 use agent_config::settings::GroupSettings;
 use agent_core::GroupView;
 use agent_core::config::{Policy, TieBreak};
 
-use crate::control::inputs::StatusInputs;
-use crate::control::{databases, majority, services};
+use crate::control::status::inputs::StatusInputs;
+use crate::control::status::{databases, services};
 
 /// Why nobody could serve a group any more.
 enum Obstacle {
@@ -23,7 +23,7 @@ impl Obstacle {
 }
 
 /// Who could take over everything if the owner failed now, the likeliest first.
-pub(super) fn of(
+pub(in crate::control) fn ready_nodes(
     from: &StatusInputs<'_>,
     id: GroupId,
     group: &GroupSettings,
@@ -45,7 +45,7 @@ fn lacks_address(from: &StatusInputs<'_>, id: GroupId, view: &GroupView, node: N
 }
 
 /// What becomes of the groups if `node` stops now, without those to which nothing happens.
-pub(super) fn if_stops(from: &StatusInputs<'_>, node: NodeId) -> Vec<IfStops> {
+pub(in crate::control) fn if_stops(from: &StatusInputs<'_>, node: NodeId) -> Vec<IfStops> {
     let settings = &from.agent.settings;
     if !from.snapshot.quorum || !is_heard(from, node) {
         return Vec::new();
@@ -113,7 +113,7 @@ fn may_decide(from: &StatusInputs<'_>, stopped: NodeId, servers: &[NodeId]) -> R
     }
     let has_etcd = from.services.register.as_ref().is_some_and(|register| register.failure.is_none());
     let obstacle = match from.agent.settings.quorum.policy_now(from.snapshot.voters.settled) {
-        Policy::Majority => majority::lost_without(from, stopped),
+        Policy::Majority => lost_without(from, stopped),
         Policy::TwoNode(TieBreak::Ping) if servers.iter().all(|id| from.view(*id).score == 0) => {
             Some("the other node reaches no ping group".to_owned())
         }
@@ -140,4 +140,94 @@ fn may_be_off(from: &StatusInputs<'_>, owner: NodeId, group: &GroupSettings) -> 
 
 fn is_heard(from: &StatusInputs<'_>, id: NodeId) -> bool {
     id == from.agent.settings.me || from.is_heard(id)
+}
+
+/// A sentence about the groups that nobody would serve while this node is stopped. `None` if there are none.
+pub(in crate::control) fn stop_warning(from: &StatusInputs<'_>) -> Option<String> {
+    let settings = &from.agent.settings;
+    if from.snapshot.maintenance {
+        // What is served stays served without an agent.
+        return None;
+    }
+    let served =
+        || settings.groups.iter().zip(&from.snapshot.groups).filter(|(_, view)| view.owner.is_some());
+    let node = settings.node_name(settings.me);
+    let sentence = |groups: Vec<&GroupSettings>, why: &str| {
+        let names: Vec<&str> = groups.iter().map(|group| group.name.as_str()).collect();
+        (!names.is_empty())
+            .then(|| format!("nobody serves {} while {node} is stopped: {why}", names.join(" and ")))
+    };
+    if let Some(why) = cluster_would_stop(from) {
+        return sentence(served().map(|(group, _)| group).collect(), &why);
+    }
+    let only_here = |because| {
+        let here = served().filter(|(_, view)| view.owner == Some(settings.me));
+        here.filter(|(group, view)| keeps_here(from, group, view) == Some(because))
+            .map(|(group, _)| group)
+            .collect()
+    };
+    let sentences = [
+        sentence(only_here(Keeps::NobodyElse), "no other node could take over now"),
+        sentence(only_here(Keeps::NewestData), "no other node has its newest data"),
+    ];
+    let sentences: Vec<String> = sentences.into_iter().flatten().collect();
+    (!sentences.is_empty()).then(|| sentences.join("; "))
+}
+
+/// Why no other node could run a group.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Keeps {
+    NobodyElse,
+    NewestData,
+}
+
+fn keeps_here(from: &StatusInputs<'_>, group: &GroupSettings, view: &GroupView) -> Option<Keeps> {
+    let me = from.agent.settings.me;
+    let others = group.prefer.iter().copied().filter(|id| *id != me);
+    let others: NodeSet =
+        others.filter(|id| from.is_heard(*id) && !view.used_by_others.contains(*id)).collect();
+    let follow = databases::followers(from, group).unwrap_or(others);
+    let is_reserved = view.has_newest_data && view.reserved_for == Some(me);
+    if others.is_empty() {
+        Some(Keeps::NobodyElse)
+    } else if is_reserved || (others & follow).is_empty() {
+        Some(Keeps::NewestData)
+    } else {
+        None
+    }
+}
+
+/// Why the other nodes could serve nothing without this one.
+fn cluster_would_stop(from: &StatusInputs<'_>) -> Option<String> {
+    match from.agent.settings.quorum.policy_now(from.snapshot.voters.settled) {
+        Policy::Majority => lost_without(from, from.agent.settings.me),
+        // The other node asks it also for a group that was handed over.
+        Policy::TwoNode(TieBreak::Etcd) => {
+            let answers = from.services.register.as_ref().is_some_and(|register| register.failure.is_none());
+            (!answers).then(|| "the etcd does not answer, and its vote is needed then".to_owned())
+        }
+        Policy::TwoNode(TieBreak::Always | TieBreak::Fence | TieBreak::Ping) => None,
+    }
+}
+
+/// Why too few votes would be left without `stopped`. `None` if they are enough, or if `stopped` has none.
+fn lost_without(from: &StatusInputs<'_>, stopped: NodeId) -> Option<String> {
+    let voters = from.snapshot.voters.settled.electorate.voters;
+    if !voters.contains(stopped) {
+        return None;
+    }
+    let settings = &from.agent.settings;
+    let is_heard = |id: &NodeId| *id == settings.me || from.is_heard(*id);
+    let others = voters.iter().filter(|id| *id != stopped);
+    let (left, silent): (Vec<NodeId>, Vec<NodeId>) = others.partition(is_heard);
+    if 2 * left.len() > voters.len() {
+        return None;
+    }
+    let votes = format!("only {} of {} votes would be left", left.len(), voters.len());
+    let names: Vec<&str> = silent.iter().map(|id| settings.node_name(*id)).collect();
+    Some(match names.as_slice() {
+        [] => votes,
+        [name] => format!("{votes}, since {name} is not heard"),
+        names => format!("{votes}, since {} are not heard", names.join(" and ")),
+    })
 }

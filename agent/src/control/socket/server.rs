@@ -18,12 +18,12 @@ use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::timeout;
 
-use crate::control::clients::{Client, Reply};
-use crate::control::history::FOLLOWERS;
-use crate::control::hub::Query;
+use crate::control::events::history::FOLLOWERS;
+use crate::control::socket::Query;
+use crate::control::socket::pending::{Client, Reply};
 
 /// Most clients at once: every follower and as many others.
-pub(super) const CLIENTS: u32 = FOLLOWERS as u32 * 2;
+pub(in crate::control) const CLIENTS: u32 = FOLLOWERS as u32 * 2;
 /// Clients that get only a refusal.
 const STRANGERS: usize = 4;
 /// How long a client may take to ask, and to read an answer.
@@ -38,7 +38,7 @@ struct Places {
 }
 
 /// Accepts for as long as the agent runs. `places` is for [`CLIENTS`] operators.
-pub(super) async fn serve(
+pub(in crate::control) async fn serve(
     listener: UnixListener,
     access: &Access,
     places: Arc<Semaphore>,

@@ -12,7 +12,7 @@ use tokio::task::AbortHandle;
 use tokio::time::timeout;
 use tracing::{info, warn};
 
-use crate::control::hub::Query;
+use crate::control::socket::Query;
 
 const CONNECTIONS: usize = 16;
 /// Longest head of a request, in bytes.
@@ -28,7 +28,7 @@ const PLAIN: &str = "text/plain; charset=utf-8";
 
 /// Listens on `address`. While another process has the port, tries again and again: it may have taken the port while this
 /// agent restarted.
-pub(super) async fn listen(address: SocketAddr) -> TcpListener {
+pub(in crate::control) async fn listen(address: SocketAddr) -> TcpListener {
     let mut failed = false;
     loop {
         match TcpListener::bind(address).await {
@@ -48,7 +48,7 @@ pub(super) async fn listen(address: SocketAddr) -> TcpListener {
 
 /// Accepts for as long as the agent runs. When all places are taken, a new connection ends the oldest: a scrape takes
 /// milliseconds, so slow clients cannot keep it out.
-pub(super) async fn serve(listener: TcpListener, queries: mpsc::Sender<Query>) {
+pub(in crate::control) async fn serve(listener: TcpListener, queries: mpsc::Sender<Query>) {
     let mut connections: VecDeque<AbortHandle> = VecDeque::with_capacity(CONNECTIONS);
     loop {
         let Ok((stream, _)) = listener.accept().await else {

@@ -364,7 +364,7 @@ fn is_bad(event: &EventKind) -> bool {
 }
 
 /// Why this node cannot add an address: with the name of the interface, and how to see the setting.
-pub(super) fn why_not_added(failure: Failure, interface: &str) -> String {
+pub(in crate::control) fn why_not_added(failure: Failure, interface: &str) -> String {
     match failure {
         Failure::NoInterface => format!("there is no interface {interface}"),
         Failure::Unguarded => format!("{interface} carries no gate, so nothing is served on it"),

@@ -1,0 +1,136 @@
+//! Starts probes on threads of their own, since they take seconds, and collects their results.
+
+use std::io;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::thread::Builder;
+use std::time::Duration;
+
+use agent_common::NodeId;
+use agent_config::settings::Settings;
+use agent_core::Snapshot;
+use agent_kernel::time_scale::scaled;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep_until};
+use tracing::debug;
+
+use super::findings::{Outside, Sight};
+use super::{prober, targets};
+
+/// Delay of the first round, in which the peers are heard.
+const FIRST: Duration = Duration::from_secs(5);
+const INTERVAL: Duration = Duration::from_secs(30);
+/// The interval while a probe fails, or a group was skipped.
+const RETRY: Duration = Duration::from_secs(5);
+/// Stacks are locked in memory.
+const STACK: usize = 256 * 1024;
+/// Results that may wait. Several nodes may fall silent at once.
+const RESULTS: usize = 8;
+
+/// The holder of a group, and its epoch.
+type Holder = (Option<NodeId>, u64);
+
+pub(in crate::control) enum ProbeEvent {
+    /// The next round is due.
+    Due,
+    Finished(Round),
+    /// The machine of a silent node answers, so only its agent is gone.
+    MachineAnswers(NodeId),
+}
+
+pub(in crate::control) struct Round {
+    sights: Vec<Sight>,
+    /// When the round began.
+    holders: Vec<Holder>,
+}
+
+pub(in crate::control) struct Schedule {
+    due: Instant,
+    results: mpsc::Receiver<ProbeEvent>,
+    sender: mpsc::Sender<ProbeEvent>,
+}
+
+impl Schedule {
+    pub(in crate::control) fn new() -> Self {
+        let (sender, results) = mpsc::channel(RESULTS);
+        Self { due: Instant::now() + scaled(FIRST), results, sender }
+    }
+
+    /// Waits for the next event. Cancel safe.
+    pub(in crate::control) async fn next(&mut self) -> ProbeEvent {
+        tokio::select! {
+            () = sleep_until(self.due) => ProbeEvent::Due,
+            Some(result) = self.results.recv() => result,
+        }
+    }
+
+    pub(in crate::control) fn start_round(&mut self, snapshot: &Snapshot, settings: &Arc<Settings>) {
+        let has_moved =
+            snapshot.groups.iter().any(|group| group.owner.is_some() && !targets::is_settled(group));
+        self.due = Instant::now() + scaled(if has_moved { RETRY } else { INTERVAL });
+        let (questions, holders) = (targets::questions(snapshot, settings), holders(snapshot));
+        self.spawn(settings, move |settings| {
+            Ok(Some(ProbeEvent::Finished(Round { sights: prober::look(&questions, settings)?, holders })))
+        });
+    }
+
+    pub(in crate::control) fn finish_round(
+        &mut self,
+        mut round: Round,
+        snapshot: &Snapshot,
+        findings: &mut Outside,
+    ) {
+        let now = holders(snapshot);
+        // A group that has moved meanwhile was probed half here, half there.
+        round.sights.retain(|sight| {
+            let index = sight.subject.group().index();
+            now.get(index) == round.holders.get(index)
+        });
+        findings.note(round.sights);
+        if findings.is_in_doubt() {
+            self.due = Instant::now() + scaled(RETRY);
+        }
+    }
+
+    /// Probes the machine of a node that has fallen silent.
+    pub(in crate::control) fn probe_machine(
+        &self,
+        silent: NodeId,
+        snapshot: &Snapshot,
+        settings: &Arc<Settings>,
+    ) {
+        // A drill holds the reboot lock. Its machine answers, although it plays dead.
+        let is_drill = snapshot.turn.node(settings.me) == Some(silent);
+        let addresses: Vec<IpAddr> = targets::link_addresses(silent, settings).into_keys().collect();
+        if !is_drill && !addresses.is_empty() {
+            self.spawn(settings, move |settings| {
+                Ok(prober::machine_answers(&addresses, settings)?
+                    .then_some(ProbeEvent::MachineAnswers(silent)))
+            });
+        }
+    }
+
+    fn spawn(
+        &self,
+        settings: &Arc<Settings>,
+        probe: impl FnOnce(&Settings) -> io::Result<Option<ProbeEvent>> + Send + 'static,
+    ) {
+        let (sender, settings) = (self.sender.clone(), Arc::clone(settings));
+        let spawned =
+            Builder::new().name("outside".to_owned()).stack_size(STACK).spawn(move || {
+                match probe(&settings) {
+                    // This fails if the hub has ended, or if many nodes fell silent at once.
+                    Ok(Some(result)) => drop(sender.try_send(result)),
+                    Ok(None) => {}
+                    Err(error) => debug!("cannot probe the virtual IPs: {error}"),
+                }
+            });
+        if let Err(error) = spawned {
+            debug!("cannot start a thread for probes: {error}");
+        }
+    }
+}
+
+fn holders(snapshot: &Snapshot) -> Vec<Holder> {
+    snapshot.groups.iter().map(|group| (group.owner, group.epoch)).collect()
+}

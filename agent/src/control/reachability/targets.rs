@@ -1,0 +1,109 @@
+//! Chooses what to probe: the virtual IPs that other nodes serve, and this node's own addresses, which no other machine may have.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use agent_common::{GroupId, NodeId, Progress};
+use agent_config::ports;
+use agent_config::settings::{AddressSettings, Cast, GroupSettings, Settings};
+use agent_core::{GroupState, GroupView, Snapshot};
+use agent_kernel::clock;
+use agent_kernel::time_scale::scaled;
+
+use super::prober::{About, Question};
+
+/// Time after a failover or switchover in which a group is not probed.
+const SETTLED: Duration = Duration::from_secs(5);
+/// Limit of addresses in one round, since every machine in the network receives the requests.
+const ADDRESSES_MAX: usize = 64;
+
+/// None in maintenance: people work on the machines then.
+pub(super) fn questions(snapshot: &Snapshot, settings: &Settings) -> Vec<Question> {
+    if snapshot.maintenance || snapshot.leaving {
+        return Vec::new();
+    }
+    // A node that is cut off does not know who serves. But a clone of it may be the reason.
+    let groups = settings.listed_groups().filter(|_| snapshot.quorum);
+    let groups = groups.filter_map(|(id, group)| Some((id, group, snapshot.groups.get(id.index())?)));
+    let of_groups = groups.flat_map(|(id, group, view)| of_group(id, group, view, settings));
+    of_this_node(settings).into_iter().chain(of_groups).take(ADDRESSES_MAX).collect()
+}
+
+pub(super) fn is_settled(view: &GroupView) -> bool {
+    clock::now().since(view.progress_since) >= scaled(SETTLED)
+}
+
+fn of_group(id: GroupId, group: &GroupSettings, view: &GroupView, settings: &Settings) -> Vec<Question> {
+    let Some(owner) = view.owner.filter(|_| is_settled(view) && view.progress == Progress::Serving) else {
+        return Vec::new();
+    };
+    let is_mine = owner == settings.me;
+    // A node that serves a group only in part says so itself.
+    let is_whole = is_mine || !view.last_resort.contains(owner);
+    if is_mine && view.state != GroupState::Serving || !is_whole {
+        return Vec::new();
+    }
+    let ports = ports(group);
+    let away = if is_mine { view.not_addable | view.held_back } else { 0 };
+    let addresses = (0..64).zip(&group.addresses).filter(|(index, _)| away & 1 << index == 0);
+    let question = |(_, address): (u32, &AddressSettings)| Question {
+        group: id,
+        address: address.address,
+        whose: group.name.clone(),
+        about: if is_mine {
+            About::Own { interface: address.interface.clone() }
+        } else {
+            About::Served { by: settings.node_name(owner).to_owned(), ports: ports.clone() }
+        },
+    };
+    addresses.map(question).collect()
+}
+
+/// The addresses that this node has on the links: a clone of its machine has them, too. The first group tells of them.
+fn of_this_node(settings: &Settings) -> Vec<Question> {
+    let Some((group, _)) = settings.listed_groups().next() else { return Vec::new() };
+    let question = |(address, interface): (IpAddr, &str)| Question {
+        group,
+        address,
+        whose: settings.node_name(settings.me).to_owned(),
+        about: About::Own { interface: interface.to_owned() },
+    };
+    link_addresses(settings.me, settings).into_iter().map(question).collect()
+}
+
+/// Returns the addresses that a node has on the unicast links, each with the interface of its first link.
+pub(super) fn link_addresses(node: NodeId, settings: &Settings) -> BTreeMap<IpAddr, &str> {
+    let mut addresses = BTreeMap::new();
+    for link in settings.links.iter().filter_map(|link| link.network()) {
+        if let Cast::Unicast { .. } = link.cast
+            && let Some(address) = link.cast.address_of(node)
+        {
+            addresses.entry(address).or_insert(link.interface.as_str());
+        }
+    }
+    addresses
+}
+
+/// The ports that the health checks of a group name, on the machine that serves it.
+fn ports(group: &GroupSettings) -> Vec<u16> {
+    let is_served = |address| group.addresses.iter().any(|served| served.address == address);
+    ports::checked(&group.services.checks, is_served)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::ports;
+
+    #[test]
+    fn only_ports_of_the_node_that_serves_are_tried() {
+        let check = |kind: &str| format!("[[group.check]]\n{kind}\n");
+        let file = include_str!("../../../../configs/two-node.toml").to_owned()
+            + &check("type = \"tcp\"\naddress = \"127.0.0.1:80\"")
+            + &check("type = \"tcp\"\naddress = \"10.0.0.100:443\"")
+            + &check("type = \"http\"\nurl = \"http://localhost:8080/\"")
+            + &check("type = \"tcp\"\naddress = \"10.0.5.5:5432\"");
+        let (settings, _) = agent_config::parse("m.toml", &file, "alpha").unwrap();
+        assert_eq!(ports(&settings.groups[0]), [80, 443, 8080]);
+    }
+}

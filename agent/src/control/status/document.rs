@@ -1,0 +1,393 @@
+//! Makes the status of a node from what its threads know.
+
+use std::io;
+use std::net::IpAddr;
+use std::path::Path;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use agent_api::event::time_of;
+use agent_api::sentence::Sentence;
+use agent_api::silences::LateStatus;
+use agent_api::status::{
+    BothServedStatus, GateDrops, GroupStatus, InterfaceStatus, LineStatus, LinkStatus, NodeStatus,
+    PingStatus, ProcessStatus, Realtime, RefusedStatus, RemarkStatus, Status, TargetStatus,
+};
+use agent_api::time::whole;
+use agent_api::version;
+use agent_api::words::{ClientState, InterfaceState, LineState, Word::Known};
+use agent_common::maps::{COUNTERS, Direction, Refused};
+use agent_common::{GroupId, NodeId, NodeSet, Reject, Release};
+use agent_config::addresses::{self, followed};
+use agent_config::settings::{
+    AddressSettings, Cast, GroupSettings, LinkSettings, Medium, NetworkLink, PingSettings,
+};
+use agent_config::{alike, files};
+use agent_core::config::{Policy, TieBreak};
+use agent_core::{GroupView, Instant, LinkView, NodeView, PeerState};
+
+use crate::channels::stats::Stats;
+use crate::control::status::inputs::{AgentInfo, StatusInputs};
+use crate::control::status::{addresses as unserved, databases, reason, services, stop_impact};
+use crate::control::{problems, voters};
+use crate::handover::process::{Begun, Process};
+
+impl StatusInputs<'_> {
+    pub fn status(&self) -> Status {
+        let StatusInputs { agent, snapshot, .. } = *self;
+        let AgentInfo { settings, stats, .. } = agent;
+        let counters = self.counters();
+        let count = |reason: &Reject| counters.get(reason.index()).copied().unwrap_or(0);
+        let rejected = Reject::ALL.iter().map(|reason| (reason.label().to_owned(), count(reason)));
+        let interfaces: Vec<InterfaceStatus> = self.interfaces().collect();
+        let receives =
+            |interface: &InterfaceStatus| Some((interface.name.clone(), interface.receives.clone()?));
+        let mut status = Status {
+            node: settings.node_name(settings.me).to_owned(),
+            cluster: settings.cluster.clone(),
+            quorum: snapshot.quorum,
+            gate: Known(agent.gate),
+            xdp: interfaces.iter().filter_map(receives).collect(),
+            nodes: settings.known_nodes().map(|(id, _)| self.node(id)).collect(),
+            groups: settings.listed_groups().map(|(id, group)| self.group(id, group)).collect(),
+            realtime: Realtime {
+                scheduling: Known(stats.scheduling()),
+                memory_locked: stats.memory_locked(),
+                lateness_max_us: stats.lateness.read().2 / 1_000,
+            },
+            rejected: rejected.filter(|(_, count)| *count > 0).collect(),
+            last_refused: self.last_refused().collect(),
+            send_failures: self.send_failures().collect(),
+            incarnation: snapshot.incarnation,
+            maintenance: snapshot.maintenance,
+            leaving: snapshot.leaving,
+            version: agent_core::RELEASE.to_string(),
+            gate_drops: self.gate_drops().filter(|drops| drops.ingress + drops.egress > 0).collect(),
+            lines: self.lines(),
+            process: process_status(&agent.process, stats, &settings.runtime.state_dir),
+            interfaces,
+            pings: self.pings(),
+            voters: voters::of(&snapshot.voters, settings),
+            executor: settings
+                .needs_executor()
+                .then(|| services::executor(self.services, self.now.since(agent.process.started_at))),
+            programs: self
+                .services
+                .programs
+                .iter()
+                .map(|program| services::program(program, self.now))
+                .collect(),
+            etcd: settings.register.as_ref().map(|_| services::etcd(self.services, self.now)),
+            problems: Vec::new(),
+            commands: Vec::new(),
+            commit: version::parts(agent_api::VERSION).1.map(str::to_owned),
+            hooks: services::hooks(self.services),
+            stop_warning: stop_impact::stop_warning(self),
+            reboots: snapshot.turn.node(settings.me).map(|node| settings.node_name(node).to_owned()),
+            alarms: Vec::new(),
+            named_clients: Vec::new(),
+            notices: agent.notices.of(settings, self.now),
+        };
+        status.set_problems(problems::of(&status).into_iter().map(Sentence::from).collect());
+        status.alarms = problems::alarms(&status);
+        status
+    }
+
+    fn send_failures(&self) -> impl Iterator<Item = (String, String)> {
+        let AgentInfo { settings, stats, .. } = self.agent;
+        settings.links.iter().filter_map(|link| {
+            let errno = stats.send_error.get(link.id.index())?.load(Ordering::Relaxed);
+            let error = (errno != 0).then(|| send_error(errno));
+            Some((settings.link_name(link.id), self.lacks_address(link).or(error)?))
+        })
+    }
+
+    /// Says so if the interface of a link is up without this node's address.
+    fn lacks_address(&self, link: &LinkSettings) -> Option<String> {
+        let settings = &self.agent.settings;
+        let Medium::Network(NetworkLink { interface, cast: Cast::Unicast { addresses }, .. }) = &link.medium
+        else {
+            return None;
+        };
+        let address = addresses.get(settings.me.index())?.as_ref()?;
+        let place = followed(settings).iter().position(|name| name == interface)?;
+        let view = self.agent.interfaces.get(place)?;
+        let is_usable = view.usable.contains(link.id);
+        let node = settings.node_name(settings.me);
+        (view.carries && !is_usable)
+            .then(|| format!("{interface} does not have {address}, the address of {node}"))
+    }
+
+    fn last_refused(&self) -> impl Iterator<Item = (String, RefusedStatus)> {
+        Reject::ALL.iter().filter_map(|reason| {
+            let Refused { stamp_ns, sender } = self.agent.kernel.last_refused(*reason)?;
+            let (sender, ago) = (sender.to_ip(), Some(self.now.since(Instant(stamp_ns))));
+            let node = self.node_at(sender);
+            Some((reason.label().to_owned(), RefusedStatus { sender: sender.to_string(), ago, node }))
+        })
+    }
+
+    /// The node that sends its heartbeats from this address.
+    fn node_at(&self, address: IpAddr) -> Option<String> {
+        let settings = &self.agent.settings;
+        let place =
+            settings.links.iter().filter_map(LinkSettings::network).find_map(|link| match &link.cast {
+                Cast::Unicast { addresses } => addresses.iter().position(|of_node| *of_node == Some(address)),
+                Cast::Broadcast | Cast::Multicast { .. } => None,
+            });
+        settings.nodes.get(place?).map(|node| node.name.clone())
+    }
+
+    /// The newest release in the cluster, unless somebody may be upgrading it now.
+    fn newest_release(&self) -> Option<Release> {
+        let heard = self.agent.settings.known_nodes().map(|(id, _)| id).filter(|id| self.is_heard(*id));
+        self.agent.releases.settled(heard, self.agent.process.started_at, self.now)
+    }
+
+    /// What the kernel and the socket path counted together.
+    pub(in crate::control) fn counters(&self) -> [u64; COUNTERS] {
+        let mut counters = self.agent.kernel.counters();
+        for (index, counter) in counters.iter_mut().enumerate() {
+            *counter = counter.saturating_add(self.agent.stats.socket_counter(index));
+        }
+        counters
+    }
+
+    pub(in crate::control) fn gate_drops(&self) -> impl Iterator<Item = GateDrops> {
+        let drops = |place, direction| self.agent.kernel.gate_drops(place, direction);
+        addresses::places(&self.agent.settings).map(move |placed| GateDrops {
+            address: placed.address.address.to_string(),
+            ingress: drops(placed.place, Direction::Ingress),
+            egress: drops(placed.place, Direction::Egress),
+        })
+    }
+
+    /// Before the first snapshot, nothing is known of a node.
+    fn node(&self, id: NodeId) -> NodeStatus {
+        let settings = &self.agent.settings;
+        let (view, own) = (self.view(id), id == settings.me);
+        let state = match (own, self.snapshot.leaving) {
+            (true, false) => PeerState::Up,
+            (true, true) => PeerState::Leaving,
+            (false, _) => view.state,
+        };
+        let shared =
+            settings.links.iter().filter(|link| !own && link.reaches(id) && link.reaches(settings.me));
+        let known = settings.nodes.get(id.index());
+        let release = if own { Some(agent_core::RELEASE) } else { self.agent.releases.of(id) };
+        let is_older =
+            |newest: &Release| self.is_heard(id) && release.is_some_and(|release| release < *newest);
+        NodeStatus {
+            name: settings.node_name(id).to_owned(),
+            state: Known(state),
+            witness: known.is_some_and(|node| node.witness),
+            incarnation: if own { self.snapshot.incarnation } else { view.incarnation },
+            last_heard: if own { Some(Duration::ZERO) } else { view.counts_at.map(|at| self.now.since(at)) },
+            links: shared.map(|shared| self.link(shared, &view)).collect(),
+            joined: known.is_some_and(|node| node.joined),
+            score: view.score,
+            differs: alike::phrases(view.differences, settings),
+            delayed: view.is_delayed,
+            deaf: view.is_deaf,
+            fence: services::fence(settings, self.services, &view, id, self.now),
+            version: release.map(|release| release.to_string()),
+            stopped: view.has_left,
+            if_stops: stop_impact::if_stops(self, id),
+            late: self.late(id),
+            newer: self.newest_release().filter(is_older),
+            heartbeats: view.accepted,
+        }
+    }
+
+    /// Whether this node was late, the others say.
+    fn late(&self, id: NodeId) -> Option<LateStatus> {
+        let AgentInfo { settings, silences, .. } = self.agent;
+        let late =
+            silences.ledger.late_status(settings.node_name(id), settings.timing.warntime, time_of(self.now));
+        late.filter(|_| id != settings.me)
+    }
+
+    fn missing_clients(&self, group: GroupId) -> u64 {
+        let clients = self.agent.clients.get(&group).into_iter().flatten();
+        clients.filter(|client| client.state == ClientState::Missing).count() as u64
+    }
+
+    /// A link as this node hears another one on it.
+    fn link(&self, link: &LinkSettings, node: &NodeView) -> LinkStatus {
+        let LinkView { state, rtt, loss_ppm, .. } =
+            node.links.get(link.id.index()).copied().unwrap_or_default();
+        LinkStatus {
+            link: self.agent.settings.link_name(link.id),
+            state: Known(state),
+            rtt,
+            loss: f64::from(loss_ppm) / 1e6,
+            port: link.network().map(|network| network.port),
+        }
+    }
+
+    fn group(&self, id: GroupId, group: &GroupSettings) -> GroupStatus {
+        let name = |node: NodeId| self.agent.settings.node_name(node).to_owned();
+        let names = |nodes: NodeSet| nodes.iter().map(name).collect();
+        let view: GroupView = self.snapshot.groups.get(id.index()).copied().unwrap_or_default();
+        let prefixed = |address: &AddressSettings| format!("{}/{}", address.address, address.prefix);
+        let waiting = (0..64).zip(&group.addresses).filter(|(place, _)| view.held_back & 1 << place != 0);
+        let is_owner = group.prefer.contains(&self.agent.settings.me);
+        let last_move = self.agent.moves.of(Some(&group.name)).into_iter().next();
+        GroupStatus {
+            name: group.name.clone(),
+            state: Known(view.state),
+            owner: view.owner.map(name),
+            epoch: view.epoch,
+            lease: view.lease,
+            addresses: group.addresses.iter().map(prefixed).collect(),
+            reason: view.reason.map(|reason| reason::text(reason, &self.agent.settings)),
+            reason_code: view.reason.map(Known),
+            votes: names(view.votes),
+            standby: names(view.last_resort),
+            taken_over: view.is_kept,
+            waiting: waiting.map(|(_, address)| address.address.to_string()).collect(),
+            may_run: names(view.might_run),
+            foreign: names(view.used_by_others),
+            stays: view.stays,
+            watchdogs: view.resets_end,
+            reserved: view
+                .reserved_for
+                .or(view.reserved_elsewhere)
+                .map(|reserved| self.agent.settings.node_name(reserved).to_owned()),
+            services: services::of_group(group, self.services, &self.agent.settings, self.now)
+                .filter(|_| is_owner),
+            ready: stop_impact::ready_nodes(self, id, group, &view).into_iter().map(name).collect(),
+            progress: view.owner.map(|_| Known(view.progress)),
+            progress_time: view.owner.map(|_| self.now.since(view.progress_since)),
+            failing: names(view.failing),
+            perhaps: names(self.perhaps(group, &view)),
+            both_served: view.both_served.map(|both| BothServedStatus {
+                lasted: Some(both.lasted),
+                ended: Some(self.now.since(both.ended_at)),
+            }),
+            last_move_time: last_move
+                .as_ref()
+                .map(|last| time_of(self.now).duration_since(last.at).unsigned_abs()),
+            last_move,
+            connections: self.agent.stats.connections.get(id),
+            databases: databases::of(self, id, group, &view),
+            remarks: self.remarks(id).collect(),
+            missing: unserved::missing(self.agent, id, group, &view),
+            unlisted: unserved::unlisted(self, id, group),
+            outside: self.agent.outside.of(id),
+            missing_clients: self.missing_clients(id),
+        }
+    }
+
+    /// What the other nodes say about a group, as far as they are heard.
+    pub(in crate::control) fn remarks(&self, group: GroupId) -> impl Iterator<Item = RemarkStatus> {
+        let AgentInfo { settings, remarks, .. } = self.agent;
+        let heard = settings.known_nodes().filter(|(node, _)| self.is_heard(*node));
+        heard.filter_map(move |(node, _)| remarks.of(node, settings.node_name(node), group))
+    }
+
+    /// The other of two nodes, if it may serve the group beside its owner: it is silent, and needs nobody's vote.
+    fn perhaps(&self, group: &GroupSettings, view: &GroupView) -> NodeSet {
+        let settings = &self.agent.settings;
+        let may_be_two = match settings.quorum.policy_now(self.snapshot.voters.settled) {
+            Policy::TwoNode(TieBreak::Always | TieBreak::Ping) => view.owner == Some(settings.me),
+            Policy::TwoNode(TieBreak::Fence | TieBreak::Etcd) | Policy::Majority => false,
+        };
+        let is_silent = |id: &NodeId| {
+            let view = self.view(*id);
+            matches!(view.state, PeerState::Dead | PeerState::Unknown) && !view.has_left && !view.is_off
+        };
+        let others = group.prefer.iter().copied().filter(|id| *id != settings.me && is_silent(id));
+        others.filter(|_| may_be_two).collect()
+    }
+
+    fn lines(&self) -> Vec<LineStatus> {
+        let lines = self.agent.settings.serial_lines().into_iter().zip(&self.agent.stats.lines);
+        let line = lines.map(|(line, stats)| {
+            let is_open = stats.open.load(Ordering::Relaxed) != 0;
+            LineStatus {
+                device: line.device.display().to_string(),
+                link: self.agent.settings.link_name(line.link),
+                state: Known(if is_open { LineState::Open } else { LineState::Lost }),
+            }
+        });
+        line.collect()
+    }
+
+    fn interfaces(&self) -> impl Iterator<Item = InterfaceStatus> {
+        let settings = &self.agent.settings;
+        followed(settings).into_iter().zip(&self.agent.interfaces).map(|(name, view)| {
+            let state = match (view.index, view.carries) {
+                (0, _) => InterfaceState::Gone,
+                (_, true) => InterfaceState::Up,
+                (_, false) => InterfaceState::Down,
+            };
+            InterfaceStatus {
+                name: name.to_owned(),
+                state: Known(state),
+                index: (view.index != 0).then_some(view.index),
+                receives: view.mode.map(|mode| mode.label().to_owned()),
+                gate: view.guard.label().map(str::to_owned),
+                links: view.usable.iter().map(|link| settings.link_name(link)).collect(),
+                set_down: view.is_set_down,
+                ingress_qdisc: view.has_ingress_qdisc,
+            }
+        })
+    }
+
+    fn pings(&self) -> Vec<PingStatus> {
+        let settings = &self.agent.settings;
+        let longer = self.view(settings.me).deadtime.saturating_sub(settings.timing.deadtime);
+        let ping = |(place, ping): (usize, &PingSettings)| {
+            let view = self.pings.groups.get(place)?;
+            let targets = ping.targets.iter().zip(&view.targets).map(|(target, view)| TargetStatus {
+                address: target.to_string(),
+                state: Known(view.state),
+                rtt: view.rtt,
+            });
+            let breaks_tie = settings.tie_break_ping == Some(place);
+            Some(PingStatus {
+                name: ping.name.clone(),
+                state: Known(view.state),
+                last_reply: view.last_reply.map(|at| self.now.since(at)),
+                targets: targets.collect(),
+                deadtime_longer_ms: if breaks_tie { whole(longer.as_millis()) } else { 0 },
+            })
+        };
+        settings.pings.iter().enumerate().filter_map(ping).collect()
+    }
+}
+
+fn send_error(errno: i32) -> String {
+    let error = io::Error::from_raw_os_error(errno);
+    if error.kind() == io::ErrorKind::PermissionDenied {
+        return format!("{error}. A firewall on this node drops them");
+    }
+    error.to_string()
+}
+
+fn process_status(process: &Process, stats: &Stats, state_dir: &Path) -> ProcessStatus {
+    let (begun, reason, paused_at) = match &process.begun {
+        Begun::Fresh { why } => ("fresh", why.clone(), None),
+        Begun::Carried { paused_at } => ("carried", None, Some(*paused_at)),
+    };
+    let began_at = Instant(stats.began_ns.load(Ordering::Relaxed));
+    ProcessStatus {
+        pid: std::process::id(),
+        started_ns: process.started_at.0,
+        restarts: process.restarts,
+        begun: begun.to_owned(),
+        reason,
+        pause_us: paused_at.map(|paused_at| whole(began_at.since(paused_at).as_micros())),
+        failures: process.failures,
+        failure: process.failure.clone(),
+        cannot_save: process
+            .unsaved
+            .clone()
+            .or_else(|| process.disk_failure.clone())
+            .or_else(|| files::obstacle(state_dir))
+            .map(|why| format!("{}: {why}", state_dir.display())),
+        shares_state: process.claim.is_contested(),
+        unread: process.unread.configuration.iter().chain(&process.unread.keys).cloned().collect(),
+    }
+}
