@@ -50,9 +50,9 @@ mod votes;
 
 pub use base::{
     Action, AddressRef, Answer, BothServed, Carried, Change, Config, Differences, Event, Failure, GateBy,
-    GroupState, GroupView, Instant, LeaseReason, LinkReading, LinkState, LinkView, NodeView, Obstacle,
-    Operator, PeerState, Reading, Reason, Refusal, ServicesHere, ServicesKind, ServicesOrder, ServicesReport,
-    ServicesState, Snapshot, Transition, Turn, VotersView,
+    GroupState, GroupView, Instant, KeptGroup, LeaseReason, LinkReading, LinkState, LinkView, NodeView,
+    Obstacle, Operator, PeerState, Reading, Reason, Refusal, ServicesHere, ServicesKind, ServicesOrder,
+    ServicesReport, ServicesState, Snapshot, Transition, Turn, VotersView,
 };
 pub use base::{carried, config, snapshot};
 pub use node::Node;

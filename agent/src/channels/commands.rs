@@ -16,8 +16,6 @@ pub const KEYRINGS: usize = 4;
 #[derive(Debug)]
 pub enum Command {
     Leave,
-    /// What outlasts this process is on disk, as [`agent_core::Snapshot::kept`] had it with this number.
-    Kept(u32),
     Operate {
         ticket: u32,
         what: Operator,

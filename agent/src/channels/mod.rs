@@ -9,3 +9,4 @@ pub mod notes;
 pub mod pings;
 pub mod queue;
 pub mod stats;
+pub mod store;

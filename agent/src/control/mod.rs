@@ -12,6 +12,7 @@ pub(crate) mod signals;
 pub mod silences;
 mod socket;
 pub mod status;
+pub mod store;
 pub mod voters;
 
 use std::io;
@@ -37,6 +38,7 @@ use crate::control::hub::Hub;
 use crate::control::signals::SignalAction;
 use crate::control::socket::{Query, http, server};
 use crate::control::status::inputs::AgentInfo;
+use crate::control::store::StoreHandle;
 
 /// Requests of clients that wait for the hub.
 const QUERIES: usize = 32;
@@ -47,6 +49,7 @@ const FAREWELL: Duration = Duration::from_millis(500);
 pub struct ControlSide {
     pub agent: AgentInfo,
     pub queues: ControlQueues,
+    pub store: StoreHandle,
     /// Rings when the rt thread has ended.
     pub ended: Bell,
 }

@@ -109,8 +109,12 @@ impl Agent {
         let (requests, asked) = queue(crate::channels::executor::REQUESTS, &commands_ready);
         let (services, services_out) = triple_buffer::triple_buffer(&ExecutorView::default());
         let (_, snapshots) = triple_buffer::TripleBuffer::new(snapshot).split();
+        let agent = agent_info(settings, directory.path());
+        let (_, unwritten) = crate::channels::store::ends(0, &Bell::new().unwrap()).unwrap();
         let side = ControlSide {
-            agent: agent_info(settings, directory.path()),
+            store: store::Store::new(&agent.settings, agent_core::config::Kept::default(), unwritten)
+                .handle(),
+            agent,
             queues: ControlQueues {
                 snapshots,
                 pings: triple_buffer::triple_buffer(&PingView::default()).1,

@@ -38,6 +38,7 @@ use crate::channels::stats::Stats;
 use crate::connections;
 use crate::control::ControlSide;
 use crate::control::status::inputs::AgentInfo;
+use crate::control::store::Store;
 use crate::executor;
 use crate::handover::KeptAddresses;
 use crate::handover::generation::GenerationError;
@@ -162,7 +163,7 @@ fn run_session(settings: &Arc<Settings>, start: SessionStart) -> Result<SessionE
     let address_changes = follow_addresses(settings)?;
 
     let wake = descriptor("a descriptor to wake a thread");
-    let Queues { rt, takeover, monitor, serial, ping, pings, services, control, clients, messages } =
+    let Queues { rt, takeover, monitor, serial, ping, pings, services, control, store, clients, messages } =
         queues::make(settings).map_err(&wake)?;
     // Dropped last, these threads are waited for once the realtime thread has ended.
     let (_lines, serial) =
@@ -174,7 +175,9 @@ fn run_session(settings: &Arc<Settings>, start: SessionStart) -> Result<SessionE
     let _clients = start_clients(settings, &keyring, &start, &mut network, clients, messages, &stats)?;
     let packets = open_packets(settings);
     let takeover = Takeover::new(settings, netlink, address_changes, packets, takeover, Arc::clone(&stats));
+    let store = Store::new(settings, kept.clone(), store);
     let control = ControlSide {
+        store: store.handle(),
         agent: AgentInfo {
             stats: Arc::clone(&stats),
             interfaces: network.interfaces.iter().map(|interface| interface.view).collect(),
@@ -210,7 +213,7 @@ fn run_session(settings: &Arc<Settings>, start: SessionStart) -> Result<SessionE
     lock_memory(settings, &stats);
     let me = settings.node_name(settings.me);
     info!("node {me} joins cluster {} with incarnation {incarnation}", settings.cluster);
-    threads::run(settings, parts, takeover, Monitor::new(network.interfaces, changes, setup), control)
+    threads::run(settings, parts, takeover, Monitor::new(network.interfaces, changes, setup), control, store)
 }
 
 /// `messages` is for those that arrive among heartbeats.

@@ -17,6 +17,7 @@ use crate::channels::gaps::MEASUREMENTS;
 use crate::channels::notes::{FEW_NOTES, NOTES, Note};
 use crate::channels::pings::PingView;
 use crate::channels::queue::{Receiver, Sender, queue};
+use crate::channels::store::{self, StoreEnd};
 use crate::connections;
 use crate::control::ControlQueues;
 use crate::executor;
@@ -36,6 +37,7 @@ pub(super) struct Queues {
     pub(super) pings: triple_buffer::Input<PingView>,
     pub(super) services: executor::Queues,
     pub(super) control: ControlQueues,
+    pub(super) store: StoreEnd,
     pub(super) clients: connections::Queues,
     /// For messages that arrive through a socket.
     pub(super) messages: Sender<Frame>,
@@ -44,6 +46,7 @@ pub(super) struct Queues {
 pub(super) fn make(settings: &Settings) -> Result<Queues, Errno> {
     let (rt, takeover, control) = (Bell::new()?, Bell::new()?, Bell::new()?);
     let (links, monitor) = links::ends(&rt)?;
+    let (wanted, store) = store::ends(settings.groups.len(), &rt)?;
     let (jobs, jobs_out) = queue(addresses::room(settings), &takeover);
     let (outcomes, outcomes_out) = queue(addresses::room(settings), &rt);
     let (commands, commands_out) = queue(COMMANDS, &rt);
@@ -70,6 +73,7 @@ pub(super) fn make(settings: &Settings) -> Result<Queues, Errno> {
             measurements,
             snapshots,
             links,
+            store: wanted,
             gates: Arc::clone(&gates),
             handed_over: Arc::clone(&handed_over),
             services: Arc::clone(&board),
@@ -97,6 +101,7 @@ pub(super) fn make(settings: &Settings) -> Result<Queues, Errno> {
             view,
             handed_over,
         },
+        store,
         clients,
         messages: news.messages,
         control: ControlQueues {

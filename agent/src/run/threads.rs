@@ -19,6 +19,7 @@ use crate::channels::notes::Sighting;
 use crate::control::ControlSide;
 use crate::control::admission::ASK_EVERY;
 use crate::control::signals;
+use crate::control::store::Store;
 use crate::handover::generation;
 use crate::heartbeat::links::monitor::Monitor;
 use crate::heartbeat::rt::{Ended, Rt, RtParts};
@@ -27,6 +28,7 @@ use crate::run::RunError;
 /// Stack of the realtime threads. The part that their loops use is prefaulted.
 const RT_STACK: usize = 512 * 1024;
 const CONTROL_STACK: usize = 1024 * 1024;
+const STORE_STACK: usize = 256 * 1024;
 
 pub(super) enum SessionEnd {
     /// The node has left the cluster, and serves nothing.
@@ -42,11 +44,13 @@ pub(super) fn run(
     takeover: Takeover,
     monitor: Monitor,
     control: ControlSide,
+    store: Store,
 ) -> Result<SessionEnd, RunError> {
     let (stats, ended) = (Arc::clone(&parts.stats), control.ended.clone());
     let mut rt = Rt::new(parts);
     // Each thread notices when another has ended, for any reason, since its end of their queue is abandoned then.
     let ctl = spawn("ctl", CONTROL_STACK, move || crate::control::run(control).map_err(RunError::Control))?;
+    let store = spawn("store", STORE_STACK, move || store.run())?;
     // The takeover thread asks for its scheduling class only when the realtime thread has got its own.
     let (granted, rt_granted) = mpsc::sync_channel(1);
     let takeover = {
@@ -79,10 +83,13 @@ pub(super) fn run(
     let end = finish(rt, takeover, ctl, &ended, settings);
     // Programs that are not pinned stay attached until here.
     let (mut gate, _programs) = monitor.join().map_err(|_| RunError::Defect("links"))?;
+    // The next session reads what the store has written.
+    let stored = store.join().map_err(|_| RunError::Defect("store"));
     let end = end?;
     // After a pause the gate guards the addresses that are still here, and the next process finds it.
     if matches!(end, SessionEnd::Left) {
         gate.retire();
+        stored?;
     }
     Ok(end)
 }

@@ -30,6 +30,7 @@ use agent_daemon::channels::executor::ExecutorBoard;
 use agent_daemon::channels::notes::Note;
 use agent_daemon::channels::queue::{Receiver, Sender, queue};
 use agent_daemon::channels::stats::Stats;
+use agent_daemon::channels::store::{self, StoreEnd};
 use agent_daemon::heartbeat::helper::Helper;
 use agent_daemon::heartbeat::links::{self, MonitorEnd};
 use agent_daemon::heartbeat::net::paths::{InterfaceSockets, Paths};
@@ -175,7 +176,7 @@ pub(crate) struct Agent {
     pub(crate) commands: Sender<Command>,
     pub(crate) monitor: MonitorEnd,
     pub(crate) services: Arc<ExecutorBoard>,
-    _others: (Sender<AddressReport>, triple_buffer::Output<Snapshot>),
+    _others: (Sender<AddressReport>, triple_buffer::Output<Snapshot>, StoreEnd),
 }
 
 /// Node `me` of two that talk over loopback sockets on `port`.
@@ -230,7 +231,9 @@ fn build(settings: &Settings, incarnation: u64, services_kind: ServicesKind) -> 
     let (line, serial) = serial::start(settings, &stats, &bell, line_notes).unwrap().unzip();
     let gates = Arc::new(OpenGates::new(other.clone()));
     let services = Arc::new(ExecutorBoard::new(bell.clone(), other));
+    let (store, unwritten) = store::ends(settings.groups.len(), &bell).unwrap();
     let queues = RtQueues {
+        store,
         bell,
         jobs: jobs_in,
         outcomes,
@@ -266,7 +269,7 @@ fn build(settings: &Settings, incarnation: u64, services_kind: ServicesKind) -> 
         commands: commands_in,
         monitor,
         services,
-        _others: (outcomes_in, shown),
+        _others: (outcomes_in, shown, unwritten),
     }
 }
 

@@ -30,7 +30,8 @@ pub use peer_state::{LinkState, PeerState};
 pub use reason::{LeaseReason, Reason, Refusal};
 pub use services::{ServicesHere, ServicesKind, ServicesOrder, ServicesReport, ServicesState};
 pub use snapshot::{
-    BothServed, Differences, GroupState, GroupView, LinkView, NodeView, Obstacle, Snapshot, VotersView,
+    BothServed, Differences, GroupState, GroupView, KeptGroup, LinkView, NodeView, Obstacle, Snapshot,
+    VotersView,
 };
 pub use time::Instant;
 pub use turn::Turn;

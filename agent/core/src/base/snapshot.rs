@@ -101,17 +101,24 @@ pub struct KeptGroup {
 impl Snapshot {
     /// What belongs on the disk.
     pub fn kept(&self) -> Kept {
+        let mut kept = Kept::default();
+        self.kept_into(&mut kept);
+        kept
+    }
+
+    /// Does what [`Self::kept`] does, and allocates nothing if `out` has room.
+    pub fn kept_into(&self, out: &mut Kept) {
         let groups = &self.kept_groups;
         let newest = GroupId::all()
             .zip(groups)
             .filter(|(_, group)| group.has_newest_data);
-        Kept {
-            maintenance: self.maintenance_order,
-            reserved: groups.iter().map(|group| group.reserved).collect(),
-            newest_data: newest.map(|(id, _)| id).collect(),
-            in_sync: groups.iter().map(|group| group.in_sync).collect(),
-            turn: self.turn,
-        }
+        out.maintenance = self.maintenance_order;
+        out.reserved.clear();
+        out.reserved.extend(groups.iter().map(|group| group.reserved));
+        out.newest_data = newest.map(|(id, _)| id).collect();
+        out.in_sync.clear();
+        out.in_sync.extend(groups.iter().map(|group| group.in_sync));
+        out.turn = self.turn;
     }
 }
 

@@ -26,7 +26,9 @@ impl Hub {
         // Whoever has the key may send a name with line breaks or escape sequences. Escaped, it is refused, and harmless in
         // the log and on a terminal.
         let name = &name.escape_debug().to_string();
-        self.note_name(node, name);
+        if is_name(name) {
+            self.side.store.set_name(node, name);
+        }
         let (heard, kept) = self.hosts.heard(&self.side.agent.settings, node, name, now_s());
         if let Err(error) = kept {
             warn!("{name} has joined only until this agent ends: {error}");
@@ -41,18 +43,6 @@ impl Hub {
                 self.tell(EventKind::node(name, node, NodeChange::Refused, Some(reason)), Severity::Warning);
             }
         }
-    }
-
-    /// A node that was renamed, or that took the place of another, is known by its new name to the next file.
-    fn note_name(&mut self, node: NodeId, name: &str) {
-        let known = self.called.get(&node).map(String::as_str);
-        if known.unwrap_or_else(|| self.side.agent.settings.node_name(node)) == name || !is_name(name) {
-            return;
-        }
-        self.called.insert(node, name.to_owned());
-        self.kept_voters = Settled::default();
-        let settled = self.side.queues.snapshots.read().voters.settled;
-        self.keep_voters(settled);
     }
 
     pub(super) fn add_node(
@@ -110,6 +100,7 @@ impl Hub {
         name.clone_into(&mut known.name);
         self.side.agent.settings = Arc::new(settings);
         self.formatter.rename(&self.side.agent.settings);
+        self.side.store.set_settings(&self.side.agent.settings);
     }
 }
 

@@ -116,15 +116,14 @@ impl Schedule {
         probe: impl FnOnce(&Settings) -> io::Result<Option<ProbeEvent>> + Send + 'static,
     ) {
         let (sender, settings) = (self.sender.clone(), Arc::clone(settings));
-        let spawned =
-            Builder::new().name("outside".to_owned()).stack_size(STACK).spawn(move || {
-                match probe(&settings) {
-                    // This fails if the hub has ended, or if many nodes fell silent at once.
-                    Ok(Some(result)) => drop(sender.try_send(result)),
-                    Ok(None) => {}
-                    Err(error) => debug!("cannot probe the virtual IPs: {error}"),
-                }
-            });
+        let spawned = Builder::new().name("outside".to_owned()).stack_size(STACK).spawn(move || {
+            match probe(&settings) {
+                // This fails if the hub has ended, or if many nodes fell silent at once.
+                Ok(Some(result)) => drop(sender.try_send(result)),
+                Ok(None) => {}
+                Err(error) => debug!("cannot probe the virtual IPs: {error}"),
+            }
+        });
         if let Err(error) = spawned {
             debug!("cannot start a thread for probes: {error}");
         }

@@ -152,11 +152,12 @@ impl Rt {
 
     /// Answers follow the snapshot, so that whoever reads one finds its effect there.
     pub(super) fn publish(&mut self, now: Instant) {
-        let RtQueues { snapshots, gates, holdings, services, .. } = &mut self.parts.queues;
+        let RtQueues { snapshots, gates, holdings, services, store, .. } = &mut self.parts.queues;
         let is_urgent = self.changed || self.is_awaited || !self.answers.is_empty();
         if is_urgent || now.since(self.published) >= SNAPSHOT_EVERY {
             let snapshot = snapshots.input_buffer_mut();
             self.node.snapshot_into(snapshot, now);
+            store.publish(snapshot);
             holdings.update(snapshot, gates.groups(), now);
             self.is_awaited = services.surround(snapshot);
             snapshots.publish();

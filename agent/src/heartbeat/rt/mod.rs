@@ -34,6 +34,7 @@ use crate::channels::gaps::Measurement;
 use crate::channels::notes::{Note, Sighting};
 use crate::channels::queue::{Receiver, Sender};
 use crate::channels::stats::Stats;
+use crate::channels::store::{self, Version};
 use crate::heartbeat::links::{LinkChange, RtEnd};
 use crate::heartbeat::net::paths::Paths;
 use crate::heartbeat::net::receiver::FrameReceiver;
@@ -75,6 +76,7 @@ pub struct RtQueues {
     pub measurements: Sender<Measurement>,
     pub snapshots: triple_buffer::Input<Snapshot>,
     pub links: RtEnd,
+    pub store: store::RtEnd,
     /// Tells the takeover thread which groups are served.
     pub gates: Arc<OpenGates>,
     /// Tells the other threads to leave everything for the next process when this thread ends.
@@ -318,7 +320,6 @@ impl Rt {
         while let Some(command) = self.parts.queues.commands.take() {
             match command {
                 Command::Leave => self.handle(leave, now),
-                Command::Kept(number) => self.handle(Event::Kept { number }, now),
                 Command::Operate { ticket, what } => self.handle(Event::Operator { ticket, what }, now),
                 Command::Explain(explanation) => self.explain(explanation, now),
                 Command::Remark(remark) => self.handle(Event::Remark(remark), now),
@@ -331,8 +332,13 @@ impl Rt {
                 Command::SwitchOff(node) => self.parts.queues.services.order_fence(node),
             }
         }
-        // Without the control thread nobody hears a signal any more: better to leave in order than to be killed.
-        if self.parts.queues.commands.is_abandoned() {
+        while let Some(Version { incarnation, number }) = self.parts.queues.store.confirmed.take() {
+            if incarnation == self.parts.config.incarnation {
+                self.handle(Event::Kept { number }, now);
+            }
+        }
+        // Without the control thread no signal is handled, and without the store no database is promoted.
+        if self.parts.queues.commands.is_abandoned() || self.parts.queues.store.confirmed.is_abandoned() {
             self.handle(leave, now);
         }
     }

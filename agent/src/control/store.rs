@@ -1,0 +1,221 @@
+//! The store thread: writes the voters, maintenance mode and the sync sets to disk, and confirms that to the realtime thread.
+//!
+//! The promotion of a database waits for these writes, so they share no thread with status, metrics or clients.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use agent_common::NodeId;
+use agent_config::settings::Settings;
+use agent_config::{files, maintenance, voters};
+use agent_core::Instant;
+use agent_core::config::{Kept, Pair, Settled};
+use agent_kernel::bell::Bell;
+use agent_kernel::clock;
+use tracing::warn;
+
+use crate::channels::store::{Durable, StoreEnd, Version};
+use crate::handover::generation;
+
+/// Pause before a failed write is repeated.
+const RETRY: Duration = Duration::from_secs(1);
+
+/// What the two threads share. The lock is never held during a write.
+struct Shared {
+    names: Names,
+    failure: Option<String>,
+}
+
+/// The names that are stored with the voters.
+#[derive(Clone)]
+struct Names {
+    settings: Arc<Settings>,
+    /// What peers call themselves that have another name in this node's configuration.
+    called: BTreeMap<NodeId, String>,
+}
+
+/// The control thread's handle.
+#[derive(Clone)]
+pub struct StoreHandle {
+    shared: Arc<Mutex<Shared>>,
+    bell: Bell,
+}
+
+impl StoreHandle {
+    fn lock(&self) -> MutexGuard<'_, Shared> {
+        self.shared.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns why the last write failed.
+    pub(super) fn failure(&self) -> Option<String> {
+        self.lock().failure.clone()
+    }
+
+    pub(super) fn set_settings(&self, settings: &Arc<Settings>) {
+        self.lock().names.settings = Arc::clone(settings);
+    }
+
+    /// Records the name that a peer has sent, so that the next configuration may use it.
+    pub(super) fn set_name(&self, node: NodeId, name: &str) {
+        let names = &mut self.lock().names;
+        if names.called.get(&node).map_or_else(|| names.settings.node_name(node), String::as_str) != name {
+            names.called.insert(node, name.to_owned());
+            self.bell.ring();
+        }
+    }
+}
+
+pub struct Store {
+    channel: StoreEnd,
+    handle: StoreHandle,
+    incarnation: u64,
+    voters: (Settled, BTreeMap<NodeId, String>),
+    kept: Kept,
+    confirmed: Option<Version>,
+}
+
+impl Store {
+    /// `kept` is what the disk has now.
+    pub fn new(settings: &Arc<Settings>, kept: Kept, channel: StoreEnd) -> Self {
+        let names = Names { settings: Arc::clone(settings), called: BTreeMap::new() };
+        let handle = StoreHandle {
+            shared: Arc::new(Mutex::new(Shared { names, failure: None })),
+            bell: channel.bell.clone(),
+        };
+        Self { channel, handle, incarnation: 0, voters: Default::default(), kept, confirmed: None }
+    }
+
+    pub fn handle(&self) -> StoreHandle {
+        self.handle.clone()
+    }
+
+    /// Runs until the realtime thread has ended, and its last state is written.
+    pub fn run(mut self) {
+        loop {
+            let has_ended = self.channel.confirmed.is_abandoned();
+            let is_current = self.catch_up();
+            if has_ended {
+                return;
+            }
+            self.channel.bell.wait([], if is_current { Instant::NEVER } else { clock::now().after(RETRY) });
+        }
+    }
+
+    /// Writes what the disk lacks. Returns whether nothing is left to do.
+    fn catch_up(&mut self) -> bool {
+        let wanted = self.channel.wanted.read().clone();
+        if wanted.version.incarnation == 0 {
+            // The realtime thread has published nothing yet.
+            return true;
+        }
+        let names = self.handle.lock().names.clone();
+        let voters = self.write_voters(wanted.voters, &names);
+        // The confirmation also covers the agreement with which a pair ends.
+        let kept = if wanted.voters.pair == Pair::Ending && voters.is_err() {
+            Ok(())
+        } else {
+            self.write_kept(&wanted, &names.settings)
+        };
+        let incarnation = self.write_incarnation(wanted.version.incarnation, &names.settings);
+        let failure = voters.and(kept).and(incarnation).err();
+        let before = std::mem::replace(&mut self.handle.lock().failure, failure.clone());
+        if let Some(reason) = failure.as_ref().filter(|_| failure != before) {
+            warn!(
+                "cannot write to the state directory {}, retrying: {reason}",
+                names.settings.runtime.state_dir.display()
+            );
+        }
+        failure.is_none() && self.confirmed == Some(wanted.version)
+    }
+
+    fn write_voters(&mut self, settled: Settled, Names { settings, called }: &Names) -> Result<(), String> {
+        let wanted = (settled, called.clone());
+        if settled.number != 0 && self.voters != wanted {
+            voters::save(settings, settled, |node| called.get(&node).map(String::as_str))
+                .map_err(|error| files::reason(&error))?;
+            self.voters = wanted;
+        }
+        Ok(())
+    }
+
+    fn write_kept(&mut self, wanted: &Durable, settings: &Settings) -> Result<(), String> {
+        if self.kept != wanted.kept {
+            maintenance::save(settings, &wanted.kept).map_err(|error| files::reason(&error))?;
+            self.kept = wanted.kept.clone();
+        }
+        if self.confirmed != Some(wanted.version) && self.channel.confirmed.send(wanted.version).is_ok() {
+            self.confirmed = Some(wanted.version);
+        }
+        Ok(())
+    }
+
+    fn write_incarnation(&mut self, incarnation: u64, settings: &Settings) -> Result<(), String> {
+        if self.incarnation != incarnation {
+            generation::raise(&settings.runtime, incarnation).map_err(|error| error.cause())?;
+            self.incarnation = incarnation;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use agent_common::Maintenance;
+    use agent_core::{KeptGroup, Snapshot};
+
+    use super::*;
+    use crate::channels::store::{RtEnd, ends};
+
+    fn store(state_dir: &std::path::Path) -> (RtEnd, Store, Arc<Settings>) {
+        let (mut settings, _) =
+            agent_config::parse("m.toml", include_str!("../../../configs/two-node.toml"), "alpha").unwrap();
+        settings.runtime.state_dir = state_dir.to_owned();
+        let settings = Arc::new(settings);
+        let (rt, end) = ends(settings.groups.len(), &Bell::new().unwrap()).unwrap();
+        (rt, Store::new(&settings, Kept::default(), end), settings)
+    }
+
+    fn in_maintenance() -> Snapshot {
+        let maintenance_order = Maintenance { number: 1, ..Maintenance::default() };
+        Snapshot {
+            incarnation: 7,
+            kept_number: 3,
+            maintenance_order,
+            kept_groups: vec![KeptGroup::default()],
+            ..Snapshot::default()
+        }
+    }
+
+    #[test]
+    fn nothing_is_confirmed_before_it_is_on_disk() {
+        let directory = tempfile::tempdir().unwrap();
+        let state_dir = directory.path().join("state");
+        fs::write(&state_dir, "a file where the directory should be").unwrap();
+        let (mut rt, mut store, settings) = store(&state_dir);
+        rt.publish(&in_maintenance());
+        assert!(!store.catch_up());
+        assert_eq!(rt.confirmed.take(), None);
+        assert!(store.handle().failure().is_some());
+
+        fs::remove_file(&state_dir).unwrap();
+        fs::create_dir(&state_dir).unwrap();
+        assert!(store.catch_up());
+        assert_eq!(rt.confirmed.take(), Some(Version { incarnation: 7, number: 3 }));
+        assert!(maintenance::load(&settings).unwrap().maintenance.is_on());
+        assert_eq!(store.handle().failure(), None);
+    }
+
+    #[test]
+    fn the_last_state_is_written_without_the_control_thread() {
+        let directory = tempfile::tempdir().unwrap();
+        let (mut rt, store, settings) = store(directory.path());
+        let thread = std::thread::spawn(move || store.run());
+        rt.publish(&in_maintenance());
+        drop(rt);
+        thread.join().unwrap();
+        assert!(maintenance::load(&settings).unwrap().maintenance.is_on());
+    }
+}
