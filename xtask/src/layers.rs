@@ -17,7 +17,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     (
         "agent/cli/src",
         &[
-            "doctor drill executor fence_peer import init join maintenance node notice push reboot reload report run top web",
+            "doctor drill executor explain fence_peer import init join maintenance node notice push reboot reload report run top web",
             "afterwards begin check confirm keygen",
             "ends",
             "client",
@@ -28,10 +28,10 @@ const LAYERS: &[(&str, &[&str])] = &[
     (
         "agent/api/src",
         &[
-            "text",
+            "last_release text",
             "event request verdict",
             "status",
-            "clients moves notices services silences voters",
+            "clients moves notices problem_status services silences voters",
             "drill version words",
             "executor",
             "problem",

@@ -367,8 +367,8 @@ fn why_a_group_has_moved_goes_along_if_there_is_room() {
 #[test]
 fn what_a_node_says_about_a_group_comes_in_pieces() {
     let words = Name::new("its disk is full").unwrap();
-    let (group, topic) = (GroupId::new(7).unwrap(), Topic::Here);
-    let said = Remark { group, topic, text: 0x0102_0304, place: 1, pieces: 3, words };
+    let group = GroupId::new(7).unwrap();
+    let said = Remark { topic: Topic::Group(group), text: 0x0102_0304, place: 1, pieces: 3, words };
     let beat = Beat { remark: Some(said), ..steady() };
     let bytes = body(&beat);
     assert_eq!(read(&bytes), Ok(beat));
@@ -382,7 +382,11 @@ fn what_a_node_says_about_a_group_comes_in_pieces() {
     }
     assert_eq!(changed(&bytes, places_at + 2, &[17]), Err(Reject::Sections), "longer than its part");
     assert_eq!(read(&body(&Beat { remark: Some(said), ..largest() })), Ok(largest()));
-    let beat = Beat { remark: Some(Remark { topic: Topic::Outages, ..said }), ..steady() };
+    let beat = Beat { remark: Some(Remark { topic: Topic::Outages(group), ..said }), ..steady() };
+    assert_eq!(read(&body(&beat)), Ok(beat));
+    let beat =
+        Beat { remark: Some(Remark { topic: Topic::Problems, place: 63, pieces: 64, ..said }), ..steady() };
+    assert_eq!(body(&beat)[more_at..more_at + MORE_HEAD_LEN], [MORE_PROBLEMS, 0, 23]);
     assert_eq!(read(&body(&beat)), Ok(beat));
 }
 

@@ -222,6 +222,9 @@ pub enum EventKind {
         group: Option<String>,
         #[serde(skip_serializing_if = "Option::is_none")]
         node: Option<String>,
+        /// Who gave the order, if that was on this node.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        user: Option<String>,
     },
     /// This node serves the group now, and has told the clients of `node` that their connections have ended.
     ConnectionsEnded {

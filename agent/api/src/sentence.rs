@@ -67,6 +67,17 @@ impl Command {
 }
 
 impl Sentence {
+    /// Returns a command whose place the surrounding text names. `line` is quoted already.
+    pub(crate) fn command(line: String, place: Place) -> Self {
+        Command { line, place, place_text: String::new() }.into()
+    }
+
+    /// Appends another sentence after a space, unless it is empty.
+    pub fn then(self, next: impl Into<Self>) -> Self {
+        let next = next.into();
+        if next.is_empty() { self } else { self + " " + next }
+    }
+
     pub fn commands(&self) -> &[Command] {
         &self.commands
     }

@@ -23,9 +23,6 @@ pub struct ServicesStatus {
     pub restarts_left: Option<usize>,
     /// What is wrong with them together, and what to do, for people.
     pub reason: Option<Sentence>,
-    /// What in their configuration may do harm, for people.
-    #[serde(skip)]
-    pub caveats: Vec<String>,
     /// In the order of their start.
     pub list: Vec<ServiceStatus>,
     pub checks: Vec<CheckStatus>,

@@ -8,11 +8,14 @@ use agent_common::{Progress, Release};
 use agent_core::config::GateKind;
 use agent_core::{GroupState, LinkState, PeerState, Reason};
 use agent_kernel::sched::Granted;
+use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use crate::databases::DatabaseStatus;
 use crate::moves::Move;
 use crate::notices::{Alarm, Notices};
+use crate::problem::Code;
+use crate::problem_status::ProblemStatus;
 use crate::sentence::{Place, Sentence};
 use crate::services::{EtcdStatus, ExecutorStatus, FenceStatus, HookStatus, ProgramStatus, ServicesStatus};
 use crate::silences::LateStatus;
@@ -62,7 +65,7 @@ pub struct Status {
     pub programs: Vec<ProgramStatus>,
     /// What breaks the tie of two nodes; `null` without `tie_break = "etcd"`.
     pub etcd: Option<EtcdStatus>,
-    /// What is wrong and what to do, for people. Empty if each group is served and survives the next failure.
+    /// The text of each cause in `problem_details` that is more than information. Empty if each group is served and survives the next failure.
     pub problems: Vec<String>,
     /// What the agent was built from; `null` for a debug build.
     pub commit: Option<String>,
@@ -72,12 +75,16 @@ pub struct Status {
     pub stop_warning: Option<String>,
     /// The only node that may reboot, as this node knows. It asks for its turn, has it, or is not back yet.
     pub reboots: Option<String>,
-    /// What of `problems` nobody has ordered.
+    /// The problems that trigger notifications.
     pub alarms: Vec<Alarm>,
     /// Of this node.
     pub notices: Vec<Notices>,
     /// For each of `problems`, in the same order: the commands in it.
     pub commands: Vec<Vec<CommandStatus>>,
+    /// Every problem with its code, the most severe cause first, each followed by its effects.
+    pub problem_details: Vec<ProblemStatus>,
+    /// When this node saw maintenance mode begin; `null` while it is off.
+    pub maintenance_since: Option<Timestamp>,
     /// Sentences that name the missing clients. Only a command adds them, for an operator: readers and the page get this status, too.
     #[serde(skip)]
     pub named_clients: Vec<String>,
@@ -93,6 +100,17 @@ pub struct CommandStatus {
 }
 
 impl Status {
+    pub fn find_node(&self, name: &str) -> Option<&NodeStatus> {
+        self.nodes.iter().find(|node| node.name == name)
+    }
+
+    /// Returns whether there is a problem with this code and this group.
+    pub fn has_problem(&self, code: Code, group: Option<&str>) -> bool {
+        self.problem_details
+            .iter()
+            .any(|problem| problem.is(code) && problem.subject.group.as_deref() == group)
+    }
+
     /// Says what is wrong, once the rest is known.
     pub fn set_problems(&mut self, problems: Vec<Sentence>) {
         self.commands = problems.iter().map(|problem| self.commands_of(problem)).collect();
@@ -170,6 +188,9 @@ pub struct IfStops {
     pub next: Option<String>,
     /// Why nobody could, for people.
     pub reason: Option<String>,
+    /// The node whose fault that is.
+    #[serde(skip)]
+    pub blamed: Option<String>,
 }
 
 /// A heartbeat that the kernel refused.
@@ -272,6 +293,12 @@ pub struct GroupStatus {
     pub outside: Vec<String>,
     /// How many regular clients have not connected again since this node serves the group.
     pub missing_clients: u64,
+    /// The group's `alert_missing_clients`.
+    #[serde(skip)]
+    pub alerts_missing_clients: bool,
+    /// Whether the group has services or checks on any node.
+    #[serde(skip)]
+    pub has_services: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -301,31 +328,9 @@ impl GroupStatus {
         (!self.missing.is_empty()).then(|| reasons.collect::<Vec<_>>().join("; "))
     }
 
-    /// Why a node serves only some of the addresses, or would. `me` is the node whose status this is.
-    pub fn in_part_on(&self, node: &str, me: &str) -> Option<String> {
-        let is_among = |nodes: &[String]| nodes.iter().any(|it| it == node);
-        if !is_among(&self.standby) || is_among(&self.failing) {
-            None
-        } else if node == me {
-            self.missing_text()
-        } else {
-            self.obstacle_on(node).map(str::to_owned)
-        }
-    }
-
     /// The addresses that the configuration of another node does not have.
     pub fn unlisted_on(&self, node: &str) -> Vec<&str> {
         self.unlisted.iter().filter(|it| it.node == node).map(|it| it.address.as_str()).collect()
-    }
-
-    /// Whether clients may get no answer although the owner serves the group, as any node sees it from outside.
-    pub fn is_wrong_outside(&self) -> bool {
-        !self.outside.is_empty() || self.remarks.iter().any(|remark| !remark.outside.is_empty())
-    }
-
-    /// Why the group does not work on another node, in the words of that node.
-    pub fn obstacle_on(&self, node: &str) -> Option<&str> {
-        self.remarks.iter().find(|remark| remark.node == node)?.obstacle.as_deref()
     }
 }
 
@@ -432,6 +437,9 @@ pub struct InterfaceStatus {
     /// Whether an `ingress` qdisc keeps the gate, or its outgoing half, from it.
     #[serde(default)]
     pub ingress_qdisc: bool,
+    /// Whether a link of the configuration names it.
+    #[serde(skip)]
+    pub carries_heartbeats: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -78,8 +78,9 @@ impl Event {
             // The reason is a sentence about the executor.
             EventKind::Executor { reason: Some(reason), .. } => reason.clone(),
             EventKind::Executor { to, reason: None } => format!("the executor {}", of_connection(to)),
-            EventKind::Maintenance { to, group, node } => {
-                of_maintenance(to, group.as_deref(), node.as_deref())
+            EventKind::Maintenance { to, group, node, user } => {
+                let by = user.as_ref().map_or_else(String::new, |user| format!(" (by {user})"));
+                of_maintenance(to, group.as_deref(), node.as_deref()) + &by
             }
             EventKind::ConnectionsEnded { group, node, count } => of_clients(group, node, *count),
             EventKind::ClientsMissing { group, count } => of_missing(group, *count),

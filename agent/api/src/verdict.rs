@@ -3,11 +3,15 @@
 use agent_common::Progress;
 use agent_core::PeerState::{Late, Up};
 
+use crate::problem::Code;
 use crate::status::{GroupStatus, Status};
 use crate::words::Word::Known;
 
 /// More groups are counted, not named.
 const NAMED_MOST: usize = 3;
+/// The problems with which clients may not reach a group that its holder serves.
+const UNREACHABLE: [Code; 4] =
+    [Code::DuplicateAddress, Code::VipUnreachable, Code::PortUnreachable, Code::ProbeFailed];
 
 /// Whether clients of a group are served, as far as a node knows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,26 +38,33 @@ impl Status {
 
     /// Whether the agent of a node runs, as far as this node knows. Of itself it knows that.
     pub fn hears(&self, name: &str) -> bool {
-        let node = self.nodes.iter().find(|node| node.name == name);
-        name == self.node || node.is_some_and(|node| matches!(node.state, Known(Up | Late)))
+        name == self.node || self.find_node(name).is_some_and(|node| matches!(node.state, Known(Up | Late)))
     }
 
-    /// A few words for the first line: whether clients are served, and whether something is wrong.
+    /// Returns what this node may claim of a group. Unlike [`Self::serves`], it is unknown while nothing checks the services.
+    pub fn verdict_on(&self, group: &GroupStatus) -> Served {
+        if self.has_problem(Code::GroupUnchecked, Some(&group.name)) {
+            Served::Unknown
+        } else {
+            self.serves(group)
+        }
+    }
+
+    /// Returns the headline: whether clients are served, and how many problems there are.
     pub fn verdict(&self) -> String {
         let problems = match self.problems.len() {
             0 => return "all is well".to_owned(),
             1 => "1 problem".to_owned(),
             count => format!("{count} problems"),
         };
-        let is = |served| move |group: &GroupStatus| self.serves(group) == served;
-        let (down, unknown) = (self.named(is(Served::No)), self.named(is(Served::Unknown)));
         let is_twice = self.groups.iter().any(|group| !group.perhaps.is_empty());
-        if let Some(down) = down {
+        if let Some(down) = self.named(|group| self.verdict_on(group) == Served::No) {
             format!("{down} NOT SERVED, {problems}")
-        } else if let Some(unknown) = unknown {
-            let why = if self.quorum { "in maintenance" } else { "cut off" };
-            format!("{why}, so it cannot say whether {unknown} served, {problems}")
-        } else if let Some(unreached) = self.named(GroupStatus::is_wrong_outside) {
+        } else if let Some(unknown) = self.named(|group| self.verdict_on(group) == Served::Unknown) {
+            format!("unknown whether {unknown} served, {problems}")
+        } else if let Some(unreached) =
+            self.named(|group| UNREACHABLE.iter().any(|code| self.has_problem(*code, Some(&group.name))))
+        {
             format!("{unreached} served, but clients may not get through, {problems}")
         } else if is_twice {
             format!("clients are served, perhaps by two nodes at once, {problems}")

@@ -5,6 +5,7 @@ use std::ops::Deref;
 
 use crate::executor::protocol::{Commits, HowOff, ReplicationRole};
 use crate::executor::service::Phase;
+use crate::problem::{Code, Severity};
 use agent_common::{Cause, Progress};
 use agent_core::config::GateKind;
 use agent_core::{GateBy, GroupState, LinkState, PeerState, Reason, ServicesState};
@@ -17,6 +18,22 @@ pub trait State: Copy + 'static {
     const ALL: &'static [Self];
 
     fn word(self) -> &'static str;
+}
+
+impl State for Code {
+    const ALL: &'static [Self] = Self::ALL;
+
+    fn word(self) -> &'static str {
+        Self::word(self)
+    }
+}
+
+impl State for Severity {
+    const ALL: &'static [Self] = &Self::ALL;
+
+    fn word(self) -> &'static str {
+        Self::word(self)
+    }
 }
 
 macro_rules! words {

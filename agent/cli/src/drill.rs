@@ -325,7 +325,8 @@ mod tests {
             owner: owner.map(str::to_owned),
             ..GroupStatus::default()
         };
-        let goes = IfStops { group: "web".to_owned(), next: Some("gamma".to_owned()), reason: None };
+        let goes =
+            IfStops { blamed: None, group: "web".to_owned(), next: Some("gamma".to_owned()), reason: None };
         Status {
             node: "beta".to_owned(),
             version: RELEASE.to_string(),

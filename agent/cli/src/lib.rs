@@ -25,6 +25,7 @@ mod confirm;
 mod drill;
 mod ends;
 mod executor;
+mod explain;
 mod fence_peer;
 mod import;
 mod init;
@@ -106,6 +107,8 @@ enum Command {
         #[arg(long, conflicts_with = "json")]
         check: bool,
     },
+    /// Describe a problem by its code, and what to do about it
+    Explain(explain::ExplainArgs),
     /// Show nodes, links, groups and events as they change; q quits
     Top,
     /// Show past events, and new ones with --follow
@@ -215,6 +218,7 @@ fn run_command(Cli { config, socket, command }: Cli) -> Result<Exit, Failure> {
         Command::BeforeStop => return stopping::before_stop(&config, socket),
         Command::Check(args) => return check::check(&config, &args),
         Command::Status { json, .. } => return client::status::status(&config, socket.as_deref(), json),
+        Command::Explain(args) => return explain::explain(&args),
         Command::Top => return top::top(&config, socket),
         Command::Events(args) => return client::events(&config, socket, &args),
         Command::Why(args) => return client::why::why(&config, socket.as_deref(), &args),

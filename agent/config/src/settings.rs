@@ -400,6 +400,8 @@ pub struct GroupSettings {
     pub removed: Option<Removed>,
     /// Whether a new holder tells clients that their connections to the old one have ended.
     pub end_connections: bool,
+    /// Whether clients that do not reconnect are a warning, and not only information.
+    pub alert_missing_clients: bool,
 }
 
 /// A group that has left the file. Until its agent is stopped, this node still votes for the others that have it, as a witness does.

@@ -49,10 +49,10 @@ mod resources;
 mod votes;
 
 pub use base::{
-    Action, AddressRef, Answer, BothServed, Carried, Change, Config, Differences, Event, Failure, GateBy,
-    GroupState, GroupView, Instant, KeptGroup, LeaseReason, LinkReading, LinkState, LinkView, NodeView,
-    Obstacle, Operator, PeerState, Reading, Reason, Refusal, ServicesHere, ServicesKind, ServicesOrder,
-    ServicesReport, ServicesState, Snapshot, Transition, Turn, VotersView,
+    Action, AddressRef, Answer, BothServed, Carried, Change, ChangeDelay, Config, Differences, Event,
+    Failure, GateBy, GroupState, GroupView, Instant, KeptGroup, LeaseReason, LinkReading, LinkState,
+    LinkView, NodeView, Operator, PeerState, Reading, Reason, Refusal, ServicesHere, ServicesKind,
+    ServicesOrder, ServicesReport, ServicesState, Snapshot, Transition, Turn, VotersView,
 };
 pub use base::{carried, config, snapshot};
 pub use node::Node;

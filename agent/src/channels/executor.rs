@@ -6,7 +6,8 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
 use agent_api::executor::protocol::{FenceReport, GroupReport, ProgramReport, RegisterReport};
-use agent_api::sentence::{Command, Sentence};
+use agent_api::problem::Details;
+use agent_api::sentence::Sentence;
 use agent_api::words::State as _;
 use agent_common::ids::{MAX_GROUPS, MAX_NODES};
 use agent_common::{GroupId, NodeId, NodeSet, Progress};
@@ -327,12 +328,10 @@ pub enum ExecutorRequest {
 
 /// What to do about the services of a group, if anything.
 pub fn advice(state: ServicesState, group: &str) -> Option<Sentence> {
-    let cleanup = Command::new("xbeat cleanup").arg(group);
+    let remedy = |details: Details| Some(details.on("this node").in_group(group).remedy());
     match state {
-        ServicesState::Failed => Some(Sentence::from("they fail here. Mend the cause, then run ") + cleanup),
-        ServicesState::Stuck => {
-            Some(Sentence::from("a service does not stop: end it by hand, then run ") + cleanup)
-        }
+        ServicesState::Failed => remedy(Details::ServiceFailed { service: None, reason: None }),
+        ServicesState::Stuck => remedy(Details::ServiceStuck { service: None, reason: None }),
         ServicesState::Unknown
         | ServicesState::AtRest
         | ServicesState::Starting

@@ -50,6 +50,11 @@ impl<T> Sender<T> {
         }
     }
 
+    /// Returns how many more items fit.
+    pub fn room(&self) -> usize {
+        self.queue.slots()
+    }
+
     pub const fn bell(&self) -> &Bell {
         &self.bell
     }

@@ -4,3 +4,4 @@ pub(super) mod archive;
 mod disk;
 pub mod formatter;
 pub(super) mod history;
+pub mod maintenance;

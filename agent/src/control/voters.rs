@@ -5,19 +5,19 @@ use agent_api::voters::Voters;
 use agent_common::{NodeId, NodeSet, VoterChange};
 use agent_config::settings::Settings;
 use agent_core::config::Settled;
-use agent_core::{Obstacle, VotersView};
+use agent_core::{ChangeDelay, VotersView};
 
 pub(super) fn of(view: &VotersView, settings: &Settings) -> Voters {
     let Settled { number, electorate, .. } = view.settled;
     let (change, initdead) = (change(&view.settled, settings), settings.timing.initdead);
     let waits_for = match view.obstacle {
-        Some(Obstacle::Nodes { silent, others }) => Some(missing(silent, others, settings)),
-        Some(Obstacle::Reserved) => Some("no group must be reserved for a node".into()),
-        Some(Obstacle::Minority) => Some("more of the voters must be heard".into()),
-        Some(Obstacle::OtherVote) => {
+        Some(ChangeDelay::Nodes { silent, others }) => Some(missing(silent, others, settings)),
+        Some(ChangeDelay::Reserved) => Some("no group must be reserved for a node".into()),
+        Some(ChangeDelay::Minority) => Some("more of the voters must be heard".into()),
+        Some(ChangeDelay::OtherVote) => {
             Some("the other node must agree, and vote for what this one serves".into())
         }
-        Some(Obstacle::Unsaved) => {
+        Some(ChangeDelay::Unsaved) => {
             Some("`state_dir` must be writable: this node has agreed, and has to note it".into())
         }
         None => change.as_ref().map(|_| format!("done within {} ms", 2 * initdead.as_millis()).into()),

@@ -7,6 +7,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use agent_api::executor::protocol::{Report, Request};
+use agent_api::problem::sanitize_json;
 use nix::errno::Errno;
 use nix::sys::socket::{MsgFlags, recv};
 use socket2::{Domain, SockAddr, Socket, Type};
@@ -45,7 +46,7 @@ impl Connection {
         loop {
             while let Some(end) = self.input.iter().position(|byte| *byte == b'\n') {
                 let line: Vec<u8> = self.input.drain(..=end).collect();
-                match serde_json::from_slice(&line) {
+                match parse(&line) {
                     Ok(report) => return Ok(Some(report)),
                     Err(error) if !std::mem::replace(&mut self.is_odd, true) => warn!(
                         "the executor reports something unknown ({error}): restart xbeat-executor after an upgrade"
@@ -66,6 +67,13 @@ impl Connection {
             }
         }
     }
+}
+
+/// Reports quote programs and servers, whose words must not reach a terminal as escape sequences.
+fn parse(line: &[u8]) -> serde_json::Result<Report> {
+    let mut json = serde_json::from_slice(line)?;
+    sanitize_json(&mut json);
+    serde_json::from_value(json)
 }
 
 impl AsFd for Connection {

@@ -100,6 +100,8 @@ impl Executor {
 fn report(phase: Phase, failure: Option<(&str, u64)>) -> GroupReport {
     let failure = failure.map(|(reason, at)| Failure { reason: reason.to_owned(), at: Instant(at) });
     GroupReport {
+        blocker: None,
+        warnings: Vec::new(),
         group: "web".to_owned(),
         number: 4,
         state: if phase == Phase::Running { ServicesState::Running } else { ServicesState::Starting },

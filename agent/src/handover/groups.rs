@@ -31,5 +31,6 @@ fn removed(group: &GroupBasis, me: NodeId) -> GroupSettings {
         undecided: Vec::new(),
         removed: Some(Removed { exclusive: group.exclusive }),
         end_connections: false,
+        alert_missing_clients: false,
     }
 }

@@ -100,6 +100,7 @@ fn settings(me: u8, port: u16) -> Settings {
             undecided: Vec::new(),
             removed: None,
             end_connections: true,
+            alert_missing_clients: false,
         }],
         pings: Vec::new(),
         tie_break_ping: None,

@@ -12,6 +12,7 @@ use agent_core::{Instant, ServicesOrder, ServicesState};
 use serde::{Deserialize, Serialize};
 
 use super::service::{Interference, Phase};
+use crate::problem::Problem;
 use crate::sentence::{Command, Sentence};
 
 /// The reports that a daemon of this version understands. 0 is the first release.
@@ -160,6 +161,10 @@ pub struct GroupReport {
     pub must_prepare: bool,
     /// For each of `sentences`, in the same order: the commands in it.
     pub commands: Vec<Vec<Command>>,
+    /// `obstacle` with its code, if it has one. Absent before 0.4.0.
+    pub blocker: Option<Problem>,
+    /// `caveats` with their codes. Absent before 0.4.0.
+    pub warnings: Vec<Problem>,
 }
 
 impl GroupReport {

@@ -21,8 +21,8 @@ use agent_services::kinds::agents::metadata::{self, Metadata};
 use agent_services::kinds::agents::pacemaker;
 use agent_services::kinds::filesystem::names;
 use agent_services::kinds::systemd::shared_data;
-use agent_services::tools::obstacle::Obstacle;
 use agent_services::tools::program;
+use agent_services::tools::runnable;
 use nix::errno::Errno;
 use nix::unistd::{AccessFlags, Group, User, access};
 
@@ -50,12 +50,12 @@ pub(crate) fn look(text: &str, settings: &Settings) -> Findings {
     let mut findings = Findings::default();
     let (me, mut notes) = (settings.me, Vec::new());
     let mut add = |path: &[Step], remarks: Vec<Remark>| {
-        for Remark { key, problem: Problem { what, remedy }, kind } in remarks {
-            let finding = place::finding(text, path, &key, what.into(), remedy.into());
+        for Remark { key, what, remedy, kind } in remarks {
+            let finding = place::finding(text, path, &key, what, remedy);
             match (kind, path) {
                 (Kind::Mistake, _) => findings.mistakes.push(finding),
                 (Kind::Doubt, _) => findings.warnings.push(finding),
-                (Kind::Lack, path) => {
+                (Kind::Missing, path) => {
                     let group = path.iter().find(|(list, _)| *list == "group");
                     let group = group.and_then(|(_, place)| settings.groups.get(*place));
                     findings.unserved.extend(group.map(|it| (it.name.clone(), finding.message.clone())));
@@ -132,7 +132,7 @@ fn of_replica(kind: &ServiceKind, me: &str) -> Vec<Remark> {
     if let ServiceKind::Redis(database) = kind {
         return redis::look(&installed_redis(database), me);
     }
-    if let ServiceKind::Mariadb(database) = kind { mariadb::look(database, me) } else { Vec::new() }
+    if let ServiceKind::Mariadb(database) = kind { mariadb::look(database) } else { Vec::new() }
 }
 
 fn of_service(service: &ServiceSettings, earlier: &[&ServiceSettings]) -> Vec<Remark> {
@@ -206,22 +206,20 @@ fn fence_parameters(agent: &Path) -> Vec<String> {
 }
 
 fn of_ocf(agent: &OcfAgent, times: ServiceTimes) -> Vec<Remark> {
-    if let Some(Obstacle { what, remedy }) = pacemaker::need(agent) {
-        return vec![doubt("agent", what, remedy)];
+    if let Some(problem) = pacemaker::need(agent) {
+        return vec![Remark::new(Kind::Doubt, "agent", &problem)];
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let OcfAgent { provider, agent: name, .. } = agent;
     match runtime.and_then(|runtime| runtime.block_on(metadata::read(agent))) {
         Ok(metadata) => of_agent(agent, times, &metadata),
         Err(error) => {
-            let fails = || Obstacle {
-                what: format!("ocf:{provider}:{name} does not work on this machine: {error}"),
-                remedy: format!(
-                    "run `OCF_ROOT=/usr/lib/ocf {} meta-data` to see why",
-                    shell_word(format_args!("/usr/lib/ocf/resource.d/{provider}/{name}"))
-                ),
-            };
-            vec![of_obstacle("agent", Obstacle::behind(&error).cloned().unwrap_or_else(fails))]
+            if let Some(problem) = runnable::problem_behind(&error) {
+                return vec![not_runnable("agent", problem)];
+            }
+            let path = shell_word(format_args!("/usr/lib/ocf/resource.d/{provider}/{name}"));
+            let help = format!("run `OCF_ROOT=/usr/lib/ocf {path} meta-data` to see why, or correct `agent`");
+            vec![lack("agent", format!("ocf:{provider}:{name} does not work on this machine: {error}"), help)]
         }
     }
 }
@@ -246,7 +244,7 @@ fn of_agent(agent: &OcfAgent, times: ServiceTimes, metadata: &Metadata) -> Vec<R
         ));
     }
     let caveat = metadata.caveat(agent);
-    remarks.extend(caveat.map(|Obstacle { what, remedy }| doubt("promotable", what, remedy)));
+    remarks.extend(caveat.map(|problem| Remark::new(Kind::Doubt, "promotable", &problem)));
     let advised = metadata.times(agent.promotable);
     for (key, what, own, advised) in [
         ("start", "`start`", times.start, advised.start),
@@ -380,9 +378,11 @@ fn of_probe(probe: &Probe) -> Vec<Remark> {
 /// Any node may have to send a notice.
 fn of_receiver(to: &Receiver) -> Vec<Remark> {
     match to {
-        Receiver::Mail(_) => {
-            delivery::sendmail().err().map(|it| lack("mail", it.what, it.remedy)).into_iter().collect()
-        }
+        Receiver::Mail(_) => delivery::sendmail()
+            .err()
+            .map(|problem| Remark::new(Kind::Missing, "mail", &problem))
+            .into_iter()
+            .collect(),
         Receiver::WebHook { .. } => Vec::new(),
     }
 }
@@ -403,11 +403,12 @@ fn of_program(program: &Path, arguments: &[String], name: Option<&str>) -> Vec<R
 }
 
 fn executable(key: &str, path: &Path) -> Vec<Remark> {
-    Obstacle::of(path).map(|obstacle| of_obstacle(key, obstacle)).into_iter().collect()
+    runnable::inspect(path).map(|problem| not_runnable(key, &problem)).into_iter().collect()
 }
 
-fn of_obstacle(key: &str, Obstacle { what, remedy }: Obstacle) -> Remark {
-    lack(key, what, format!("{remedy}, or correct `{key}`"))
+fn not_runnable(key: &str, problem: &Problem) -> Remark {
+    let remark = Remark::new(Kind::Missing, key, problem);
+    Remark { remedy: format!("{}, or correct `{key}`", remark.remedy), ..remark }
 }
 
 fn user(name: &str) -> Option<Remark> {
@@ -455,7 +456,7 @@ mod tests {
         };
         assert_eq!(remarks(&["config", "trace_ra"], [40, 20]), []);
         let wrong = remarks(&["prot"], [39, 19]);
-        let said = wrong.iter().map(|it| (it.kind, it.key.as_str(), &*it.problem.remedy));
+        let said = wrong.iter().map(|it| (it.kind, it.key.as_str(), &*it.remedy));
         assert_eq!(
             said.collect::<Vec<_>>(),
             [

@@ -3,12 +3,11 @@
 use agent_config::services::Mariadb;
 use agent_services::databases::examine_mariadb;
 
-use super::remark::{Remark, doubt, lack};
+use super::remark::{Kind, Remark, lack};
 
-/// `me`: the name of this node.
-pub(super) fn look(database: &Mariadb, me: &str) -> Vec<Remark> {
-    match examine_mariadb(database, me) {
-        Ok(flaws) => flaws.into_iter().map(|flaw| doubt("type", flaw.what, flaw.remedy)).collect(),
+pub(super) fn look(database: &Mariadb) -> Vec<Remark> {
+    match examine_mariadb(database) {
+        Ok(problems) => problems.iter().map(|problem| Remark::new(Kind::Doubt, "type", problem)).collect(),
         Err(error) => {
             let name = database.dialect.name();
             vec![lack(

@@ -6,10 +6,10 @@ use std::path::Path;
 use agent_config::machine;
 use agent_config::services::Postgresql;
 use agent_config::settings::Settings;
-use agent_services::databases::{Examination, Lack, Other, Said, examine, is_admitted, put_aside, word};
+use agent_services::databases::{Examination, Other, Said, examine, is_admitted, put_aside, word};
 use nix::unistd::geteuid;
 
-use super::remark::{Remark, doubt, lack, mistake};
+use super::remark::{Kind, Remark, doubt, lack, mistake};
 use super::units::unusable;
 
 /// The first version that follows another node without a restart.
@@ -86,8 +86,7 @@ fn remarks(database: &Postgresql, seen: &Examination) -> Vec<Remark> {
         }
         None => Vec::new(),
     };
-    remarks
-        .extend(seen.unproven.iter().cloned().map(|Lack { what, remedy }| doubt("directory", what, remedy)));
+    remarks.extend(seen.unproven.iter().map(|problem| Remark::new(Kind::Doubt, "directory", problem)));
     remarks.extend(seen.hides_port.then(|| of_port(seen.contact.port)));
     remarks.extend(seen.is_guessed.then(|| of_user(&database.directory, &seen.contact.user)));
     remarks.extend(others);
@@ -104,7 +103,7 @@ fn of_server(database: &Postgresql, seen: &Examination, said: &Said) -> Vec<Rema
         let message = format!("PostgreSQL {} cannot follow another node without a restart", said.version);
         return vec![mistake("type", message, format!("upgrade it to {OLDEST} or later"))];
     }
-    let remark = |key, Lack { what, remedy }| doubt(key, what, remedy);
+    let remark = |key, problem| Remark::new(Kind::Doubt, key, &problem);
     let role = said.readiness.lacking_role(&database.role, &seen.contact).map(|lack| remark("role", lack));
     let settings = said.readiness.lacking_settings(&seen.contact).map(|lack| remark("directory", lack));
     [role, of_rules(database, seen, said), settings].into_iter().flatten().collect()
@@ -265,7 +264,7 @@ mod tests {
             (
                 |it| it.readiness.can_rewind = false,
                 "directory",
-                "copied anew after each takeover",
+                "full base backup after each failover",
                 "SET wal_log_hints = on",
             ),
         ];
@@ -275,8 +274,8 @@ mod tests {
             let remarks = remarks(&database(), &seen(Some(Ok(said)), Other::Same));
             let [remark] = remarks.as_slice() else { panic!("{what}: {remarks:?}") };
             assert_eq!(remark.key, key);
-            assert!(remark.problem.what.contains(what), "{remark:?}");
-            assert!(remark.problem.remedy.contains(remedy), "{remark:?}");
+            assert!(remark.what.contains(what), "{remark:?}");
+            assert!(remark.remedy.contains(remedy), "{remark:?}");
         }
     }
 
@@ -285,8 +284,8 @@ mod tests {
         let seen = Examination { is_guessed: true, ..seen(Some(Ok(said())), Other::Same) };
         let remarks = remarks(&database(), &seen);
         let [remark] = remarks.as_slice() else { panic!("{remarks:?}") };
-        assert!(remark.problem.what.contains("/srv/pg belongs to postgres"), "{remark:?}");
-        assert!(remark.problem.remedy.contains("add user = \"postgres\""), "{remark:?}");
+        assert!(remark.what.contains("/srv/pg belongs to postgres"), "{remark:?}");
+        assert!(remark.remedy.contains("add user = \"postgres\""), "{remark:?}");
     }
 
     #[test]
@@ -295,7 +294,7 @@ mod tests {
         assert!(state(&database(), &empty).contains("xbeat copies those of the primary there"));
         assert_eq!(remarks(&database(), &empty), []);
         let closed = seen(None, Other::Closed("no password supplied".to_owned()));
-        let remarks = |seen: &Examination| super::remarks(&database(), seen).remove(0).problem;
+        let remarks = |seen: &Examination| super::remarks(&database(), seen).remove(0);
         assert!(remarks(&closed).what.ends_with("cannot copy the data of beta yet: no password supplied"));
         assert!(
             remarks(&closed).remedy.contains("~postgres/.pgpass here needs the password of the role xbeat")
@@ -313,6 +312,6 @@ mod tests {
         lacking.readiness.role = RoleState::Missing;
         let remarks = remarks(&database(), &seen(Some(Ok(lacking)), Other::Different));
         let [remark] = remarks.as_slice() else { panic!("{remarks:?}") };
-        assert!(remark.problem.remedy.contains("run `mv /srv/pg /srv/pg.unused`"));
+        assert!(remark.remedy.contains("run `mv /srv/pg /srv/pg.unused`"));
     }
 }

@@ -4,7 +4,7 @@ use agent_config::services::Redis;
 use agent_services::databases::RedisConf;
 
 use super::postgresql::of_user;
-use super::remark::{Remark, doubt, lack};
+use super::remark::{Kind, Remark, lack};
 
 /// `me`: the name of this node.
 pub(super) fn look(database: &Redis, me: &str) -> Vec<Remark> {
@@ -15,12 +15,8 @@ pub(super) fn look(database: &Redis, me: &str) -> Vec<Remark> {
             return vec![lack("config", error.to_string(), help)];
         }
     };
-    let file = database.config.display();
     let address = database.addresses.get(me).map(String::as_str).unwrap_or_default();
-    let obstacle = conf.obstacle(address);
-    let remark = |(what, remedy): (String, String)| {
-        doubt("config", format!("{file}: {what}"), format!("{remedy}; then restart {}", database.unit))
-    };
+    let problem = conf.problem(database, address).map(|problem| Remark::new(Kind::Doubt, "config", &problem));
     let user = conf.guessed_user().map(|user| of_user(&database.config, user));
-    user.into_iter().chain(obstacle.map(remark)).collect()
+    user.into_iter().chain(problem).collect()
 }

@@ -7,7 +7,8 @@ use agent_api::sentence::Sentence;
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Remark {
     pub(super) key: String,
-    pub(super) problem: Problem,
+    pub(super) what: String,
+    pub(super) remedy: String,
     pub(super) kind: Kind,
 }
 
@@ -16,17 +17,28 @@ pub(super) enum Kind {
     /// The configuration works, and may do harm later.
     Doubt,
     /// This machine does not have what the key names. Another one may.
-    Lack,
+    Missing,
     /// It never works like this.
     Mistake,
 }
 
+impl Remark {
+    /// Returns a problem in the form of a compiler's message: without full stops, and with its help in lower case.
+    pub(super) fn new(kind: Kind, key: &str, problem: &Problem) -> Self {
+        let mut remedy = problem.remedy().trim_end_matches('.').to_owned();
+        if let Some(initial) = remedy.get_mut(..1) {
+            initial.make_ascii_lowercase();
+        }
+        Self { key: key.to_owned(), what: problem.message().trim_end_matches('.').to_owned(), remedy, kind }
+    }
+}
+
 pub(super) fn doubt(key: &str, what: impl Into<Sentence>, remedy: impl Into<Sentence>) -> Remark {
-    Remark { key: key.to_owned(), problem: Problem::new(what, remedy), kind: Kind::Doubt }
+    Remark { key: key.to_owned(), what: what.into().into(), remedy: remedy.into().into(), kind: Kind::Doubt }
 }
 
 pub(super) fn lack(key: &str, what: impl Into<Sentence>, remedy: impl Into<Sentence>) -> Remark {
-    Remark { kind: Kind::Lack, ..doubt(key, what, remedy) }
+    Remark { kind: Kind::Missing, ..doubt(key, what, remedy) }
 }
 
 pub(super) fn mistake(key: &str, what: String, remedy: String) -> Remark {

@@ -6,11 +6,10 @@ use agent_config::services::ServiceKind;
 use agent_config::settings::Settings;
 use agent_config::shell::shell_word;
 use agent_services::kinds::systemd;
-use agent_services::tools::obstacle::Obstacle;
 use agent_services::tools::program;
 
 use super::Line;
-use super::remark::{Remark, doubt, lack};
+use super::remark::{Kind, Remark, doubt, lack};
 
 /// `is_first`: whether no other service of the group starts before it.
 pub(super) fn of_unit(unit: &str, is_first: bool) -> Vec<Remark> {
@@ -39,7 +38,7 @@ pub(super) fn of_unit(unit: &str, is_first: bool) -> Vec<Remark> {
         return vec![remark];
     }
     let mut remarks = Vec::from_iter(
-        systemd::flaw(unit, is_first).map(|Obstacle { what, remedy }| doubt("unit", what, remedy)),
+        systemd::precheck(unit, is_first).map(|problem| Remark::new(Kind::Doubt, "unit", &problem)),
     );
     if matches!(enabled.as_str(), "enabled" | "enabled-runtime") {
         let message = format!("{unit} is enabled: without xbeat it starts at boot, wherever the group is");
@@ -56,17 +55,7 @@ pub(super) fn unusable(unit: &str) -> Option<Remark> {
 
 /// `loaded`: its `LoadState`.
 fn unstartable(unit: &str, loaded: &str) -> Option<Remark> {
-    match loaded {
-        "not-found" => {
-            let help = "install the package that it belongs to, or correct `unit`";
-            Some(lack("unit", format!("this machine has no unit {unit}"), help))
-        }
-        "masked" => {
-            let message = format!("systemd refuses to start {unit} on this machine: it is masked");
-            Some(lack("unit", message, format!("run `systemctl unmask {}`", shell_word(unit))))
-        }
-        _ => None,
-    }
+    systemd::unloadable(unit, loaded).map(|problem| Remark::new(Kind::Missing, "unit", &problem))
 }
 
 /// In which properties systemd lists the units that start another one.

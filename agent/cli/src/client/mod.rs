@@ -201,7 +201,8 @@ impl Agent {
     }
 
     pub(super) fn status(&mut self) -> Result<Box<Status>, Failure> {
-        let Answer::Status { status } = self.ask(&Request::Status)? else { return Err(not_understood()) };
+        let Answer::Status { mut status } = self.ask(&Request::Status)? else { return Err(not_understood()) };
+        status.derive_problem_details();
         Ok(status)
     }
 

@@ -3,8 +3,9 @@
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use agent_api::problem::{Code, Severity};
+use agent_api::problem_status::ProblemStatus;
 use agent_api::status::{GroupStatus, Status};
-use agent_api::verdict::Served;
 
 use crate::client::Agent;
 use crate::print::{self, Exit, Failure};
@@ -42,25 +43,45 @@ pub(crate) fn check(config: &Path, socket: Option<PathBuf>) -> ExitCode {
 }
 
 fn of_status(status: &Status) -> (Verdict, String) {
-    let (unserved, unknown) = (groups(status, Served::No), groups(status, Served::Unknown));
+    let unserved = groups(status, |problem| problem.severity() == Severity::Critical);
+    let unknown = groups(status, |problem| problem.is(Code::GroupUnknown));
+    let unchecked = groups(status, |problem| problem.is(Code::GroupUnchecked));
     let problems = status.problems.as_slice();
     let (verdict, text) = if !unserved.is_empty() {
         (Verdict::Critical, format!("not served: {}; {}", unserved.join(", "), first(problems)))
     } else if !unknown.is_empty() {
-        let names = unknown.join(", ");
-        (Verdict::Unknown, format!("this node cannot say who serves {names}; {}", first(problems)))
+        (
+            Verdict::Unknown,
+            format!("this node cannot say who serves {}; {}", unknown.join(", "), first(problems)),
+        )
+    } else if !unchecked.is_empty() {
+        (Verdict::Warning, format!("not checked: {}; {}", unchecked.join(", "), first(problems)))
     } else if problems.is_empty() {
         (Verdict::Ok, owners(&status.groups))
     } else {
         (Verdict::Warning, first(problems))
     };
-    let figures = format!("problems={};0 unserved={};;0", status.problems.len(), unserved.len());
+    let mut figures = format!("problems={};0 unserved={};;0", problems.len(), unserved.len());
+    if !unchecked.is_empty() {
+        figures += &format!(" unchecked={};0", unchecked.len());
+    }
     (verdict, format!("{} | {figures}", on_one_line(&text)))
 }
 
-fn groups(status: &Status, served: Served) -> Vec<&str> {
-    let groups = status.groups.iter().filter(|group| status.serves(group) == served);
-    groups.map(|group| group.name.as_str()).collect()
+/// Returns the groups that have such a problem.
+fn groups(status: &Status, is_wanted: fn(&ProblemStatus) -> bool) -> Vec<&str> {
+    let wanted: Vec<&String> = status
+        .problem_details
+        .iter()
+        .filter(|problem| is_wanted(problem))
+        .flat_map(|problem| &problem.subject.group)
+        .collect();
+    status
+        .groups
+        .iter()
+        .filter(|group| wanted.contains(&&group.name))
+        .map(|group| group.name.as_str())
+        .collect()
 }
 
 fn of_failure(failure: &Failure) -> (Verdict, String) {
@@ -117,7 +138,7 @@ mod tests {
     #[test]
     fn the_line_says_what_is_wrong_and_the_exit_code_how_bad_it_is() {
         use Progress::{Failed, Serving, Starting};
-        for (status, verdict, line) in [
+        for (mut status, verdict, line) in [
             (
                 status(Some("alpha"), Serving, &[]),
                 Verdict::Ok,
@@ -148,8 +169,14 @@ mod tests {
                 Verdict::Unknown,
                 "this node cannot say who serves web; cut off | problems=1;0 unserved=0;;0",
             ),
+            (
+                Status { maintenance: true, ..status(Some("alpha"), Serving, &["maintenance"]) },
+                Verdict::Warning,
+                "not checked: web; maintenance | problems=1;0 unserved=0;;0 unchecked=1;0",
+            ),
             (Status::default(), Verdict::Ok, "there are no groups | problems=0;0 unserved=0;;0"),
         ] {
+            status.derive_problem_details();
             assert_eq!(of_status(&status), (verdict, line.to_owned()));
         }
     }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use agent_api::databases::DatabaseStatus;
 use agent_api::executor::protocol::Commits;
 use agent_api::moves::Move;
+use agent_api::problem::Severity;
 use agent_api::services::{LastFailure, ServiceStatus, ServicesStatus};
 use agent_api::status::{GateDrops, GroupStatus, LinkStatus, NodeStatus, Status, TargetStatus};
 use agent_api::time::{ago, outage, span};
@@ -33,8 +34,20 @@ pub(super) fn table(status: &Status) -> String {
     for problem in &status.problems {
         let _ = writeln!(out, "- {problem}");
     }
+    for note in status.problem_details.iter().filter(|problem| problem.severity() == Severity::Info) {
+        let _ = writeln!(out, "Note: {}", note.text());
+    }
     for client in &status.named_clients {
         let _ = writeln!(out, "  {client}");
+    }
+    let causes = status
+        .problem_details
+        .iter()
+        .filter(|problem| problem.caused_by.is_none() && problem.severity() > Severity::Info);
+    let mut codes: Vec<&str> = causes.map(|problem| &*problem.code).collect();
+    codes.dedup();
+    if !codes.is_empty() {
+        let _ = writeln!(out, "  (more: xbeat explain {})", codes.join(" "));
     }
     out.push('\n');
     groups(status, &mut out);
@@ -113,7 +126,11 @@ fn groups(status: &Status, out: &mut String) {
         let is_unknown = status.serves(group) == Served::Unknown;
         [
             group.name.clone(),
-            if is_unknown { "?".to_owned() } else { served_by(group) },
+            match (status.verdict_on(group), &group.owner) {
+                (Served::Unknown, Some(holder)) => format!("{holder} (not checked)"),
+                (Served::Unknown, None) => "?".to_owned(),
+                (Served::Yes | Served::No, _) => served_by(group),
+            },
             if is_unknown { "?".to_owned() } else { names(&group.ready) },
             here(group),
             lease(group),

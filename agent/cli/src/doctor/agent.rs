@@ -4,21 +4,20 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use agent_api::problem::Problem;
-use agent_api::sentence::Sentence;
+use agent_api::problem::Code;
+use agent_api::problem_status::ProblemStatus;
 use agent_api::version;
 use agent_api::words::Word::{self, Known};
 use agent_config::keys::{self, KeyError};
 use agent_config::reader::{self, ConfigErrors};
 use agent_config::settings::{Settings, XdpSetting};
-use agent_config::{alike, files, maintenance};
+use agent_config::{files, maintenance};
 use agent_core::config::GateKind;
 use agent_daemon::connections;
-use agent_daemon::control::problems::refused;
-use agent_daemon::handover::{SAME_RELEASE, generation};
+use agent_daemon::handover::generation;
 
 use crate::client;
-use crate::doctor::{Facts, Report, Verdict};
+use crate::doctor::{Facts, Report};
 use crate::print::{Exit, Failure};
 
 pub(super) const AS_ROOT: &str = "run `xbeat doctor` as root";
@@ -62,7 +61,7 @@ pub(super) enum Agent {
         /// What shuts addresses.
         gate: Word<GateKind>,
         /// What is wrong with other nodes, and what to do: another configuration, or heartbeats that this release cannot read.
-        others: Vec<Problem>,
+        others: Vec<ProblemStatus>,
         /// The version of the executor, if the agent has one.
         executor: Option<String>,
     },
@@ -130,13 +129,12 @@ pub(super) fn ask(socket: &Path) -> Agent {
     let agent = client::Agent::connect(Path::new(""), Some(socket.to_owned()));
     match agent.and_then(|mut agent| agent.status()) {
         Ok(status) => {
-            let differing = status.nodes.iter().filter(|node| !node.differs.is_empty());
-            let differing =
-                differing.map(|node| Problem::of_difference(alike::sentence(&node.name, &node.differs)));
-            let strangers =
-                refused::strangers(&status).into_values().map(|what| Problem::new(what, SAME_RELEASE));
+            let others = status
+                .problem_details
+                .iter()
+                .filter(|problem| problem.is(Code::ConfigDiffers) || problem.is(Code::IncompatibleRelease));
             Agent::Running {
-                others: differing.chain(strangers).collect(),
+                others: others.cloned().collect(),
                 executor: status
                     .executor
                     .and_then(|it| Some(version::build(it.version.as_deref()?, it.commit.as_deref()))),
@@ -183,7 +181,7 @@ impl Agent {
             report.ok("agent", format!("an agent (version {version}) runs here; {help}"));
         }
         for problem in others {
-            report.problem("other nodes", Verdict::Warn, problem.clone());
+            report.warn("other nodes", &problem.message, &problem.remedy);
         }
     }
 }
@@ -199,17 +197,20 @@ pub(super) fn keys(settings: &Settings) -> Result<usize, KeysWrong> {
     }
 }
 
-/// Whether the agent can use its state directory.
-pub(super) fn state_dir(settings: &Settings) -> Result<(), Problem> {
+#[derive(Clone, Debug)]
+pub(super) enum StateDirError {
+    Unwritable(String),
+    Damaged(String),
+}
+
+/// Checks whether the agent can use its state directory.
+pub(super) fn state_dir(settings: &Settings) -> Result<(), StateDirError> {
     if let Some(why) = files::obstacle(&settings.runtime.state_dir) {
-        return Err(Problem::new(
-            format!("it cannot be written: {why}"),
-            "make room there, and make it writable for the agent (StateDirectory=xbeat in the unit)",
-        ));
+        return Err(StateDirError::Unwritable(why));
     }
-    let damaged = |why: Sentence| Problem::new(why, "until then the agent does not start");
-    generation::stored(&settings.runtime).map_err(|error| damaged(Failure::of(&error).text))?;
-    maintenance::load(settings).map_err(|why| damaged(why.into())).map(drop)
+    generation::stored(&settings.runtime)
+        .map_err(|error| StateDirError::Damaged(Failure::of(&error).text.into()))?;
+    maintenance::load(settings).map_err(StateDirError::Damaged).map(drop)
 }
 
 pub(super) fn judge_files(facts: &Facts, report: &mut Report) {
@@ -225,6 +226,13 @@ pub(super) fn judge_files(facts: &Facts, report: &mut Report) {
     match &facts.state_dir {
         None => {}
         Some(Ok(())) => report.ok("state_dir", "it can be written, and what is there can be read"),
-        Some(Err(problem)) => report.problem("state_dir", Verdict::Fail, problem.clone()),
+        Some(Err(StateDirError::Unwritable(why))) => report.fail(
+            "state_dir",
+            format!("it cannot be written: {why}"),
+            "make room there, and make it writable for the agent (StateDirectory=xbeat in the unit)",
+        ),
+        Some(Err(StateDirError::Damaged(why))) => {
+            report.fail("state_dir", why, "until then the agent does not start")
+        }
     }
 }

@@ -19,7 +19,6 @@ use std::io;
 use std::net::{Ipv4Addr, UdpSocket};
 use std::path::Path;
 
-use agent_api::problem::Problem;
 use agent_api::sentence::Sentence;
 use agent_config::reader;
 use agent_daemon::run::obstacles;
@@ -68,15 +67,11 @@ impl Report {
     }
 
     fn warn(&mut self, check: &'static str, what: impl Into<Sentence>, advice: impl Into<Sentence>) {
-        self.problem(check, Verdict::Warn, Problem::new(what, advice));
+        self.add(check, Verdict::Warn, what.into().into(), Some(advice.into().into()));
     }
 
     fn fail(&mut self, check: &'static str, what: impl Into<Sentence>, advice: impl Into<Sentence>) {
-        self.problem(check, Verdict::Fail, Problem::new(what, advice));
-    }
-
-    fn problem(&mut self, check: &'static str, status: Verdict, Problem { what, remedy }: Problem) {
-        self.add(check, status, what.into(), Some(remedy.into()));
+        self.add(check, Verdict::Fail, what.into().into(), Some(advice.into().into()));
     }
 }
 
@@ -104,7 +99,7 @@ struct Facts {
     lacks_cgroup2: bool,
     pings: firewall::PingSockets,
     keys: Option<Result<usize, agent::KeysWrong>>,
-    state_dir: Option<Result<(), Problem>>,
+    state_dir: Option<Result<(), agent::StateDirError>>,
     watchdog: Option<devices::Watchdog>,
     executor: Option<executor::Executor>,
     /// The state of the agent's unit.

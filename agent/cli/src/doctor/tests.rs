@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use agent_api::problem::Problem;
+use agent_api::problem::Details;
+use agent_api::problem_status::ProblemStatus;
 use agent_api::words::Word::Known;
 use agent_config::settings::XdpSetting;
 use agent_core::config::GateKind;
@@ -169,7 +170,8 @@ fn files_that_differ() {
     let differ = |facts: &mut Facts| {
         facts.agent = running("native", GateKind::Kernel);
         if let Agent::Running { others, .. } = &mut facts.agent {
-            others.push(Problem::new("beta has another configuration than this node: group web", ""));
+            let differs = Details::ConfigDiffers { parts: vec!["group web".to_owned()], effects: Vec::new() };
+            others.push(ProblemStatus::new(&differs.on("beta"), None));
         }
     };
     with(differ, "other nodes", Warn, "group web");
@@ -365,7 +367,7 @@ fn files_and_devices() {
     with(|facts| facts.keys = Some(Err(KeysWrong::Unusable("0644".to_owned()))), "keys", Fail, "0644");
     with(|facts| facts.keys = Some(Result::Ok(2)), "keys", Ok, "2 keys");
     with(
-        |facts| facts.state_dir = Some(Err(Problem::new("read-only", "mend it"))),
+        |facts| facts.state_dir = Some(Err(super::agent::StateDirError::Unwritable("read-only".to_owned()))),
         "state_dir",
         Fail,
         "read-only",

@@ -3,11 +3,9 @@
 use std::env;
 use std::path::PathBuf;
 
-use agent_api::problem::Problem;
-use agent_api::sentence::Sentence;
 use agent_config::import::Remarks;
 use agent_config::import::keepalived::{Conf, TrackScript};
-use agent_services::tools::obstacle::Obstacle;
+use agent_services::tools::runnable;
 use nix::unistd::User;
 
 use crate::check::writers::stranger;
@@ -15,30 +13,29 @@ use crate::check::writers::stranger;
 /// `is_here`: this machine is the node that the file is from.
 pub(super) fn look(conf: &mut Conf, node: &str, is_here: bool, remarks: &mut Remarks) {
     if is_here {
-        conf.leave_out(|script| obstacle(script).map(|problem| Sentence::from(problem).into()), remarks);
+        conf.leave_out(obstacle, remarks);
     } else {
         conf.name_scripts(node, remarks);
     }
 }
 
 /// Why keepalived does not run a script on this machine.
-fn obstacle(script: &TrackScript) -> Option<Problem> {
+fn obstacle(script: &TrackScript) -> Option<String> {
     let TrackScript { program, user, is_guarded, .. } = script;
     // Such a check only opens a file.
     if program.starts_with('<') {
         return None;
     }
-    let Some(path) = find(program) else { return Some(Problem::of(format!("there is no {program}"))) };
-    if let Some(obstacle) = Obstacle::of(&path) {
-        return Some(Problem::new(obstacle.what, obstacle.remedy));
+    let Some(path) = find(program) else { return Some(format!("there is no {program}")) };
+    if let Some(problem) = runnable::inspect(&path) {
+        return Some(problem.text().trim_end_matches('.').to_owned());
     }
-    let what = match user {
+    match user {
         Some(user) if matches!(User::from_name(user), Ok(None)) => Some(format!("there is no user {user}")),
         None if *is_guarded => stranger(&path)
             .map(|stranger| format!("{stranger}, and root runs only what nobody else can change")),
         Some(_) | None => None,
-    };
-    what.map(Problem::of)
+    }
 }
 
 /// A path, or a name in PATH.

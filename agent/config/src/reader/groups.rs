@@ -51,7 +51,16 @@ pub(super) fn groups(
     links: &[At<LinkSettings>],
     here: &Here<'_>,
 ) -> Vec<GroupSettings> {
-    let keys = ["name", "prefer", "auto_failback", "end_connections", "restarts", "resource", "check"];
+    let keys = [
+        "name",
+        "prefer",
+        "auto_failback",
+        "end_connections",
+        "alert_missing_clients",
+        "restarts",
+        "resource",
+        "check",
+    ];
     let sections = root.tables("group", "[[group]]", &keys, MAX_GROUPS);
     if sections.is_empty() && root.findings.is_sound() {
         root.warn(
@@ -119,6 +128,7 @@ fn group(
         services,
         undecided: undecided.into_iter().map(|unit| unit.value).collect(),
         removed: None,
+        alert_missing_clients: section.boolean("alert_missing_clients").is_some_and(|at| at.value),
         end_connections: section.boolean("end_connections").is_none_or(|at| at.value),
     })
 }

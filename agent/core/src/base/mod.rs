@@ -30,7 +30,7 @@ pub use peer_state::{LinkState, PeerState};
 pub use reason::{LeaseReason, Reason, Refusal};
 pub use services::{ServicesHere, ServicesKind, ServicesOrder, ServicesReport, ServicesState};
 pub use snapshot::{
-    BothServed, Differences, GroupState, GroupView, KeptGroup, LinkView, NodeView, Obstacle, Snapshot,
+    BothServed, ChangeDelay, Differences, GroupState, GroupView, KeptGroup, LinkView, NodeView, Snapshot,
     VotersView,
 };
 pub use time::Instant;

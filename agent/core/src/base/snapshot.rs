@@ -35,12 +35,12 @@ pub struct VotersView {
     /// Who votes, and how that is to change.
     pub settled: Settled,
     /// What the change waits for, apart from time. If there are no voters yet: what the first vote waits for.
-    pub obstacle: Option<Obstacle>,
+    pub obstacle: Option<ChangeDelay>,
 }
 
 /// What keeps the voters from changing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Obstacle {
+pub enum ChangeDelay {
     /// The `silent` nodes are not heard. The `others` have a configuration that lists other nodes.
     Nodes { silent: NodeSet, others: NodeSet },
     /// Too few voters are heard or have agreed. The change needs a majority of the voters before it and of those after it.
@@ -53,7 +53,7 @@ pub enum Obstacle {
     Unsaved,
 }
 
-impl Obstacle {
+impl ChangeDelay {
     /// The obstacle of these nodes. `None` if both sets are empty.
     pub(crate) fn of(silent: NodeSet, others: NodeSet) -> Option<Self> {
         (!silent.is_empty() || !others.is_empty()).then_some(Self::Nodes { silent, others })

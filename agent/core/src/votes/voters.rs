@@ -18,7 +18,7 @@ use core::time::Duration;
 
 use agent_common::{Electorate, NodeId, NodeSet, VoterChange};
 
-use crate::base::{Config, Instant, Obstacle, Pair, Policy, Settled, Start, VotersView};
+use crate::base::{ChangeDelay, Config, Instant, Pair, Policy, Settled, Start, VotersView};
 use crate::peers::Peer;
 
 #[derive(Clone, Debug)]
@@ -29,7 +29,7 @@ pub(crate) struct Voters {
     /// What this node knows about the voters, and the change that it wants. The next process gets it.
     pub(crate) known: Settled,
     /// Why the next change is not in force yet.
-    obstacle: Option<Obstacle>,
+    obstacle: Option<ChangeDelay>,
     /// When this node agrees to the next change, if nothing but time prevents it.
     agrees_at: Option<Instant>,
     /// The file lists two nodes without a third, so the voters do not change.
@@ -222,7 +222,7 @@ impl Voters {
     }
 
     /// Agrees to nothing until something happens, because of `obstacle`, or because there is no change to agree to.
-    const fn stop_waiting(&mut self, obstacle: Option<Obstacle>) {
+    const fn stop_waiting(&mut self, obstacle: Option<ChangeDelay>) {
         self.agrees_at = None;
         self.obstacle = obstacle;
     }

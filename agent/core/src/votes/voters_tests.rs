@@ -124,7 +124,7 @@ impl Cluster {
             .collect()
     }
 
-    fn obstacle(&self, node: usize) -> Option<Obstacle> {
+    fn obstacle(&self, node: usize) -> Option<ChangeDelay> {
         self.nodes[node].1.view().obstacle
     }
 }
@@ -184,7 +184,7 @@ fn a_cluster_begins_when_all_listed_nodes_are_heard() {
     cluster.run(9);
     assert_eq!(cluster.known(), [(0, 0b111); 3]);
     assert!(!cluster.nodes[0].1.may_take_part());
-    let waits = Obstacle::Nodes {
+    let waits = ChangeDelay::Nodes {
         silent: NodeSet(0b100),
         others: NodeSet::EMPTY,
     };
@@ -231,7 +231,7 @@ fn a_change_waits_for_the_last_file_and_then_for_initdead() {
     cluster.restart(1, 0b1111, true);
     cluster.run(9);
     assert_eq!(cluster.known(), [(1, 0b111); 4]);
-    let waits = Obstacle::Nodes {
+    let waits = ChangeDelay::Nodes {
         silent: NodeSet::EMPTY,
         others: NodeSet(0b100),
     };
@@ -363,7 +363,7 @@ fn nobody_gives_up_the_tie_break_unless_the_other_one_is_heard() {
         cluster.down = down;
         cluster.run(9);
         assert!(cluster.nodes[0].1.are_pair());
-        let waits = Obstacle::Nodes {
+        let waits = ChangeDelay::Nodes {
             silent: NodeSet(silent),
             others: NodeSet::EMPTY,
         };
@@ -393,7 +393,7 @@ fn who_agreed_to_a_third_vote_waits_for_the_other_one_and_says_so() {
     cluster.nodes[0].1.known.electorate.change = VoterChange::Agreed(id(2));
     cluster.pair_up(1, 0b11);
     cluster.run(9);
-    let waits = Obstacle::Nodes {
+    let waits = ChangeDelay::Nodes {
         silent: NodeSet::EMPTY,
         others: NodeSet(0b010),
     };
@@ -436,7 +436,7 @@ fn an_agreement_is_on_disk_before_anybody_hears_of_it() {
         VoterChange::Wanted(id(2))
     );
     assert!(voters.announced(false).electorate.voters.is_empty());
-    assert!(!voters.review(&unsaved) && voters.view().obstacle == Some(Obstacle::Unsaved));
+    assert!(!voters.review(&unsaved) && voters.view().obstacle == Some(ChangeDelay::Unsaved));
     assert_eq!(voters.announced(true).electorate, agreed);
     assert!(voters.review(&round(&peers, config.timing.initdead, START)));
     assert_eq!(voters.nodes(), NodeSet(0b111));
@@ -589,7 +589,7 @@ fn no_change_leaves_a_minority() {
     cluster.run(5);
     assert_eq!(
         (cluster.known()[0], cluster.obstacle(0)),
-        ((1, 0b111), Some(Obstacle::Minority))
+        ((1, 0b111), Some(ChangeDelay::Minority))
     );
     let mut grows = Cluster::new(&[
         (0b1111, (1, 0b111)),
@@ -599,7 +599,7 @@ fn no_change_leaves_a_minority() {
     ]);
     grows.down = 0b1000;
     grows.run(5);
-    let waits = Obstacle::Nodes {
+    let waits = ChangeDelay::Nodes {
         silent: NodeSet(0b1000),
         others: NodeSet::EMPTY,
     };

@@ -8,9 +8,9 @@ use std::time::Duration;
 use agent_kernel::time_scale::scaled;
 use reqwest::header::CONTENT_TYPE;
 
-use crate::tools::obstacle::Obstacle;
 use crate::tools::program::{self, Running};
 use crate::tools::{web, words};
+use agent_api::problem::{Details, Problem};
 
 pub const LIMIT: Duration = Duration::from_secs(30);
 /// Older systems have sendmail here, and not where other programs are.
@@ -19,13 +19,14 @@ const OLD_PLACE: &str = "/usr/lib";
 const ANSWER_MAX: usize = 200;
 
 /// Finds sendmail. Each mail server has a program of this name.
-pub fn sendmail() -> Result<PathBuf, Obstacle> {
-    let places = program::PATH.split(':').chain([OLD_PLACE]);
-    let found = places.map(|place| Path::new(place).join("sendmail")).find(|path| path.is_file());
-    found.ok_or_else(|| Obstacle {
-        what: "this machine has no sendmail".to_owned(),
-        remedy: "install a mail server (Debian: postfix, or msmtp-mta to send by another one)".to_owned(),
-    })
+pub fn sendmail() -> Result<PathBuf, Problem> {
+    find_sendmail(program::PATH.split(':').chain([OLD_PLACE]))
+}
+
+fn find_sendmail<'d>(directories: impl Iterator<Item = &'d str>) -> Result<PathBuf, Problem> {
+    let found =
+        directories.map(|directory| Path::new(directory).join("sendmail")).find(|path| path.is_file());
+    found.ok_or_else(|| Details::SendmailMissing {}.into())
 }
 
 /// Sends `message`, which consists of header and text. The header names the receiver.
@@ -94,5 +95,11 @@ mod tests {
         );
         let failure = post("http://[/secret", String::new()).unwrap_err();
         assert!(!failure.contains("secret"), "{failure}");
+    }
+
+    #[test]
+    fn a_missing_sendmail_is_a_problem() {
+        let code = super::find_sendmail(["/none"].into_iter()).map_err(|problem| problem.code());
+        assert_eq!(code, Err(agent_api::problem::Code::SendmailMissing));
     }
 }

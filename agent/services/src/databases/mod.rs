@@ -38,6 +38,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
+use agent_api::problem::Problem;
 use agent_config::services::{Mariadb, Redis, ServiceKind};
 use agent_core::ServicesOrder;
 use agent_core::copies::{self, Role, Successors};
@@ -52,11 +53,11 @@ use agent_api::executor::protocol::{Commits, Replication, ReplicationRole, Surro
 use driver::Channel;
 use keeping::{Keeping, keep};
 
-pub use mariadb::flaws::examine as examine_mariadb;
+pub use mariadb::inspection::examine as examine_mariadb;
 pub use owner::serve;
 pub use postgresql::admission::{Rule, is_admitted};
 pub use postgresql::examination::{Examination, Other, Said, examine};
-pub use postgresql::readiness::{Contact, Lack, Readiness, RoleState};
+pub use postgresql::readiness::{Contact, Readiness, RoleState};
 pub(crate) use redis::settle;
 pub use redis::{Conf as RedisConf, installed as installed_redis};
 pub use shell::{put_aside, word};
@@ -193,7 +194,7 @@ pub(crate) struct Status {
     /// Whether the server has all data again, after it was not promoted for lack of them.
     pub(crate) has_caught_up: bool,
     /// What may do harm in the way the servers are set up, and what to do.
-    pub(crate) caveats: Vec<String>,
+    pub(crate) caveats: Vec<Problem>,
     /// Whether another node should serve if it can: clients cannot write here.
     pub(crate) comes_last: bool,
     /// Whether the server has work that would delay a planned move.

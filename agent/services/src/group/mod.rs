@@ -25,6 +25,7 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
+use agent_api::problem::Problem;
 use agent_config::ports;
 use agent_config::services::{GroupServices, ServiceKind, ServiceSettings};
 use agent_config::value::show_duration;
@@ -598,9 +599,11 @@ impl Group {
                 || obstacle.is_some(),
             passes_until: self.checks.passes_until(),
             unanswered_since: self.answers.unanswered_since().or_else(|| self.checks.forbids_since()),
-            obstacle: obstacle.map(Into::into),
+            obstacle: obstacle.as_ref().map(Problem::text),
+            blocker: obstacle,
             doubt: self.sequence.doubt().map(str::to_owned),
-            caveats: self.caveats().collect(),
+            caveats: self.warnings().map(|warning| warning.to_string()).collect(),
+            warnings: self.warnings().collect(),
             edition: database.successors.edition,
             successors: database.successors.nodes,
             must_prepare: database.must_prepare,
@@ -610,7 +613,7 @@ impl Group {
         Some(report.with_commands())
     }
 
-    fn caveats(&self) -> impl Iterator<Item = String> {
+    fn warnings(&self) -> impl Iterator<Item = Problem> {
         let of_agents = self.members.iter().filter_map(|member| member.worker.caveat.borrow().clone());
         let of_databases = self.databases().flat_map(|database| database.status().caveats);
         of_agents.chain(of_databases).chain(self.outlook.as_ref().and_then(Outlook::shut))

@@ -7,6 +7,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
+use agent_api::problem::Problem;
 use tokio::task::{AbortHandle, spawn_local};
 
 use super::work::Worker;
@@ -17,8 +18,8 @@ const EVERY: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Default, PartialEq, Eq)]
 struct Found {
-    obstacle: Option<String>,
-    shut: Option<String>,
+    obstacle: Option<Problem>,
+    shut: Option<Problem>,
 }
 
 /// What was found at the last look.
@@ -45,12 +46,12 @@ impl Outlook {
     }
 
     /// Why the services could not start, and what to do.
-    pub(super) fn obstacle(&self) -> Option<String> {
+    pub(super) fn obstacle(&self) -> Option<Problem> {
         self.found.borrow().obstacle.clone()
     }
 
     /// Why no client could reach them here.
-    pub(super) fn shut(&self) -> Option<String> {
+    pub(super) fn shut(&self) -> Option<Problem> {
         self.found.borrow().shut.clone()
     }
 }
@@ -61,7 +62,7 @@ impl Drop for Outlook {
     }
 }
 
-async fn look(services: &[Rc<Worker>]) -> Option<String> {
+async fn look(services: &[Rc<Worker>]) -> Option<Problem> {
     for (place, service) in services.iter().enumerate() {
         if let Some(obstacle) = service.obstacle(place == 0).await {
             return Some(obstacle);

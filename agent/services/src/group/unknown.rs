@@ -131,6 +131,7 @@ impl Unknown {
             failure: failure(part),
             warning: None,
         }));
+        report.blocker = None;
         report.obstacle = self.services.iter().chain(&self.checks).map(Part::reason).next();
     }
 }

@@ -26,8 +26,9 @@ use crate::kinds::systemd::shared_data;
 use crate::sequence::start_limit::{self, StartLimit};
 use crate::sequence::{Action, Limits, Outcome, Task};
 use crate::tools::blocking::Turn;
-use crate::tools::obstacle::Obstacle;
 use crate::tools::program;
+use crate::tools::runnable;
+use agent_api::problem::Problem;
 
 /// How long killed processes may take to end. Only those that wait for a dead disk take longer.
 const KILL_LIMIT: Duration = Duration::from_secs(5);
@@ -58,7 +59,7 @@ pub(crate) struct Worker {
     /// The address where clients have waited for long, although the service does not hang.
     pub(crate) ignored_at: RefCell<Option<String>>,
     /// Why an OCF agent does not fit here.
-    pub(crate) caveat: RefCell<Option<String>>,
+    pub(crate) caveat: RefCell<Option<Problem>>,
     /// For a service that replicates.
     pub(crate) database: Option<Rc<Database>>,
 }
@@ -192,7 +193,7 @@ impl Worker {
     }
 
     /// Why the service could not start here now, as far as that shows without a side effect. `is_first`: whether no other service starts before it.
-    pub(crate) async fn obstacle(&self, is_first: bool) -> Option<String> {
+    pub(crate) async fn obstacle(&self, is_first: bool) -> Option<Problem> {
         match &self.settings.kind {
             ServiceKind::Systemd { unit } => self.systemd.obstacle(unit, is_first).await,
             // Services before it may bring the disk.
@@ -204,8 +205,8 @@ impl Worker {
                 let calls = agents::calls(&self.instance, &self.settings, Action::Monitor, self.limits.get());
                 let programs: Vec<PathBuf> =
                     calls.iter().map(|call| call.command.get_program().into()).collect();
-                let look = move || programs.iter().find_map(|program| Obstacle::of(program));
-                self.look_ups.run(look).await.map(|obstacle| obstacle.to_string())
+                let look = move || programs.iter().find_map(|program| runnable::inspect(program));
+                self.look_ups.run(look).await
             }
             // Their own tasks say what is wrong with them.
             ServiceKind::Filesystem(_)
@@ -230,7 +231,7 @@ impl Worker {
                     level: own.level,
                 };
                 self.limits.set(limits(&self.settings, times));
-                self.caveat.replace(metadata.caveat(agent).map(|caveat| caveat.to_string()));
+                self.caveat.replace(metadata.caveat(agent));
             }
             Err(error) => warn!("the agent of {} advises no times: {error}", self.settings.name),
         }
@@ -423,7 +424,9 @@ impl Worker {
                     outcome
                 }
                 Ok(None) => Outcome::TimedOut,
-                Err(error) if Obstacle::behind(&error).is_some() => Outcome::Impossible(error.to_string()),
+                Err(error) if runnable::problem_behind(&error).is_some() => {
+                    Outcome::Impossible(error.to_string())
+                }
                 Err(error) => return Err(error),
             };
             if !matches!(last, Outcome::Done | Outcome::NotRunning) {

@@ -1,19 +1,23 @@
 //! Whether this machine's firewall lets clients to the ports of a group. Only what is certain is told: a rule without any other condition that drops what
 //! is sent to a port, where no rule before it lets anybody through.
 
+use agent_api::problem::{Details, Problem};
+
 use super::program::{ANSWER_LIMIT, answer, command};
 use super::rule::{Protocol, is_plain_drop, may_match};
 
-/// What the firewall drops, for people; `None` if there is no such rule, or the rules cannot be read.
-pub(crate) async fn shuts(ports: &[u16]) -> Option<String> {
+/// Returns the first port that the firewall drops; `None` if there is no such rule, or the rules cannot be read.
+pub(crate) async fn shuts(ports: &[u16]) -> Option<Problem> {
     if ports.is_empty() {
         return None;
     }
     let told = answer(command("nft", ["-n", "list", "ruleset"]), ANSWER_LIMIT).await.ok()?;
-    let rules = String::from_utf8_lossy(&told.stdout);
-    let found = ports.iter().find_map(|port| Some((port, shutting(&rules, *port)?)));
-    found.map(|(port, table)| {
-        format!("the firewall of this machine (nft table {table}) drops what clients send to TCP port {port}: remove that rule")
+    first_dropped(&String::from_utf8_lossy(&told.stdout), ports)
+}
+
+fn first_dropped(rules: &str, ports: &[u16]) -> Option<Problem> {
+    ports.iter().find_map(|port| {
+        Some(Details::FirewallDropsClients { port: u64::from(*port), table: shutting(rules, *port)? }.into())
     })
 }
 
@@ -70,5 +74,14 @@ mod tests {
             assert_eq!(shutting(&chain("input"), 80), expected, "{rules}");
             assert_eq!(shutting(&chain("output"), 80), None, "{rules}");
         }
+    }
+
+    #[test]
+    fn the_problem_names_the_port_and_the_table() {
+        let rules = "table inet f {\nchain i {\ntype filter hook input priority 0;\ntcp dport 443 drop\n}\n}";
+        let problem = super::first_dropped(rules, &[80, 443])
+            .map(|problem| (problem.code(), String::from(problem.message())));
+        let message = "the firewall drops connections to TCP port 443 (nft table inet f).".to_owned();
+        assert_eq!(problem, Some((agent_api::problem::Code::FirewallDropsClients, message)));
     }
 }

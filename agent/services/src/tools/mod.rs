@@ -4,7 +4,7 @@
 //! oneshot      runs a short program, and ends all its processes
 //! words        describe errors for people
 //! program      runs a program, with a limit for its time and its output
-//! obstacle     says why a program cannot run
+//! runnable     says why a program cannot run
 //! blocking     does work that may wait for a disk
 //! lasting      begins work anew that a defect has ended
 //! firewall     says which ports it shuts
@@ -15,10 +15,10 @@
 pub(crate) mod blocking;
 pub(crate) mod firewall;
 pub(crate) mod lasting;
-pub mod obstacle;
 pub(crate) mod oneshot;
 pub mod program;
 pub mod rule;
+pub mod runnable;
 #[cfg(test)]
 pub(crate) mod testing;
 pub(crate) mod web;

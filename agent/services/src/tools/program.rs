@@ -23,7 +23,7 @@ use tokio::net::unix::pipe::Receiver;
 use tokio::process::Child;
 
 use super::blocking::{self, Place, Turn};
-use super::obstacle::{self, Obstacle};
+use super::runnable;
 
 /// How many bytes are kept from the beginning of a long output, and how many from its end.
 const KEPT: usize = 32 * 1024;
@@ -132,15 +132,15 @@ pub(crate) async fn answer(mut command: Command, limit: Duration) -> io::Result<
         .unwrap_or_else(|_| Err(io::Error::new(io::ErrorKind::TimedOut, "it does not answer in time")))
 }
 
-/// Starts a program. This waits until the kernel has read it from its disk. If the program cannot run here, the error is an [`Obstacle`].
+/// Starts a program. This waits until the kernel has read it from its disk. If the program cannot run here, the error is a `Problem`.
 fn spawn(mut command: Command) -> io::Result<(Child, ProcessGroup)> {
     cgroup::settle();
     files::keep_limit(&mut command);
     let program = PathBuf::from(command.get_program());
-    if obstacle::needs_shell(&program) {
+    if runnable::needs_shell(&program) {
         script::run_by_shell(&mut command)?;
     }
-    let explain = |error: io::Error| match Obstacle::of(&program) {
+    let explain = |error: io::Error| match runnable::inspect(&program) {
         Some(obstacle) if program.is_absolute() => io::Error::new(error.kind(), obstacle),
         Some(_) | None => error,
     };

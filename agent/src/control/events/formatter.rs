@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use agent_api::event::{AgentEvent, EventKind};
 use agent_api::executor::protocol::Commits;
-use agent_api::problem::Problem;
-use agent_api::sentence::Sentence;
+use agent_api::problem::Details;
 use agent_api::time::whole;
 use agent_api::words::{
     AddressChange, CheckState, ConnectionsChange, DataState, Fencing, GateState, InterfaceChange,
@@ -190,6 +189,7 @@ impl EventFormatter {
             to: Known(to),
             group: group.map(|group| self.group(group)),
             node: node.map(|node| self.node(node)),
+            user: None,
         }
     }
 
@@ -200,8 +200,8 @@ impl EventFormatter {
             let reason = Some(format!("{name} has the same"));
             return (EventKind::config("configuration", "agrees", reason), Severity::Info);
         }
-        let problem = Problem::of_difference(alike::sentence(&name, &phrases));
-        let reason = Some(Sentence::from(problem).into());
+        let reason =
+            Some(Details::ConfigDiffers { parts: phrases, effects: Vec::new() }.on(&name).to_string());
         (EventKind::config("configuration", "differs", reason), Severity::Warning)
     }
 

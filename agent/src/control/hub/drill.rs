@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use agent_api::drill::Drill;
 use agent_api::event::EventKind;
-use agent_api::sentence::Sentence;
+use agent_api::problem::{self, Code};
 use agent_api::status::{IfStops, Status};
 use agent_api::time::span;
 use agent_api::words::{DeviceState, Word::Known};
@@ -17,7 +17,6 @@ use agent_kernel::clock;
 use crate::channels::commands::Command;
 use crate::control::events::formatter::Severity;
 use crate::control::hub::{Hub, QUEUE_FULL};
-use crate::control::problems;
 use crate::control::socket::pending::Client;
 
 /// Deadtimes until others have certainly taken over. The first one passes until they notice, another if two nodes have asked at once.
@@ -74,9 +73,7 @@ impl Hub {
         if self.changeover.is_some() {
             return Err("a restart of the agent is under way: try again when it is over".to_owned());
         }
-        let mut status = self.inputs().status();
-        // Whoever runs a drill has taken this node's turn, so that no other node reboots.
-        status.reboots = status.reboots.filter(|turn| *turn != status.node);
+        let status = self.inputs().status();
         let obstacle = unwell(&status).or_else(|| upgrade(&status)).or_else(|| unserved(node, &status));
         match obstacle {
             Some(obstacle) => Err(obstacle),
@@ -125,11 +122,17 @@ impl Hub {
     }
 }
 
+/// Returns the warnings that forbid a drill. The drill itself holds this node's reboot lock.
 fn unwell(status: &Status) -> Option<String> {
-    let problems: Vec<String> =
-        problems::of(status).into_iter().map(|problem| Sentence::from(problem).into()).collect();
-    let what = "`xbeat status` must say first that all is well, and now it says";
-    (!problems.is_empty()).then(|| format!("{what}: {}", problems.join(". ")))
+    let causes = status.problem_details.iter().filter(|problem| {
+        let is_own_lock =
+            problem.is(Code::RebootPending) && problem.subject.node.as_ref() == Some(&status.node);
+        problem.caused_by.is_none() && problem.severity() > problem::Severity::Info && !is_own_lock
+    });
+    let causes: Vec<String> = causes.map(|problem| problem.text()).collect();
+    (!causes.is_empty()).then(|| {
+        format!("`xbeat status` must say first that all is well, and now it says: {}", causes.join(" "))
+    })
 }
 
 /// Nodes of two releases.
@@ -183,7 +186,7 @@ mod tests {
         let end = |next: Option<&str>| IfStops {
             group: "web".to_owned(),
             next: next.map(str::to_owned),
-            reason: None,
+            ..IfStops::default()
         };
         let fine = status(end(Some("beta")), "0.2.0", Some(DeviceState::Ready));
         assert_eq!(

@@ -72,7 +72,7 @@ impl Hub {
             let severity = if it.is_failure() { Severity::Warning } else { Severity::Info };
             self.tell(EventKind::Moved(it), severity);
         }
-        self.tell_outages();
+        self.report_outages();
     }
 
     pub(super) fn moves_of(&mut self, group: Option<&str>) -> Answer {

@@ -1,97 +1,132 @@
-//! What is wrong with databases that replicate: the next failure would cost their newest rows, or the service.
+//! Detects problems of replication: commits that hang, and replicas that could not take over without a loss.
 
 use std::time::Duration;
 
 use agent_api::databases::{DataStatus, DatabaseStatus};
 use agent_api::executor::protocol::Commits;
-use agent_api::problem::Problem;
-use agent_api::sentence::Command;
-use agent_api::status::{GroupStatus, Status};
+use agent_api::problem::{Details, Problem};
+use agent_api::status::Status;
 use agent_api::words::DataState;
 use agent_api::words::Word::{Known, Other};
-use agent_core::PeerState::{Late, Up};
 
-use super::nodes::must_be_asked;
+/// Lag from which an asynchronous replica is reported.
+const LAG_MAX: Duration = Duration::from_secs(60);
 
-/// A replica with data that is so old is told of.
-const FAR_BEHIND: Duration = Duration::from_secs(60);
-
-pub(super) fn of(group: &GroupStatus, status: &Status) -> Vec<Problem> {
+pub(super) fn detect(status: &Status) -> Vec<Problem> {
     let mut found = Vec::new();
-    for database in &group.databases {
-        let title = format!("Database {} of {}", database.name, group.name);
-        found.extend(commits_wait(database, &title));
-        found.extend(database.nodes.iter().filter_map(|data| {
-            let obstacle = data.obstacle.as_ref()?;
-            let place = if data.node == status.node { String::new() } else { format!(" on {}", data.node) };
-            Some(Problem::of(format!("{title}{place}: {obstacle}")))
-        }));
-        let unexplained = database.replicas().filter(|data| data.obstacle.is_none());
-        found.extend(unexplained.filter_map(|data| lacks(data, database, &title, status)));
+    for group in &status.groups {
+        for database in &group.databases {
+            let replicas = database
+                .replicas()
+                .filter_map(|replica| Some(of_replica(replica, database, status)?.on(&replica.node)));
+            let problems = replicas.chain(commits_blocked(database)).chain(blocked(database, &status.node));
+            found.extend(problems.map(|problem| problem.in_group(&group.name)));
+        }
     }
     found
 }
 
-/// Whether clients hang, or the next failure would cost data or the service. A replica that copies is on its way.
-pub(super) fn are_at_risk(group: &GroupStatus, status: &Status) -> bool {
-    group.databases.iter().any(|database| {
-        let lacks_much = |data: &DataStatus| {
-            let is_on_its_way = matches!(data.state, Known(DataState::Copying | DataState::Rewinding));
-            !is_on_its_way && lacks(data, database, "", status).is_some()
-        };
-        let is_stuck = database.nodes.iter().any(|data| data.obstacle.is_some());
-        is_stuck || commits_wait(database, "").is_some() || database.replicas().any(lacks_much)
-    })
+/// Peers report this of themselves.
+fn blocked(database: &DatabaseStatus, me: &str) -> Option<Problem> {
+    let reason = database.nodes.iter().find(|copy| copy.node == me)?.obstacle.as_ref()?;
+    Some(Details::DatabaseBlocked { database: database.name.clone(), reason: reason.into() }.on(me))
 }
 
-/// Clients hang in their COMMIT.
-fn commits_wait(database: &DatabaseStatus, title: &str) -> Option<Problem> {
+fn commits_blocked(database: &DatabaseStatus) -> Option<Problem> {
     let must_wait = database.commits == Some(Known(Commits::Replicated));
-    let has_replica = database.replicas().any(|data| data.state == Known(DataState::Follows));
+    let has_replica = database.replicas().any(|replica| replica.state == Known(DataState::Follows));
     let primary = database.primary().filter(|_| must_wait && !has_replica)?;
-    let what = format!("{title}: commits wait, since no replica follows");
-    let remedy = format!(
-        "They go on once a majority of the nodes has written down that only {primary} may have the database: start their agents"
-    );
-    Some(Problem::new(what, remedy))
+    Some(Details::CommitsBlocked { database: database.name.clone() }.on(primary))
 }
 
-/// Why a replica could not take over without a loss.
-fn lacks(data: &DataStatus, database: &DatabaseStatus, title: &str, status: &Status) -> Option<Problem> {
-    let primary = database.primary()?;
-    let is_here = data.node == status.node;
-    let is_heard = |node: &str| {
-        status.nodes.iter().any(|known| known.name == node && matches!(known.state, Known(Up | Late)))
-    };
-    let loses_much = data.lacks_writes() && data.behind >= Some(FAR_BEHIND);
-    let what = format!("{title}: {}", data.to_text(Some(primary)));
-    match &data.state {
-        // A commit that waits for a replica is not lost.
-        Known(DataState::Follows) if loses_much && database.commits == Some(Known(Commits::Local)) => {
-            let what = format!("{what}. If {primary} fails now, that is lost");
-            Some(Problem::new(
-                what,
-                format!("Look at the network between them, and at the disk of {}", data.node),
-            ))
-        }
+fn of_replica(replica: &DataStatus, status_of_database: &DatabaseStatus, status: &Status) -> Option<Details> {
+    let primary = status_of_database.primary()?;
+    let database = status_of_database.name.clone();
+    let is_asynchronous = status_of_database.commits == Some(Known(Commits::Local));
+    let is_far_behind = replica.lacks_writes() && replica.behind >= Some(LAG_MAX);
+    match &replica.state {
+        Known(DataState::Follows) => (is_asynchronous && is_far_behind)
+            .then(|| Details::ReplicaLagging { database, lag: replica.to_text(Some(primary)) }),
         Known(DataState::Copying | DataState::Rewinding) => {
-            Some(Problem::new(what, "It can take over once that is done"))
+            Some(Details::ReplicaResyncing { database, progress: replica.to_text(Some(primary)) })
         }
-        // `nodes` says which nodes are dead.
-        Known(DataState::Stopped | DataState::Disconnected) if is_here => Some(Problem::of(what)),
-        Known(DataState::Disconnected) if must_be_asked(&data.node, status) => {
-            Some(Problem::new(what, Command::new("xbeat status").on(&data.node) + " says why"))
-        }
-        Known(DataState::Disconnected) if is_heard(&data.node) => {
-            Some(Problem::new(what, format!("{} knows of no obstacle, and is trying", data.node)))
-        }
-        Known(
-            DataState::Unknown
-            | DataState::Stopped
-            | DataState::Primary
-            | DataState::Follows
-            | DataState::Disconnected,
-        )
-        | Other(_) => None,
+        Known(DataState::Stopped) => Some(Details::ReplicaStopped { database }),
+        // A node that is down has a problem of its own.
+        Known(DataState::Disconnected) => status
+            .hears(&replica.node)
+            .then(|| Details::ReplicaDisconnected { database, primary: primary.to_owned() }),
+        Known(DataState::Unknown | DataState::Primary) | Other(_) => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use agent_api::problem::Code;
+
+    use super::*;
+    use crate::control::problems::testing::{assert_raised, diagnose, healthy};
+
+    /// Gives web a database with alpha as its primary, and returns the replica on beta.
+    fn replica(status: &mut Status, commits: Commits, state: DataState) -> &mut DataStatus {
+        let nodes = [("alpha", DataState::Primary), ("beta", state)].map(|(node, state)| DataStatus {
+            node: node.to_owned(),
+            state: Known(state),
+            ..DataStatus::default()
+        });
+        status.groups[0].databases = vec![DatabaseStatus {
+            name: "pg".to_owned(),
+            commits: Some(Known(commits)),
+            nodes: nodes.to_vec(),
+        }];
+        &mut status.groups[0].databases[0].nodes[1]
+    }
+
+    fn lag(status: &mut Status, commits: Commits) {
+        let replica = replica(status, commits, DataState::Follows);
+        replica.behind_bytes = Some(5000);
+        replica.behind = Some(LAG_MAX);
+    }
+
+    #[test]
+    fn each_fault_is_the_first_line() {
+        assert_raised(&[
+            (
+                |status| _ = replica(status, Commits::Alone, DataState::Disconnected),
+                Code::ReplicaDisconnected,
+                "beta does not replicate",
+            ),
+            (
+                |status| _ = replica(status, Commits::Replicated, DataState::Disconnected),
+                Code::CommitsBlocked,
+                "wait on alpha",
+            ),
+            (
+                |status| _ = replica(status, Commits::Alone, DataState::Stopped),
+                Code::ReplicaStopped,
+                "stopped on beta",
+            ),
+            (
+                |status| _ = replica(status, Commits::Alone, DataState::Copying),
+                Code::ReplicaResyncing,
+                "Database pg of web: beta",
+            ),
+            (|status| lag(status, Commits::Local), Code::ReplicaLagging, "5.0 kB"),
+            (
+                |status| {
+                    status.node = "beta".to_owned();
+                    replica(status, Commits::Alone, DataState::Stopped).obstacle =
+                        Some("its disk is full".to_owned());
+                },
+                Code::DatabaseBlocked,
+                "Database pg of web on beta: its disk is full.",
+            ),
+        ]);
+    }
+
+    #[test]
+    fn a_synchronous_replica_loses_nothing_by_its_lag() {
+        let mut status = healthy();
+        lag(&mut status, Commits::Replicated);
+        assert_eq!(diagnose(status, Vec::new()).problems, [""; 0]);
     }
 }

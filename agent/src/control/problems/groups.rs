@@ -1,356 +1,398 @@
-//! What is wrong with a group, and what to do.
+//! Detects why a group is not served, or would not survive the next failure.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use agent_api::clients::not_back;
-use agent_api::problem::Problem;
-use agent_api::sentence::{Command, Sentence};
-use agent_api::services::{CheckStatus, ServicesStatus};
-use agent_api::status::{GroupStatus, NodeStatus, Status};
-use agent_api::time::{ago, span};
+use agent_api::problem::{Code, Details, Problem};
+use agent_api::status::{GroupStatus, MissingAddress, Status};
 use agent_api::verdict::Served;
+use agent_api::words::DeviceState;
 use agent_api::words::Word::{Known, Other};
-use agent_api::words::{CheckState, DeviceState};
 use agent_common::Progress;
-use agent_core::GroupState::Starting;
 use agent_core::PeerState::{Late, Leaving, Up};
 
-use super::databases;
-use super::nodes::{if_without_power, must_be_asked};
+/// Time for which a past split brain is reported: until the next working day.
+const SPLIT_BRAIN_REPORTED: Duration = Duration::from_secs(24 * 3600);
+/// Time that clients may wait during a switchover before that notifies.
+const SWITCHOVER_GRACE: Duration = Duration::from_secs(300);
+/// The same while a service restarts on its node.
+const RESTART_GRACE: Duration = Duration::from_secs(30);
 
-/// How long it is told that two nodes served a group at once: until somebody has come to work.
-const SERVED_TWICE_RECENTLY: Duration = Duration::from_secs(24 * 3600);
-
-pub(super) fn of(group: &GroupStatus, status: &Status) -> Vec<Problem> {
-    let mut found = Vec::from_iter(of_owner(group, status));
-    found.extend(both_served(group));
-    found.extend(stays(group, status));
-    found.extend(last_resorts(group, status));
-    found.extend(at_rest(group, &group.may_run).map(|node| waits(group, node, &status.nodes)));
-    let others = group.foreign.iter().filter(|node| **node != status.node);
-    found.extend(others.map(|node| in_use(group, node, status)));
-    found.extend(reserved_for(group, status));
-    found.extend(group.waiting.iter().map(|address| held_back(group, address)));
-    found.extend(lacks_all(group, &status.node));
-    found.extend(group.services.iter().flat_map(|services| of_services(group, services)));
-    found.extend(databases::of(group, status));
-    found.extend(from_outside(group, &status.node));
-    found.extend(remarks(group));
+pub(super) fn detect(status: &Status) -> Vec<Problem> {
+    let mut found = Vec::new();
+    for group in &status.groups {
+        let mut of_group = Vec::from_iter(unserved(group, status));
+        of_group.extend(waits(group, status));
+        of_group.extend(reserved(group, status));
+        of_group.extend(last_resorts(group, status));
+        of_group.extend(no_redundancy(group, status));
+        of_group.extend(incidents(group));
+        of_group.extend(of_this_node(group).into_iter().map(|details| details.on(&status.node)));
+        let others = group.foreign.iter().filter(|node| **node != status.node);
+        of_group.extend(others.map(|node| Details::ResourceInUse {}.on(node)));
+        found.extend(of_group.into_iter().map(|problem| problem.in_group(&group.name)));
+    }
     found
 }
 
-/// Regular clients that have not connected again. Who they are is for operators alone.
-pub(super) fn missing_clients(group: &GroupStatus) -> Option<Problem> {
-    let what = format!("{} to {}", not_back(group.missing_clients), group.name);
-    let [clients, cleanup] =
-        ["xbeat clients", "xbeat cleanup"].map(|words| Command::new(words).arg(&group.name));
-    let remedy =
-        Sentence::from("restart the programs on the machines that ") + clients + " names, or run " + cleanup;
-    (group.missing_clients > 0).then(|| Problem::new(what, remedy + " if they need no connection"))
+/// Returns the groups whose holder does not check them. `known` are the other problems of the cluster.
+pub(super) fn unchecked<'p>(status: &Status, known: impl Iterator<Item = &'p Problem>) -> Vec<Problem> {
+    let executor_down = known.filter(|problem| problem.code() == Code::ExecutorDown);
+    let unmonitored: Vec<&String> =
+        executor_down.filter_map(|problem| problem.subject.node.as_ref()).collect();
+    let served = status.groups.iter().filter(|group| status.serves(group) == Served::Yes);
+    let problems = served.filter_map(|group| {
+        let holder = group.owner.as_ref()?;
+        let is_unchecked = status.maintenance || group.has_services && unmonitored.contains(&holder);
+        is_unchecked.then(|| Details::GroupUnchecked {}.on(holder).in_group(&group.name))
+    });
+    problems.collect()
 }
 
-/// What is wrong with the group as clients see it. Nodes that see the same say so together.
-fn from_outside(group: &GroupStatus, me: &str) -> Vec<Problem> {
-    let mut seen: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
-    group.outside.iter().for_each(|what| seen.entry(what).or_default().push(me));
-    for remark in &group.remarks {
-        remark.outside.iter().for_each(|what| seen.entry(what).or_default().push(&remark.node));
-    }
-    let problem = |(what, mut nodes): (&str, Vec<&str>)| {
-        nodes.sort_unstable();
-        let see = if nodes.len() == 1 { "sees" } else { "see" };
-        Problem::of(format!("As {} {see} it, {what}", nodes.join(" and ")))
+fn unserved(group: &GroupStatus, status: &Status) -> Option<Problem> {
+    let Some(holder) = &group.owner else {
+        let is_unknown = status.serves(group) == Served::Unknown;
+        let details = if is_unknown {
+            Details::GroupUnknown {}
+        } else {
+            Details::GroupUnserved { reason: group.reason.clone() }
+        };
+        return Some(details.into());
     };
-    seen.into_iter().map(problem).collect()
-}
-
-/// What other nodes say about the group there, and no other sentence has.
-fn remarks(group: &GroupStatus) -> impl Iterator<Item = Problem> {
-    group.remarks.iter().flat_map(|remark| {
-        let is_told = !group.databases.is_empty()
-            || group.standby.contains(&remark.node)
-            || group.owner.as_ref() == Some(&remark.node);
-        let obstacle = remark.obstacle.as_ref().filter(|_| !is_told);
-        let what = obstacle.into_iter().chain(&remark.caveats);
-        what.map(|what| Problem::of(format!("{} on {}: {what}", group.name, remark.node)))
+    let progress = group.progress.as_ref()?;
+    let state = progress.to_string();
+    let details = match (progress, group.progress_time.filter(|lasted| *lasted < grace(group))) {
+        (Known(Progress::Serving), _) => return None,
+        (Known(Progress::Failed), _) => Details::GroupFailed {},
+        (Known(Progress::Stuck), _) => Details::GroupStuck {},
+        (Known(Progress::Starting | Progress::Stopping | Progress::Waiting), Some(lasted_ms)) => {
+            Details::GroupInTransition { state, lasted_ms }
+        }
+        (Known(Progress::Starting | Progress::Stopping | Progress::Waiting) | Other(_), _) => {
+            Details::GroupStalled { state, lasted_ms: group.progress_time }
+        }
+    };
+    let problem = details.on(holder);
+    Some(match group.may_run.first() {
+        Some(previous_holder) => problem.blame(previous_holder),
+        None => problem,
     })
 }
 
-/// Why something is so on another node, in its own words. Only a node of an earlier release must be asked: the others say all that they know, and a
-/// dead one says nothing.
-fn why_on(node: &str, group: &GroupStatus, status: &Status, says: &str) -> Sentence {
-    if let Some(why) = group.obstacle_on(node) {
-        return format!("{node} says: {why}").into();
-    }
-    if must_be_asked(node, status) {
-        Command::new("xbeat status").on(node) + says
-    } else {
-        Sentence::default()
+/// Returns for how long a group may start or stop before that notifies. A failover notifies anyway.
+fn grace(group: &GroupStatus) -> Duration {
+    let is_recent = group.last_move_time.is_some_and(|ago| ago < SWITCHOVER_GRACE);
+    match group.last_move.as_ref().filter(|_| is_recent) {
+        Some(last) if last.is_failure() => Duration::ZERO,
+        Some(_) => SWITCHOVER_GRACE,
+        None => RESTART_GRACE,
     }
 }
 
-/// The nodes on which nobody else uses what belongs to the group. [`in_use`] says more of the others.
-fn at_rest<'g>(group: &'g GroupStatus, nodes: &'g [String]) -> impl Iterator<Item = &'g String> {
-    nodes.iter().filter(|node| !group.foreign.contains(node))
+/// Returns the nodes that may still run the group's exclusive services.
+fn waits(group: &GroupStatus, status: &Status) -> Vec<Problem> {
+    let awaited = group.may_run.iter().filter(|node| !group.foreign.contains(node));
+    let problems = awaited.map(|name| {
+        let node = status.find_node(name);
+        let is_heard = node.is_some_and(|node| matches!(node.state, Known(Up | Late | Leaving)));
+        let fence = node.and_then(|node| node.fence.as_ref()).map(|fence| &fence.state);
+        let details = match (fence, group.watchdogs) {
+            (Some(Known(DeviceState::Ordered)), _) => Details::AwaitingFence {},
+            (Some(Known(DeviceState::Failed)), None) => Details::AwaitingConfirmation {},
+            (None | Some(Known(DeviceState::Failed)), Some(remaining_ms)) if !is_heard => {
+                Details::AwaitingWatchdog { remaining_ms }
+            }
+            _ if is_heard => Details::AwaitingStop {},
+            (Some(_), _) => Details::AwaitingFence {},
+            (None, _) => Details::AwaitingConfirmation {},
+        };
+        details.on(name)
+    });
+    problems.collect()
 }
 
-/// Why clients of the group get no answer.
-fn of_owner(group: &GroupStatus, status: &Status) -> Option<Problem> {
-    let name = &group.name;
-    let Some(owner) = &group.owner else {
-        let reason = group.reason.as_ref().map(|reason| format!(". On this node: {reason}"));
-        let is_known = status.serves(group) == Served::No && !status.leaving;
-        let what = format!("{name} is served by nobody{}", reason.unwrap_or_default());
-        return is_known.then(|| Problem::of(what));
-    };
-    let time = group.progress_time.map_or_else(String::new, |time| format!(" for {}", span(time)));
-    let state = match group.progress.as_ref()? {
-        Known(Progress::Serving) => return None,
-        Known(Progress::Starting) => format!("{owner} has been starting it{time}"),
-        Known(Progress::Waiting) => {
-            format!("{owner} has waited{time}, since its services may still run elsewhere")
-        }
-        Known(Progress::Failed) => format!("it fails on {owner}, and no other node can serve it"),
-        Known(Progress::Stopping) => format!("{owner} has been stopping it{time}"),
-        Known(Progress::Stuck) => format!("its services do not stop on {owner}"),
-        Other(state) => format!("{state} on {owner}"),
-    };
-    // What follows explains it.
-    let remedy =
-        if *owner == status.node { Sentence::default() } else { why_on(owner, group, status, " says more") };
-    Some(Problem::new(format!("{name} is not served: {state}"), remedy))
+fn reserved(group: &GroupStatus, status: &Status) -> Option<Problem> {
+    let node = group.reserved.as_ref().filter(|node| group.owner.as_ref() != Some(*node))?;
+    if status.maintenance && status.hears(node) {
+        return Some(Details::GroupHeldByMaintenance {}.on(node));
+    }
+    let copies = group.databases.iter().flat_map(|database| &database.nodes);
+    let newest_write_ms = copies.filter(|copy| copy.node == status.node).find_map(|copy| copy.newest_age);
+    // Another node may still reach it.
+    let peer =
+        status.nodes.iter().map(|peer| &peer.name).find(|peer| **peer != status.node && status.hears(peer));
+    let peer = peer.filter(|_| !status.hears(node)).cloned();
+    Some(Details::GroupReserved { newest_write_ms, peer }.on(node))
 }
 
-/// Two nodes served the group at once.
-fn both_served(group: &GroupStatus) -> Option<Problem> {
-    let both = group.both_served.as_ref()?;
-    let (lasted, ended) = (both.lasted?, both.ended.filter(|time| *time < SERVED_TWICE_RECENTLY)?);
-    let (name, lasted, ended) = (&group.name, span(lasted), ago(Some(ended)));
-    let what = format!(
-        "{name} was served by both nodes at once for {lasted}, until {ended}, because they did not hear each other"
-    );
-    let remedy = Sentence::from("Look whether clients changed data on both, then run ");
-    Some(Problem::new(what, remedy + cleanup(group)))
-}
-
-/// Nodes that serve the group only if no other can. A node without quorum does not know what the others do, and a group that is not served has a
-/// worse problem.
+/// Returns the nodes that serve the group only if no other can. A node without quorum does not know them.
 fn last_resorts(group: &GroupStatus, status: &Status) -> Vec<Problem> {
-    if !status.quorum || status.serves(group) != Served::Yes {
+    let failing = group.failing.iter().map(|node| Details::GroupFailing {}.on(node));
+    let is_served = status.quorum && status.serves(group) == Served::Yes;
+    let standby = group
+        .standby
+        .iter()
+        .filter(|node| is_served && !group.failing.contains(node) && !group.foreign.contains(node));
+    let standby = standby.map(|node| {
+        let is_holder = group.owner.as_ref() == Some(node);
+        let details = if is_holder {
+            Details::StandbyServes { ready: group.ready.first().cloned() }
+        } else {
+            Details::GroupOnStandby {}
+        };
+        details.on(node)
+    });
+    failing.chain(standby).collect()
+}
+
+fn no_redundancy(group: &GroupStatus, status: &Status) -> Vec<Problem> {
+    if status.maintenance || status.serves(group) != Served::Yes {
         return Vec::new();
     }
-    at_rest(group, &group.standby).map(|node| comes_last(group, node, status)).collect()
-}
-
-/// Why this node fails without an address, which [`comes_last`] has not said.
-fn lacks_all(group: &GroupStatus, me: &str) -> Option<Problem> {
-    let fails = group.failing.iter().any(|node| node == me);
-    let why = group.missing_text().filter(|_| fails)?;
-    Some(Problem::of(format!("{} on {me}: {why}", group.name)))
-}
-
-fn comes_last(group: &GroupStatus, node: &String, status: &Status) -> Problem {
-    let name = &group.name;
-    if let Some(why) = group.in_part_on(node, &status.node) {
-        let serves = if group.owner.as_ref() == Some(node) { "serves" } else { "could serve" };
-        return Problem::of(format!("{node} {serves} {name} only in part: {why}"));
-    }
-    let fails = group.failing.contains(node);
-    // The first release does not say which of the two it is.
-    let is_silent = !fails
-        && status
-            .nodes
-            .iter()
-            .any(|known| known.name == *node && known.version.as_ref() != Some(&status.version));
-    let what = match (fails, is_silent) {
-        (true, _) => format!("{name} fails on {node}"),
-        (false, true) => format!("{name} is on standby on {node}, or fails there"),
-        (false, false) => format!("{name} is on standby on {node}"),
-    };
-    let takeover = Command::new("xbeat takeover").arg(name);
-    if group.owner.as_ref() == Some(node) {
-        return match group.ready.first().filter(|_| !fails) {
-            Some(next) => {
-                let what =
-                    format!("{what}, and came back there when no other node could serve it. {next} can now");
-                let remedy = takeover.clone().on(next) + " moves it there, and ";
-                Problem::new(what, remedy + takeover.on(node) + " lets it stay")
+    let mut by_reason: BTreeMap<(&String, Option<&String>), Vec<String>> = BTreeMap::new();
+    for node in &status.nodes {
+        for outcome in node.if_stops.iter().filter(|outcome| outcome.group == group.name) {
+            if let Some(reason) = &outcome.reason {
+                by_reason.entry((reason, outcome.blamed.as_ref())).or_default().push(node.name.clone());
             }
-            // What follows says why.
-            None => Problem::of(format!("{what}, and no other node can serve it")),
-        };
-    }
-    let remedy = if !fails {
-        takeover.on(node) + " moves it back there"
-    } else if *node != status.node {
-        why_on(node, group, status, " says why, and what to do")
-    } else if have_failed(group) {
-        Sentence::from("Mend the cause, then run ") + cleanup(group) + " here"
-    } else {
-        // A check or an interface. What follows names it, and once it is well again nothing is left to do.
-        "Mend the cause".into()
-    };
-    Problem::new(format!("{what}: {node} serves it only if no other node can"), remedy)
-}
-
-/// Whether services of the group have failed here.
-fn have_failed(group: &GroupStatus) -> bool {
-    let mut services = group.services.iter().flat_map(|services| &services.list);
-    services.any(|service| service.last.failure.is_some())
-}
-
-/// Somebody else uses on another node what belongs to the group.
-fn in_use(group: &GroupStatus, node: &String, status: &Status) -> Problem {
-    let name = &group.name;
-    let effect = if group.may_run.contains(node) { "does not start" } else { "cannot move there" };
-    Problem::new(
-        format!("Something of {name} is in use on {node}, and not by xbeat: {name} {effect}"),
-        why_on(node, group, status, " says what it is, and what to do"),
-    )
-}
-
-/// Why a group does not move, and what to do.
-fn stays(group: &GroupStatus, status: &Status) -> Option<Problem> {
-    let owner = group.owner.as_ref().filter(|_| group.stays)?;
-    let name = &group.name;
-    let what = format!("{name} stays on {owner}: its services did not stop when it was to move");
-    if *owner != status.node {
-        return Some(Problem::new(what, why_on(owner, group, status, " says why")));
-    }
-    let services = group.services.iter().flat_map(|services| &services.list);
-    let newest =
-        services.filter(|service| service.last.failure.is_some()).min_by_key(|service| service.last.failed);
-    let why =
-        newest.and_then(|service| Some(format!(" ({}: {})", service.name, service.last.failure.as_ref()?)));
-    let what = what + &why.unwrap_or_default();
-    Some(Problem::new(what, Sentence::from("Mend the cause, then run ") + cleanup(group)))
-}
-
-/// Why a group does not start here yet, and what to do.
-fn waits(group: &GroupStatus, node: &str, nodes: &[NodeStatus]) -> Problem {
-    let found = nodes.iter().find(|known| known.name == node);
-    let is_heard = found.is_some_and(|known| matches!(known.state, Known(Up | Late | Leaving)));
-    let fence = found.and_then(|known| known.fence.as_ref()).map(|fence| &fence.state);
-    let name = &group.name;
-    let what =
-        format!("{name} waits for {node}: its services may still run there, and two copies would do harm");
-    let confirm = if_without_power(node);
-    match (fence, group.watchdogs) {
-        (Some(Known(DeviceState::Ordered)), _) => {
-            Problem::of(format!("{what}. {node} is being switched off"))
-        }
-        (Some(Known(DeviceState::Failed)), None) => {
-            let by_hand = format!("Start the agent of {node}, or switch {node} off by hand. Then run ");
-            let confirm = Command::new("xbeat confirm-down").arg(node);
-            let remedy = Sentence::from(by_hand) + confirm + " if it has no power";
-            Problem::new(format!("{what}. Its fence device has failed, so it waits for you"), remedy)
-        }
-        (None | Some(Known(DeviceState::Failed)), Some(time)) if !is_heard => {
-            let starts = format!("{name} starts within {} s", time.as_secs() + 1);
-            let what = format!("{what}. Its watchdog resets it: {starts}");
-            Problem::new(what, confirm + ", and it starts at once")
-        }
-        _ if is_heard => Problem::of(format!("{what}. {node} is stopping them")),
-        (Some(_), _) => Problem::of(format!("{what}. {node} is switched off soon")),
-        (None, _) => Problem::new(what, Sentence::from(format!("Start the agent of {node}. ")) + confirm),
-    }
-}
-
-/// No other node may take the group.
-fn reserved_for(group: &GroupStatus, status: &Status) -> Option<Problem> {
-    let node = group.reserved.as_ref().filter(|node| group.owner.as_ref() != Some(*node))?;
-    let name = &group.name;
-    if status.maintenance && status.hears(node) {
-        let what = format!("Only {node} may serve {name} in maintenance, and it was restarted since then");
-        return Some(Problem::new(
-            what,
-            Sentence::from("To have it served again, run ") + Command::new("xbeat maintenance off"),
-        ));
-    }
-    let give_up = Command::new("xbeat maintenance off --without").arg(node);
-    if !group.databases.is_empty() {
-        let what = format!("{name} is reserved for {node}, which alone has its newest data");
-        let by_hand = format!("{node}. Only if its disk is lost for good: switch {node} off, then run ");
-        let remedy = start(node, status) + by_hand + give_up.on_some_node("on a node with a copy");
-        return Some(Problem::new(what, remedy + lost(node, group, status)));
-    }
-    let what = format!(
-        "{name} is reserved for {node}, which alone has its newest data, or had it when maintenance began"
-    );
-    let by_hand = format!("the agent of {node}. If {node} is lost: switch it off, then run ");
-    Some(Problem::new(what, start(node, status) + by_hand + give_up))
-}
-
-/// What people lose if they have another node than `node` serve. The copy here may be old.
-fn lost(node: &str, group: &GroupStatus, status: &Status) -> String {
-    let mut here = group.databases.iter().flat_map(|it| &it.nodes).filter(|data| data.node == status.node);
-    match here.find_map(|data| data.newest_age) {
-        Some(age) => {
-            let age = span(age);
-            format!(
-                ". The newest write that {} has is {age} old: what {node} committed since is lost then",
-                status.node
-            )
-        }
-        None => format!(". What {node} committed last is lost then"),
-    }
-}
-
-/// How advice to start a node begins. If another node hears it, it may well serve.
-fn start(node: &String, status: &Status) -> Sentence {
-    let others = status.nodes.iter().filter(|it| it.name != status.node);
-    let heard = others.filter(|it| matches!(it.state, Known(Up | Late | Leaving)));
-    let heard: Vec<&String> = heard.map(|it| &it.name).collect();
-    let Some(other) = heard.first().filter(|_| !heard.contains(&node)) else { return "Start ".into() };
-    let look = Sentence::from("First run ") + Command::new("xbeat status").on(other);
-    look + format!(": if {node} is up there, only the network here is broken. Otherwise start ")
-}
-
-/// An address that another node has as a part of another group.
-fn held_back(group: &GroupStatus, address: &str) -> Problem {
-    let name = &group.name;
-    Problem::of(format!("{address} of {name} is not served here: another node has it in another group"))
-}
-
-/// Lets the node forget the failures of the group, so that it tries again.
-fn cleanup(group: &GroupStatus) -> Command {
-    Command::new("xbeat cleanup").arg(&group.name)
-}
-
-fn of_checks(group: &GroupStatus, services: &ServicesStatus) -> Vec<Sentence> {
-    let name = &group.name;
-    // While a group starts, a check that has not passed yet says why that takes so long.
-    let is_wrong = |check: &&CheckStatus| {
-        let may_delay = check.state != Known(CheckState::Passed) && check.last.failure.is_some();
-        check.state == Known(CheckState::Failed) || group.state == Known(Starting) && may_delay
-    };
-    let checks = services.checks.iter().filter(is_wrong);
-    let checks = checks.map(|check| check.last.to_text(&format!("Check {} of {name}", check.name)));
-    let mut found: Vec<Sentence> = checks.map(Sentence::from).collect();
-    let mut doubtful: BTreeMap<&str, (&Sentence, Vec<&String>)> = BTreeMap::new();
-    for check in &services.checks {
-        if let Some(warning) = &check.warning {
-            doubtful.entry(warning).or_insert((warning, Vec::new())).1.push(&check.name);
         }
     }
-    found.extend(doubtful.into_values().map(|(warning, checks)| {
-        let which = match checks.as_slice() {
-            [check] => format!("Check {check} of {name}: "),
-            checks => format!("{} checks of {name}: ", checks.len()),
-        };
-        Sentence::from(which) + warning.clone()
-    }));
+    let problems = by_reason.into_iter().map(|((reason, blamed), critical_nodes)| {
+        let blamed = blamed.or(critical_nodes.first()).cloned().unwrap_or_default();
+        Problem::from(Details::NoRedundancy { critical_nodes, reason: reason.clone() }).blame(&blamed)
+    });
+    problems.collect()
+}
+
+/// Returns what is reported until `xbeat cleanup`.
+fn incidents(group: &GroupStatus) -> Vec<Problem> {
+    let mut found = Vec::new();
+    if let Some((lasted_ms, ended_ms)) =
+        group.both_served.as_ref().and_then(|both| both.lasted.zip(both.ended))
+        && ended_ms < SPLIT_BRAIN_REPORTED
+    {
+        found.push(Details::SplitBrainOccurred { lasted_ms, ended_ms }.into());
+    }
+    if let Some(holder) = group.owner.as_ref().filter(|_| group.stays) {
+        let failed = group
+            .services
+            .iter()
+            .flat_map(|services| &services.list)
+            .filter(|service| service.last.failure.is_some());
+        let newest = failed.min_by_key(|service| service.last.failed);
+        let (service, reason) =
+            newest.map(|service| (service.name.clone(), service.last.failure.clone())).unzip();
+        found.push(Details::SwitchoverFailed { service, reason: reason.flatten() }.on(holder));
+    }
     found
 }
 
-fn of_services(group: &GroupStatus, services: &ServicesStatus) -> Vec<Problem> {
-    let name = &group.name;
-    let mut found = of_checks(group, services);
-    let notes = services.list.iter().filter_map(|service| Some((&service.name, service.note.clone()?)));
-    found
-        .extend(notes.map(|(service, note)| Sentence::from(format!("Service {service} of {name}: ")) + note));
-    let sentences = services.reason.iter().cloned().chain(services.caveats.iter().map(Sentence::from));
-    found.extend(sentences.map(|sentence| Sentence::from(format!("Services of {name}: ")) + sentence));
-    found.into_iter().map(Problem::of).collect()
+fn of_this_node(group: &GroupStatus) -> Vec<Details> {
+    let mut by_reason: BTreeMap<&String, Vec<String>> = BTreeMap::new();
+    for MissingAddress { address, reason } in &group.missing {
+        by_reason.entry(reason).or_default().push(address.clone());
+    }
+    let not_added = by_reason
+        .into_iter()
+        .map(|(reason, addresses)| Details::VipNotAdded { addresses, reason: reason.clone() });
+    let held_elsewhere =
+        group.waiting.iter().map(|address| Details::VipHeldElsewhere { address: address.clone() });
+    let clients = match group.missing_clients {
+        0 => None,
+        count if group.alerts_missing_clients => Some(Details::ClientsLost { count }),
+        count => Some(Details::ClientsMissing { count }),
+    };
+    not_added.chain(held_elsewhere).chain(clients).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use agent_api::moves::Move;
+    use agent_api::services::{ExecutorStatus, FenceStatus};
+    use agent_api::status::{BothServedStatus, IfStops};
+    use agent_common::Cause;
+
+    use super::*;
+    use crate::control::problems::testing::{MINUTE, assert_raised, diagnose, healthy, kill, names};
+
+    fn progress(status: &mut Status, progress: Progress, lasted: Duration) {
+        status.groups[0].progress = Some(Known(progress));
+        status.groups[0].progress_time = Some(lasted);
+    }
+
+    fn wait_for_beta(status: &mut Status, fence: Option<DeviceState>) {
+        progress(status, Progress::Waiting, MINUTE);
+        status.groups[0].may_run = names(["beta"]);
+        status.nodes[1].fence =
+            fence.map(|state| FenceStatus { state: Known(state), ..FenceStatus::default() });
+        kill(&mut status.nodes[1]);
+    }
+
+    fn reserve_for_beta(status: &mut Status) {
+        status.groups[0].owner = None;
+        status.groups[0].reserved = Some("beta".to_owned());
+    }
+
+    #[test]
+    fn an_unserved_group_is_the_first_line() {
+        assert_raised(&[
+            (|status| status.groups[0].owner = None, Code::GroupUnserved, "No node serves web."),
+            (|status| progress(status, Progress::Failed, MINUTE), Code::GroupFailed, "it fails on alpha"),
+            (|status| progress(status, Progress::Stuck, MINUTE), Code::GroupStuck, "do not stop on alpha"),
+            (
+                |status| progress(status, Progress::Starting, MINUTE / 4),
+                Code::GroupInTransition,
+                "starting on alpha for 15 s",
+            ),
+            (
+                |status| progress(status, Progress::Starting, MINUTE),
+                Code::GroupStalled,
+                "starting on alpha for 60 s",
+            ),
+        ]);
+    }
+
+    #[test]
+    fn a_switchover_has_more_time_than_a_restart_and_a_failover_has_none() {
+        for (cause, lasted, code) in [
+            (Cause::Standby, MINUTE, Code::GroupInTransition),
+            (Cause::Standby, 5 * MINUTE, Code::GroupStalled),
+            (Cause::Silent, Duration::ZERO, Code::GroupStalled),
+        ] {
+            let mut status = healthy();
+            progress(&mut status, Progress::Starting, lasted);
+            status.groups[0].last_move = Some(Move { cause: Known(cause), ..Move::default() });
+            status.groups[0].last_move_time = Some(lasted);
+            assert!(diagnose(status, Vec::new()).has_problem(code, Some("web")), "{cause:?} {lasted:?}");
+        }
+    }
+
+    #[test]
+    fn what_a_group_waits_for_is_the_first_line() {
+        assert_raised(&[
+            (|status| wait_for_beta(status, None), Code::AwaitingConfirmation, "`xbeat confirm-down beta`"),
+            (
+                |status| wait_for_beta(status, Some(DeviceState::Failed)),
+                Code::AwaitingConfirmation,
+                "cannot be fenced",
+            ),
+            (
+                |status| wait_for_beta(status, Some(DeviceState::Ordered)),
+                Code::AwaitingFence,
+                "until beta is fenced",
+            ),
+            (
+                |status| {
+                    wait_for_beta(status, None);
+                    status.groups[0].watchdogs = Some(MINUTE);
+                },
+                Code::AwaitingWatchdog,
+                "up to 60 s",
+            ),
+            (
+                |status| status.groups[0].may_run = names(["beta"]),
+                Code::AwaitingStop,
+                "until beta has stopped",
+            ),
+            (
+                |status| {
+                    reserve_for_beta(status);
+                    kill(&mut status.nodes[1]);
+                },
+                Code::GroupReserved,
+                "If `xbeat status` on gamma shows it as up",
+            ),
+            (
+                |status| {
+                    reserve_for_beta(status);
+                    status.maintenance = true;
+                },
+                Code::GroupHeldByMaintenance,
+                "`xbeat maintenance off`",
+            ),
+        ]);
+    }
+
+    #[test]
+    fn each_fault_of_a_served_group_is_the_first_line() {
+        assert_raised(&[
+            (|status| status.groups[0].failing = names(["beta"]), Code::GroupFailing, "web fails on beta"),
+            (
+                |status| status.groups[0].standby = names(["beta"]),
+                Code::GroupOnStandby,
+                "`xbeat takeover web` on beta",
+            ),
+            (
+                |status| status.groups[0].standby = names(["alpha"]),
+                Code::StandbyServes,
+                "on beta to switch over",
+            ),
+            (|status| status.groups[0].foreign = names(["beta"]), Code::ResourceInUse, "in use on beta"),
+            (|status| status.groups[0].stays = true, Code::SwitchoverFailed, "web stays on alpha"),
+            (|status| status.groups[0].waiting = names(["10.0.0.9"]), Code::VipHeldElsewhere, "10.0.0.9"),
+            (
+                |status| {
+                    status.groups[0]
+                        .missing
+                        .push(MissingAddress { address: "fd00::9".to_owned(), reason: "no IPv6".to_owned() })
+                },
+                Code::VipNotAdded,
+                "alpha cannot add fd00::9 of web: no IPv6.",
+            ),
+            (
+                |status| {
+                    status.groups[0].both_served =
+                        Some(BothServedStatus { lasted: Some(MINUTE), ended: Some(MINUTE) })
+                },
+                Code::SplitBrainOccurred,
+                "both nodes served web for 60 s",
+            ),
+            (
+                |status| {
+                    let reason = Some("alpha has no fence device".to_owned());
+                    status.nodes[0].if_stops.push(IfStops {
+                        group: "web".to_owned(),
+                        reason,
+                        ..IfStops::default()
+                    });
+                },
+                Code::NoRedundancy,
+                "Single point of failure: alpha.",
+            ),
+        ]);
+    }
+
+    #[test]
+    fn missing_clients_are_information_unless_the_group_asks_for_an_alarm() {
+        for (alerts, code) in [(false, Code::ClientsMissing), (true, Code::ClientsLost)] {
+            let mut status = healthy();
+            status.groups[0].missing_clients = 2;
+            status.groups[0].alerts_missing_clients = alerts;
+            let status = diagnose(status, Vec::new());
+            assert!(status.has_problem(code, Some("web")));
+            assert_eq!([status.problems.len(), status.alarms.len()], [usize::from(alerts); 2]);
+        }
+    }
+
+    #[test]
+    fn what_is_not_checked_is_not_called_served() {
+        let mut in_maintenance = healthy();
+        in_maintenance.maintenance = true;
+        let mut without_executor = healthy();
+        without_executor.groups[0].has_services = true;
+        without_executor.executor =
+            Some(ExecutorStatus { obstacle: Some("ended".into()), ..ExecutorStatus::default() });
+        let mut without_quorum = healthy();
+        without_quorum.quorum = false;
+        without_quorum.groups[0].owner = None;
+        for (status, code) in [
+            (in_maintenance, Code::GroupUnchecked),
+            (without_executor, Code::GroupUnchecked),
+            (without_quorum, Code::GroupUnknown),
+        ] {
+            let status = diagnose(status, Vec::new());
+            assert!(status.has_problem(code, Some("web")));
+            assert_eq!(status.verdict(), "unknown whether web is served, 1 problem");
+        }
+    }
 }

@@ -1,154 +1,197 @@
-//! What is wrong with this machine: its network, its disks, and the programs that run for the agent.
+//! Detects problems of this node's agent, its files, and the programs that run for it.
 
-use agent_api::notices::Notices;
-use agent_api::problem::Problem;
-use agent_api::sentence::{Command, Sentence};
-use agent_api::services::{DeviceStatus, HookStatus};
-use agent_api::status::{Status, UnreadFile};
-use agent_api::time::span;
-use agent_api::words::Word::{Known, Other};
-use agent_api::words::{InterfaceState, LineState, ProgramState};
+use agent_api::problem::{Details, Problem};
+use agent_api::status::{ProcessStatus, Status, UnreadFile};
+use agent_api::words::ProgramState;
+use agent_api::words::Word::Known;
 
-use crate::channels::notes::AddressGuard;
+use crate::channels::clients::CONNECTIONS_MAX;
 
-/// A hook that starts one daemon for each group leaves fewer.
-const BACKGROUND_MANY: usize = 20;
+/// Runs of a hook that may leave processes behind. A hook that starts one daemon for each group leaves fewer.
+const BACKGROUND_MAX: usize = 20;
 
-pub(super) fn of(status: &Status) -> Vec<Problem> {
-    let unsent = status.send_failures.iter();
-    let unsent = unsent.map(|(link, error)| format!("Heartbeats cannot be sent on {link}: {error}"));
-    let mut found: Vec<Problem> = unsent.map(Problem::of).collect();
-    found.extend(of_interfaces(status));
-    found.extend(of_own_disks(status));
-    let lost = status.lines.iter().filter(|line| line.state == Known(LineState::Lost));
-    found.extend(lost.map(|line| Problem::of(format!("The serial line {} is lost", line.device))));
+pub(super) fn detect(status: &Status) -> Vec<Problem> {
+    let mut found = of_process(&status.process);
     found.extend(of_executor(status));
-    found.extend(of_etcd(status));
-    let ended = status.programs.iter().filter(|program| program.state == Known(ProgramState::Ended));
-    let failed = ended.filter(|program| program.last.failure.is_some());
-    found.extend(failed.map(|program| Problem::of(program.last.to_text(&program.run))));
-    found.extend(of_hooks(status));
-    found.extend(of_process(status));
-    found.extend(status.notices.iter().filter_map(of_notices));
-    found
-}
-
-/// Nobody is told by a notice that notices do not arrive: it would not arrive either.
-fn of_notices(notices: &Notices) -> Option<Problem> {
-    let failure = notices.failure.as_ref().filter(|_| notices.waiting > 0)?;
-    let (to, waiting) = (&notices.to, notices.waiting);
-    let time = notices.failing.map_or_else(String::new, |time| format!(" for {}", span(time)));
-    let what = format!("Notices to {to} have not been delivered{time} ({waiting} wait): {failure}");
-    let test = Command::new("xbeat notice --test");
-    let remedy = Sentence::from("Mend the cause; they are sent again. ") + test + " here tries it at once";
-    Some(Problem::new(what, remedy))
-}
-
-fn of_interfaces(status: &Status) -> Vec<Problem> {
-    let mut found = Vec::new();
-    for interface in &status.interfaces {
-        let name = &interface.name;
-        match interface.state {
-            Known(InterfaceState::Up) => {}
-            Known(InterfaceState::Down) if interface.set_down => {
-                let remedy = format!("`ip link set {name} up` sets it up again");
-                found.push(Problem::new(format!("Somebody has set interface {name} down"), remedy));
-            }
-            Known(InterfaceState::Down | InterfaceState::Gone) | Other(_) => {
-                found.push(Problem::of(format!("Interface {name} is {}", interface.state)));
-            }
-        }
-        if interface.state != Known(InterfaceState::Gone)
-            && interface.gate.as_deref() == AddressGuard::Missing.label()
-        {
-            found.push(Problem::of(format!("Interface {name} has no gate: nothing is served on it")));
-        }
-        if interface.ingress_qdisc && interface.gate.is_some() {
-            let what = format!(
-                "Interface {name} has an ingress qdisc, beside which Linux before 6.6 has no room for the whole gate"
-            );
-            let remedy = Sentence::from("Move its filters to a clsact qdisc, then run ");
-            found.push(Problem::new(what, remedy + Command::new("systemctl restart xbeat")));
-        }
-    }
-    found
-}
-
-/// Fence devices that keep this node from its own disks.
-fn refusing(status: &Status) -> impl Iterator<Item = &DeviceStatus> {
-    let own = status.nodes.iter().filter(|node| node.name == status.node);
-    let devices = own.flat_map(|node| &node.fence).flat_map(|fence| &fence.devices);
-    devices.filter(|device| device.last.failure.is_some())
-}
-
-pub(super) fn lacks_disks(status: &Status) -> bool {
-    refusing(status).next().is_some()
-}
-
-fn of_own_disks(status: &Status) -> Vec<Problem> {
-    let problem = |device: &DeviceStatus| {
-        let what = format!("Exclusive services wait for this node's disks: {}", device.agent);
-        Problem::of(device.last.to_text(&what))
-    };
-    refusing(status).map(problem).collect()
-}
-
-/// Hooks that leave more and more processes behind.
-fn of_hooks(status: &Status) -> Vec<Problem> {
-    let piling = status.hooks.iter().filter(|hook| hook.background >= BACKGROUND_MANY);
-    let problem = |HookStatus { run, background }: &HookStatus| {
-        let what = format!(
-            "Hook {run} fills the machine: {background} of its runs have left processes in the background that still live"
+    found.extend(of_programs(status));
+    let fence = status.find_node(&status.node).and_then(|me| me.fence.as_ref());
+    for device in fence.iter().flat_map(|fence| &fence.devices) {
+        found.extend(
+            device
+                .last
+                .failure
+                .clone()
+                .map(|reason| Details::UnfencingFailed { agent: device.agent.clone(), reason }),
         );
-        let remedy = Sentence::from("Let it look whether its daemon runs before it starts one. ");
-        Problem::new(what, remedy + Command::new("systemd-cgls -u xbeat-executor") + " shows them")
-    };
-    piling.map(problem).collect()
+    }
+    let etcd_failure = status.etcd.as_ref().and_then(|etcd| etcd.last.failure.clone());
+    found.extend(etcd_failure.map(|reason| Details::EtcdDown { reason }));
+    let limit = CONNECTIONS_MAX as u64;
+    if status.groups.iter().filter_map(|group| group.connections).sum::<u64>() >= limit {
+        found.push(Details::ConnectionTableFull { limit });
+    }
+    found.into_iter().map(|details| details.on(&status.node)).collect()
 }
 
-fn of_executor(status: &Status) -> Option<Problem> {
-    let executor = status.executor.as_ref()?;
-    if let Some(obstacle) = &executor.obstacle {
-        return Some(Problem::of(Sentence::from("Services: ") + obstacle.clone()));
-    }
-    let version = executor.version.as_ref().filter(|_| executor.is_left_behind)?;
-    let what = format!("The executor runs xbeat {version}, and the agent {}", status.version);
-    let restart = Command::new("xbeat restart && systemctl restart xbeat-executor");
-    Some(Problem::new(what, Sentence::from("run ") + restart + ". Services run on meanwhile"))
-}
-
-fn of_etcd(status: &Status) -> Option<Problem> {
-    let failure = status.etcd.as_ref()?.last.failure.as_ref()?;
-    Some(Problem::of(format!(
-        "The etcd does not answer: {failure}. Until it does, neither node can take over from the other"
-    )))
-}
-
-/// After the next boot the node has another configuration, or none.
-fn of_unread(UnreadFile { file, parts, error }: &UnreadFile) -> Problem {
-    if let Some(error) = error {
-        let what = format!("{file} was changed, and an agent that starts now ends at once: {error}");
-        return Problem::new(what, Sentence::from("Run ") + Command::new("xbeat check"));
-    }
-    let parts = if parts.is_empty() { String::new() } else { format!(" ({})", parts.join(", ")) };
-    let what = format!("{file} was changed{parts}, and this node has not read it again");
-    Problem::new(what, Sentence::from("run ") + Command::new("xbeat reload"))
-}
-
-fn of_process(status: &Status) -> Vec<Problem> {
-    let mut found = Vec::new();
-    if let Some(why) = &status.process.cannot_save {
-        let what = format!("The agent cannot save what it must remember: {why}");
-        let remedy = "Make room there, or make the directory writable again. If it was removed, run ";
-        found.push(Problem::new(what, Sentence::from(remedy) + Command::new("systemctl restart xbeat")));
-    }
-    if status.process.shares_state {
-        let what = "Another agent on this machine has the same `state_dir`: each overwrites what the other must remember";
-        found.push(Problem::new(what, "give this one its own in [runtime]"));
-    }
-    found.extend(status.process.unread.iter().map(of_unread));
-    if let Some(failure) = &status.process.failure {
-        found.push(Problem::of(format!("The last restart was given up: {failure}")));
-    }
+fn of_process(process: &ProcessStatus) -> Vec<Details> {
+    let mut found =
+        Vec::from_iter(process.cannot_save.clone().map(|reason| Details::StateDirUnwritable { reason }));
+    found.extend(process.shares_state.then_some(Details::StateDirShared {}));
+    found.extend(process.failure.clone().map(|reason| Details::RestartFailed { reason }));
+    found.extend(process.unread.iter().cloned().map(|UnreadFile { file, parts, error }| match error {
+        Some(error) => Details::FileInvalid { file, error },
+        None => Details::FileNotReloaded { file, parts },
+    }));
     found
+}
+
+fn of_executor(status: &Status) -> Option<Details> {
+    let executor = status.executor.as_ref()?;
+    if let Some(reason) = executor.obstacle.clone() {
+        return Some(Details::ExecutorDown { reason });
+    }
+    let version = executor.version.clone().filter(|_| executor.is_left_behind)?;
+    Some(Details::ExecutorOutdated { executor: version, agent: status.version.clone() })
+}
+
+fn of_programs(status: &Status) -> Vec<Details> {
+    let ended = status.programs.iter().filter(|program| program.state == Known(ProgramState::Ended));
+    let failed = ended.filter_map(|program| {
+        Some(Details::ProgramFailed { program: program.run.clone(), reason: program.last.failure.clone()? })
+    });
+    let leaking = status.hooks.iter().filter(|hook| hook.background >= BACKGROUND_MAX);
+    let leaking = leaking
+        .map(|hook| Details::HookLeaksProcesses { hook: hook.run.clone(), runs: hook.background as u64 });
+    let undelivered = status.notices.iter().filter(|notices| notices.waiting > 0).filter_map(|notices| {
+        let (to, reason) = (notices.to.clone(), notices.failure.clone()?);
+        Some(Details::NoticeUndelivered {
+            to,
+            waiting: notices.waiting as u64,
+            failing_ms: notices.failing,
+            reason,
+        })
+    });
+    failed.chain(leaking).chain(undelivered).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use agent_api::notices::Notices;
+    use agent_api::problem::Code;
+    use agent_api::services::{
+        DeviceStatus, EtcdStatus, ExecutorStatus, FenceStatus, HookStatus, ProgramStatus,
+    };
+
+    use super::*;
+    use crate::control::problems::testing::{assert_raised, failure, names};
+
+    fn unread(status: &mut Status, error: Option<&str>) {
+        let file = UnreadFile {
+            file: "xbeat.toml".to_owned(),
+            parts: names(["groups"]),
+            error: error.map(str::to_owned),
+        };
+        status.process.unread.push(file);
+    }
+
+    #[test]
+    fn each_fault_of_the_agent_is_the_first_line() {
+        assert_raised(&[
+            (
+                |status| status.process.cannot_save = Some("/v: read-only".to_owned()),
+                Code::StateDirUnwritable,
+                "directory /v: read-only.",
+            ),
+            (|status| status.process.shares_state = true, Code::StateDirShared, "`state_dir` in `[runtime]`"),
+            (
+                |status| status.process.failure = Some("no binary".to_owned()),
+                Code::RestartFailed,
+                "no binary",
+            ),
+            (|status| unread(status, None), Code::FileNotReloaded, "(groups), but not reloaded"),
+            (
+                |status| unread(status, Some("line 3")),
+                Code::FileInvalid,
+                "line 3. Run `xbeat check` on alpha.",
+            ),
+            (
+                |status| status.groups[0].connections = Some(CONNECTIONS_MAX as u64),
+                Code::ConnectionTableFull,
+                "65536",
+            ),
+        ]);
+    }
+
+    #[test]
+    fn each_fault_of_the_executor_is_the_first_line() {
+        assert_raised(&[
+            (
+                |status| {
+                    status.executor = Some(ExecutorStatus {
+                        obstacle: Some("it has ended".into()),
+                        ..ExecutorStatus::default()
+                    })
+                },
+                Code::ExecutorDown,
+                "not monitored on alpha: it has ended.",
+            ),
+            (
+                |status| {
+                    let version = Some("0.3.0".to_owned());
+                    status.executor =
+                        Some(ExecutorStatus { version, is_left_behind: true, ..ExecutorStatus::default() });
+                },
+                Code::ExecutorOutdated,
+                "runs xbeat 0.3.0",
+            ),
+            (
+                |status| status.etcd = Some(EtcdStatus { last: failure("timeout"), ..EtcdStatus::default() }),
+                Code::EtcdDown,
+                "timeout",
+            ),
+            (
+                |status| {
+                    let device = DeviceStatus {
+                        agent: "fence_scsi".to_owned(),
+                        last: failure("no key"),
+                        ..DeviceStatus::default()
+                    };
+                    status.nodes[0].fence =
+                        Some(FenceStatus { devices: vec![device], ..FenceStatus::default() });
+                },
+                Code::UnfencingFailed,
+                "from fence_scsi: no key.",
+            ),
+            (
+                |status| {
+                    let state = Known(ProgramState::Ended);
+                    status.programs.push(ProgramStatus {
+                        run: "/bin/x".to_owned(),
+                        state,
+                        restarts: 1,
+                        last: failure("exit 1"),
+                    });
+                },
+                Code::ProgramFailed,
+                "/bin/x failed on alpha: exit 1.",
+            ),
+            (
+                |status| status.hooks.push(HookStatus { run: "/bin/h".to_owned(), background: 20 }),
+                Code::HookLeaksProcesses,
+                "20 runs",
+            ),
+            (
+                |status| {
+                    status.notices.push(Notices {
+                        to: "root".to_owned(),
+                        waiting: 2,
+                        failure: Some("refused".to_owned()),
+                        failing: None,
+                    })
+                },
+                Code::NoticeUndelivered,
+                "to root, and has queued 2: refused.",
+            ),
+        ]);
+    }
 }

@@ -1,244 +1,295 @@
-//! What is wrong with another node: seven questions, each with an answer of its own.
+//! Detects problems of the other nodes.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use agent_api::executor::protocol::HowOff;
-use agent_api::problem::Problem;
-use agent_api::sentence::{Command, Sentence};
-use agent_api::services::DeviceStatus;
-use agent_api::status::{GroupStatus, LinkStatus, NodeStatus, Status};
-use agent_api::time::{ago, fine};
-use agent_api::words::Word;
-use agent_api::words::Word::{Known, Other};
-use agent_config::alike;
+use agent_api::problem::{Details, Problem};
+use agent_api::status::{GroupStatus, NodeStatus, Status};
+use agent_api::time::fine;
+use agent_api::words::Word::{self, Known};
 use agent_core::LinkState;
-use agent_core::PeerState::{Dead, Late, Leaving, Unknown, Up};
+use agent_core::PeerState::{Dead, Late, Unknown, Up};
 
-use crate::control::problems::refused::refusal;
+use super::{network, rejected};
 
-/// Who stops or reboots a node on purpose has it back by then, or is told of it.
-const BACK_BY: Duration = Duration::from_secs(30 * 60);
-/// A node that was late in so many minutes of an hour is late again and again. One bad moment is no pattern, however often it is late in it.
+/// Time after which a planned stop or reboot counts as a failure.
+const PLANNED_DOWNTIME_MAX: Duration = Duration::from_secs(30 * 60);
+/// Minutes of an hour in which a node must be late for that to be a pattern. One bad moment is none.
 const LATE_MINUTES: usize = 5;
 
-pub(super) fn of(node: &NodeStatus, status: &Status) -> Vec<Problem> {
-    if node.joined && !matches!(node.state, Known(Up | Late)) {
-        // Nobody needs it.
-        return Vec::new();
+pub(super) fn detect(status: &Status) -> Vec<Problem> {
+    let mut found = Vec::new();
+    for node in &status.nodes {
+        found.extend(outdated(node));
+        if status.reboots.as_ref() == Some(&node.name) && is_up(node) {
+            found.push(Details::RebootPending {}.on(&node.name));
+        }
+        // A node that joined has no vote, and is not needed.
+        let is_expected = !node.joined || is_up(node);
+        if node.name != status.node && is_expected && !rejected::is_incompatible(node, status) {
+            found.extend(unreachable(node, status));
+            found.extend(of_links(node, status));
+            found.extend(
+                of_fencing(node).into_iter().chain(of_timing(node)).map(|details| details.on(&node.name)),
+            );
+            found.extend(config_differs(node, status));
+        }
     }
-    let mut found = Vec::from_iter(is_away(node, status));
-    found.extend(silent_links(node));
-    found.extend(lacks_disks(node));
-    found.extend(does_not_hear(node));
-    found.extend(often_late(node));
-    found.extend(differs(node, status));
-    found.extend(cannot_be_fenced(node));
     found
 }
 
-/// Whether only `xbeat status` on that node says what is wrong there.
-pub(super) fn must_be_asked(node: &str, status: &Status) -> bool {
-    let found = status.nodes.iter().find(|known| known.name == node);
-    found.is_some_and(|known| {
-        let is_heard = matches!(known.state, Known(Up | Late | Leaving));
-        is_heard && known.version.as_ref() != Some(&status.version)
-    })
+const fn is_up(node: &NodeStatus) -> bool {
+    matches!(node.state, Known(Up | Late))
 }
 
-/// Whether something is wrong with the node that nobody has ordered.
-pub(super) fn is_unexpected(node: &NodeStatus, status: &Status) -> bool {
-    if matches!(node.state, Known(Up | Late)) {
-        return has_silent_links(node)
-            || !does_not_hear(node).is_empty()
-            || !cannot_be_fenced(node).is_empty();
-    }
-    let was_told = node.stopped || status.reboots.as_ref() == Some(&node.name);
-    let is_expected = was_told && node.last_heard.is_some_and(|time| time < BACK_BY);
-    !node.joined && !is_expected && is_away(node, status).is_some()
-}
-
-/// Whether nothing is heard of the node.
-pub(super) const fn is_silent(node: &NodeStatus) -> bool {
+const fn is_silent(node: &NodeStatus) -> bool {
     matches!(node.state, Known(Unknown | Dead))
 }
 
-pub(super) fn has_silent_links(node: &NodeStatus) -> bool {
-    !silent_links(node).is_empty()
+/// Returns why heartbeats do not pass in both directions. Without quorum, or without a usable link, this node is the suspect.
+fn unreachable(node: &NodeStatus, status: &Status) -> Option<Problem> {
+    let details = if is_silent(node) {
+        absence(node, status)?
+    } else {
+        node.deaf.then(|| Details::NodeDeaf { ports: ports(node) })?
+    };
+    let problem = details.on(&node.name);
+    Some(if !status.quorum || network::is_isolated(status) { problem.blame(&status.node) } else { problem })
 }
 
-/// The node whose turn it is to be away on purpose. The others wait for it.
-pub(super) fn reboots(status: &Status) -> Option<Problem> {
-    let name = status.reboots.as_ref()?;
-    let is_there = |node: &&NodeStatus| node.name == *name && matches!(node.state, Known(Up | Late));
-    status.nodes.iter().find(is_there)?;
-    Some(Problem::of(format!(
-        "It is the turn of {name} to reboot, or to fail in a drill: no other node does before it is back"
-    )))
-}
-
-/// The same once it is away.
-fn is_away_on_purpose(name: &String) -> Problem {
-    let what = format!(
-        "{name} is away on purpose, for a reboot or a drill: no other node reboots before it is back"
-    );
-    let give_up = Command::new("xbeat maintenance off --without").arg(name);
-    let by_hand = "If it does not come back, start it; if it is gone for good, switch it off and run ";
-    Problem::new(what, Sentence::from(by_hand) + give_up)
-}
-
-/// Is it there?
-fn is_away(node: &NodeStatus, status: &Status) -> Option<Problem> {
-    let name = &node.name;
-    if !is_silent(node) {
+fn absence(node: &NodeStatus, status: &Status) -> Option<Details> {
+    let silent_ms = node.last_heard;
+    let is_recent = silent_ms.is_some_and(|silent| silent < PLANNED_DOWNTIME_MAX);
+    if let Some(reason) = rejected::reason(node, status) {
+        return Some(Details::NodeRejected {
+            reason: reason.label().to_owned(),
+            advice: reason.text().into(),
+        });
+    }
+    if status.reboots.as_ref() == Some(&node.name) {
+        return Some(if is_recent { Details::NodeRebooting {} } else { Details::RebootOverdue {} });
+    }
+    if silent_ms.is_none() {
+        let ports = ports(node);
+        return Some(if node.heartbeats > 0 {
+            Details::NodeDeaf { ports }
+        } else {
+            Details::NodeNeverHeard { ports }
+        });
+    }
+    if node.state != Known(Dead) {
         return None;
     }
-    if let Some(reason) = refusal(status, node) {
-        let what = format!("{name} runs, but this node refuses its heartbeats ({})", reason.label());
-        return Some(Problem::new(what, reason.text()));
-    }
-    if status.reboots.as_ref() == Some(name) {
-        return Some(is_away_on_purpose(name));
-    }
-    if node.last_heard.is_some() {
-        return (node.state == Known(Dead)).then(|| fell_silent(node, status));
-    }
-    let way = mend_way(node);
-    Some(if node.heartbeats > 0 {
-        Problem::new(format!("{name} is heard, but does not hear this node"), way)
+    Some(if status.groups.iter().any(|group| group.perhaps.contains(&node.name)) {
+        Details::SplitBrainPossible { silent_ms }
+    } else if matches!(left_off(node), Some(Known(HowOff::Fenced | HowOff::Found)))
+        && !(node.stopped && is_recent)
+    {
+        Details::NodePoweredOff {}
+    } else if node.stopped && is_recent {
+        Details::NodeStopped { silent_ms }
     } else {
-        let remedy = format!("start xbeat there, and {way}");
-        Problem::new(format!("{name} was not heard since this agent started"), remedy)
+        Details::NodeDown { silent_ms }
     })
-}
-
-/// A node that was heard, and is silent now.
-fn fell_silent(node: &NodeStatus, status: &Status) -> Problem {
-    let (name, heard) = (&node.name, ago(node.last_heard));
-    if status.groups.iter().any(|group| group.perhaps.contains(name)) {
-        let what = format!(
-            "{name} is silent, last heard {heard}. If it runs, it serves clients, too: two nodes cannot tell a dead node from a cut \
-             link"
-        );
-        return Problem::new(what, format!("Look at {name} itself: start it, or mend the link"));
-    }
-    match left_off(node) {
-        Some(Known(HowOff::Fenced)) => Problem::new(
-            format!("{name} was switched off by this node, and could not be switched on again"),
-            "switch it on",
-        ),
-        Some(Known(HowOff::Found)) => {
-            Problem::new(format!("{name} is switched off, as its fence device says"), "switch it on")
-        }
-        Some(Known(HowOff::Disks) | Other(_)) | None if node.stopped => {
-            let start = Command::new("systemctl start xbeat").there(vec![name.clone()]);
-            Problem::new(format!("{name} was stopped {heard}"), Sentence::from("run ") + start)
-        }
-        Some(Known(HowOff::Disks) | Other(_)) | None => {
-            Problem::of(format!("{name} is dead: last heard {heard}"))
-        }
-    }
 }
 
 fn left_off(node: &NodeStatus) -> Option<&Word<HowOff>> {
     node.fence.as_ref()?.left_off.as_ref()
 }
 
-/// On which links is it not heard, though it is there?
-fn silent_links(node: &NodeStatus) -> Vec<Problem> {
-    if !matches!(node.state, Known(Up | Late)) {
-        return Vec::new();
-    }
-    let is_silent = |link: &&LinkStatus| matches!(link.state, Known(LinkState::Dead | LinkState::Unknown));
-    let problem = |link: &LinkStatus| {
-        let port = link.port.map_or_else(String::new, |port| format!(" (UDP port {port})"));
-        Problem::of(format!("{} is not heard on {}{port}", node.name, link.link))
-    };
-    node.links.iter().filter(is_silent).map(problem).collect()
+fn ports(node: &NodeStatus) -> Vec<String> {
+    let ports: BTreeSet<u16> = node.links.iter().filter_map(|link| link.port).collect();
+    ports.iter().map(u16::to_string).collect()
 }
 
-/// Was it cut off from its disks?
-fn lacks_disks(node: &NodeStatus) -> Option<Problem> {
-    let name = &node.name;
-    let what = format!("{name} is cut off from its disks, so that others can use them");
-    (left_off(node) == Some(&Known(HowOff::Disks))).then(|| Problem::new(what, format!("reboot {name}")))
+fn of_links(node: &NodeStatus, status: &Status) -> Vec<Problem> {
+    let down = node
+        .links
+        .iter()
+        .filter(|link| is_up(node) && matches!(link.state, Known(LinkState::Dead | LinkState::Unknown)));
+    let problems = down.map(|link| {
+        let problem =
+            Details::LinkDown { link: link.link.clone(), port: link.port.map(u64::from) }.on(&node.name);
+        if network::is_unusable(&link.link, status) { problem.blame(&status.node) } else { problem }
+    });
+    problems.collect()
 }
 
-/// Does it hear this node, and in time?
-fn does_not_hear(node: &NodeStatus) -> Vec<Problem> {
-    let name = &node.name;
-    let mut found = Vec::new();
-    if node.deaf {
-        found.push(Problem::new(format!("{name} does not hear this node"), mend_way(node)));
-    }
-    if node.delayed {
-        found.push(Problem::of(format!(
-            "The heartbeats of {name} come too late to count: something on the way holds them back, or {name} stands still again and again"
-        )));
-    }
-    found
+fn of_fencing(node: &NodeStatus) -> Vec<Details> {
+    let down = (node.state == Known(Dead)).then(|| node.name.clone());
+    let devices = node.fence.iter().flat_map(|fence| &fence.devices);
+    let failed = devices.filter_map(|device| {
+        Some(Details::FenceDeviceFailed {
+            agent: device.agent.clone(),
+            reason: device.last.failure.clone()?,
+            down: down.clone(),
+        })
+    });
+    failed
+        .chain((left_off(node) == Some(&Known(HowOff::Disks))).then_some(Details::NodeStorageFenced {}))
+        .collect()
 }
 
-/// Is it about to be taken for dead?
-pub(super) fn often_late(node: &NodeStatus) -> Option<Problem> {
-    let late = node.late.as_ref().filter(|late| late.minutes >= LATE_MINUTES && !is_silent(node))?;
-    let (name, minutes, lasted, why) = (&node.name, late.minutes, fine(late.last.lasted()), late.last.why());
-    let what = format!("{name} was late in {minutes} of the last 60 minutes, last for {lasted}: {why}");
-    let tune = Sentence::from("Mend that before it is taken for dead, or run ") + Command::new("xbeat tune");
-    Some(Problem::new(what, tune + " for a deadtime that allows for it"))
+fn of_timing(node: &NodeStatus) -> Vec<Details> {
+    let often_late = node.late.as_ref().filter(|late| late.minutes >= LATE_MINUTES && !is_silent(node));
+    let often_late = often_late.map(|late| Details::NodeOftenLate {
+        minutes: late.minutes as u64,
+        last: fine(late.last.lasted()),
+        cause: late.last.why(),
+    });
+    often_late.into_iter().chain(node.delayed.then_some(Details::HeartbeatsDelayed {})).collect()
 }
 
-/// What lets heartbeats pass between the two nodes.
-fn mend_way(node: &NodeStatus) -> String {
-    let ports = node.links.iter().filter_map(|link| link.port);
-    let ports: BTreeSet<String> = ports.map(|port| format!("UDP port {port}")).collect();
-    if !ports.is_empty() {
-        format!("open {} in the firewalls of both nodes", Vec::from_iter(ports).join(" and "))
-    } else if node.joined {
-        "stop xbeat there, or give it a [[node]] here".to_owned()
-    } else {
-        "look at the serial cable".to_owned()
-    }
+fn config_differs(node: &NodeStatus, status: &Status) -> Option<Problem> {
+    let effects = status.groups.iter().filter_map(|group| serves_without(group, &node.name)).collect();
+    (!node.differs.is_empty())
+        .then(|| Details::ConfigDiffers { parts: node.differs.clone(), effects }.on(&node.name))
 }
 
-/// Does it have the same configuration?
-fn differs(node: &NodeStatus, status: &Status) -> Option<Problem> {
-    let effects: Vec<String> =
-        status.groups.iter().filter_map(|group| serves_without(group, &node.name)).collect();
-    let effect =
-        if effects.is_empty() { String::new() } else { format!(", so it {}", effects.join(" and ")) };
-    let differs = !node.differs.is_empty();
-    differs.then(|| Problem::of_difference(alike::sentence(&node.name, &node.differs) + &effect))
-}
-
-/// What of a group a node does not serve, since its configuration does not have it.
+/// Names the addresses of a group that are missing in the node's configuration.
 fn serves_without(group: &GroupStatus, node: &str) -> Option<String> {
     let addresses = group.unlisted_on(node);
     let verb = if group.owner.as_deref() == Some(node) { "serves" } else { "would serve" };
     (!addresses.is_empty()).then(|| format!("{verb} {} without {}", group.name, addresses.join(" and ")))
 }
 
-/// What lets others have the services of a dead node that nothing can switch off.
-pub(super) fn if_without_power(name: &str) -> Sentence {
-    let confirm = Command::new("xbeat confirm-down").arg(name);
-    Sentence::from(format!("If you have seen that {name} has no power, run ")) + confirm
+fn outdated(node: &NodeStatus) -> Option<Problem> {
+    Some(
+        Details::ReleaseOutdated { version: node.version.clone()?, newest: node.newer?.to_string() }
+            .on(&node.name),
+    )
 }
 
-/// Could it be switched off?
-fn cannot_be_fenced(node: &NodeStatus) -> Vec<Problem> {
-    let name = &node.name;
-    let confirm = if node.state == Known(Dead) { if_without_power(name) } else { Sentence::default() };
-    let devices = node.fence.iter().flat_map(|fence| &fence.devices);
-    let problem = |device: &DeviceStatus| {
-        let what = device.last.to_text(&format!("The fence device {} of {name}", device.agent));
-        Problem::new(what, confirm.clone())
-    };
-    devices.filter(|device| device.last.failure.is_some()).map(problem).collect()
-}
+#[cfg(test)]
+mod tests {
+    use agent_api::problem::Code;
+    use agent_api::services::{DeviceStatus, FenceStatus};
+    use agent_api::silences::LateStatus;
+    use agent_common::Release;
 
-pub(super) fn outdated(node: &NodeStatus) -> Option<Problem> {
-    let (version, newer) = (node.version.as_ref()?, node.newer?);
-    let name = &node.name;
-    let what = format!("{name} runs xbeat {version}, and other nodes run {newer}");
-    Some(Problem::new(what, format!("upgrade {name} when you can")))
+    use super::*;
+    use crate::control::problems::testing::{MINUTE, assert_raised, diagnose, failure, healthy, kill, names};
+
+    fn stop(node: &mut NodeStatus, ago: Duration) {
+        kill(node);
+        node.stopped = true;
+        node.last_heard = Some(ago);
+    }
+
+    fn fence(node: &mut NodeStatus, how: HowOff) {
+        node.fence = Some(FenceStatus { left_off: Some(Known(how)), ..FenceStatus::default() });
+    }
+
+    #[test]
+    fn each_absence_is_the_first_line() {
+        assert_raised(&[
+            (|status| kill(&mut status.nodes[1]), Code::NodeDown, "beta is down (6 s)."),
+            (
+                |status| stop(&mut status.nodes[1], MINUTE),
+                Code::NodeStopped,
+                "Run `systemctl start xbeat` on beta.",
+            ),
+            (|status| stop(&mut status.nodes[1], 30 * MINUTE), Code::NodeDown, "beta is down (30 min)."),
+            (
+                |status| status.reboots = Some("beta".to_owned()),
+                Code::RebootPending,
+                "beta holds the reboot lock",
+            ),
+            (
+                |status| {
+                    status.reboots = Some("beta".to_owned());
+                    kill(&mut status.nodes[1]);
+                },
+                Code::NodeRebooting,
+                "planned reboot",
+            ),
+            (
+                |status| {
+                    status.reboots = Some("beta".to_owned());
+                    stop(&mut status.nodes[1], 30 * MINUTE);
+                },
+                Code::RebootOverdue,
+                "`xbeat maintenance off --without beta`",
+            ),
+            (
+                |status| {
+                    kill(&mut status.nodes[1]);
+                    status.nodes[1].last_heard = None;
+                },
+                Code::NodeNeverHeard,
+                "Allow UDP port 694",
+            ),
+            (
+                |status| {
+                    kill(&mut status.nodes[1]);
+                    status.groups[0].perhaps = names(["beta"]);
+                },
+                Code::SplitBrainPossible,
+                "split brain",
+            ),
+            (
+                |status| {
+                    kill(&mut status.nodes[1]);
+                    fence(&mut status.nodes[1], HowOff::Fenced);
+                },
+                Code::NodePoweredOff,
+                "Power it on.",
+            ),
+        ]);
+    }
+
+    #[test]
+    fn each_fault_of_a_running_node_is_the_first_line() {
+        assert_raised(&[
+            (
+                |status| status.nodes[1].deaf = true,
+                Code::NodeDeaf,
+                "beta does not receive the heartbeats of alpha",
+            ),
+            (
+                |status| status.nodes[1].links[0].state = Known(LinkState::Dead),
+                Code::LinkDown,
+                "from beta on ucast:eth0",
+            ),
+            (|status| status.nodes[1].delayed = true, Code::HeartbeatsDelayed, "too late"),
+            (
+                |status| status.nodes[1].late = Some(LateStatus { minutes: 5, ..LateStatus::default() }),
+                Code::NodeOftenLate,
+                "late in 5 of the last 60 minutes",
+            ),
+            (
+                |status| status.nodes[1].differs = names(["group web"]),
+                Code::ConfigDiffers,
+                "group web. Make the files",
+            ),
+            (
+                |status| status.nodes[1].newer = Some(Release { major: 0, minor: 5, patch: 0 }),
+                Code::ReleaseOutdated,
+                "0.5.0",
+            ),
+            (|status| fence(&mut status.nodes[1], HowOff::Disks), Code::NodeStorageFenced, "Reboot beta."),
+            (
+                |status| {
+                    let device = DeviceStatus {
+                        agent: "fence_ipmilan".to_owned(),
+                        last: failure("timeout"),
+                        ..DeviceStatus::default()
+                    };
+                    status.nodes[1].fence =
+                        Some(FenceStatus { devices: vec![device], ..FenceStatus::default() });
+                },
+                Code::FenceDeviceFailed,
+                "fence_ipmilan of beta fails: timeout.",
+            ),
+        ]);
+    }
+
+    #[test]
+    fn a_node_that_joined_is_not_missed() {
+        let mut status = healthy();
+        kill(&mut status.nodes[1]);
+        status.nodes[1].joined = true;
+        assert_eq!(diagnose(status, Vec::new()).problems, [""; 0]);
+    }
 }

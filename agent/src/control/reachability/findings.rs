@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
+use agent_api::problem::{Details, Problem};
 use agent_common::GroupId;
 
 /// So often in a row something must be wrong.
@@ -30,6 +31,13 @@ impl Subject {
         }
     }
 
+    fn address(self) -> String {
+        match self {
+            Self::Unique(_, address) | Self::Answered(_, address) => address.to_string(),
+            Self::Open(_, address) => address.to_string(),
+        }
+    }
+
     /// Whether something may be wrong only if it was well before.
     const fn needs_proof(self) -> bool {
         match self {
@@ -45,13 +53,20 @@ pub struct Sight {
     pub wrong: Option<Wrong>,
 }
 
-/// What is wrong, for people on all nodes. What differs only in the address becomes one sentence.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Wrong {
-    pub before: &'static str,
-    /// With its port if that matters.
-    pub address: String,
-    pub after: String,
+/// Why a probe failed.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Wrong {
+    /// Other machines answer for an address of `owner`, which is a group or this node.
+    Duplicate {
+        owner: String,
+        macs: Vec<String>,
+    },
+    Unanswered {
+        holder: String,
+    },
+    Closed {
+        holder: String,
+    },
 }
 
 #[derive(Debug, Default)]
@@ -65,7 +80,7 @@ struct Record {
     /// Looks in a row at which something was wrong.
     wrong: u8,
     /// What it was at the last of them.
-    last: Wrong,
+    last: Option<Wrong>,
 }
 
 impl Record {
@@ -83,27 +98,42 @@ impl Outside {
         others.for_each(|(_, record)| record.wrong = 0);
         for Sight { subject, wrong } in sights {
             let record = self.records.entry(subject).or_default();
-            if let Some(last) = wrong {
-                (record.wrong, record.last) = (record.wrong.saturating_add(1), last);
+            if wrong.is_some() {
+                record.wrong = record.wrong.saturating_add(1);
+                record.last = wrong;
             } else {
                 (record.wrong, record.was_well) = (0, true);
             }
         }
     }
 
-    /// What is wrong with a group.
-    pub fn of(&self, group: GroupId) -> Vec<String> {
-        let records = self.records.iter().filter(|(subject, record)| {
-            subject.group() == group && record.wrong >= IN_A_ROW && record.counts(**subject)
-        });
-        let mut sentences: BTreeMap<(&str, &str), Vec<&str>> = BTreeMap::new();
-        for (_, Record { last, .. }) in records {
-            sentences.entry((last.before, &last.after)).or_default().push(&last.address);
+    /// Returns the confirmed faults of the group with this id and name. Addresses with the same fault are one problem.
+    pub fn problems(&self, id: GroupId, group: &str, me: &str) -> Vec<Problem> {
+        let mut by_fault: BTreeMap<&Wrong, Vec<String>> = BTreeMap::new();
+        for (subject, record) in self.records.iter().filter(|(subject, _)| subject.group() == id) {
+            if let Some(fault) =
+                record.last.as_ref().filter(|_| record.wrong >= IN_A_ROW && record.counts(*subject))
+            {
+                by_fault.entry(fault).or_default().push(subject.address());
+            }
         }
-        let sentence = |((before, after), addresses): ((&str, &str), Vec<&str>)| {
-            format!("{before} {} {after}", addresses.join(" and "))
-        };
-        sentences.into_iter().map(sentence).collect()
+        let problems = by_fault.into_iter().map(|(fault, addresses)| {
+            let mut problem = match fault.clone() {
+                Wrong::Duplicate { owner, macs } => {
+                    Details::DuplicateAddress { addresses, owner, macs }.on(me)
+                }
+                Wrong::Unanswered { holder } => Details::VipUnreachable { addresses }.on(&holder),
+                Wrong::Closed { holder } => Details::PortUnreachable { addresses }.on(&holder),
+            };
+            problem.reporters = vec![me.to_owned()];
+            problem.in_group(group)
+        });
+        problems.collect()
+    }
+
+    /// Returns the same as texts.
+    pub fn texts(&self, id: GroupId, group: &str, me: &str) -> Vec<String> {
+        self.problems(id, group, me).iter().map(Problem::to_string).collect()
     }
 
     /// Whether to look again soon.
@@ -114,9 +144,21 @@ impl Outside {
 
 #[cfg(test)]
 mod tests {
-    use super::{GroupId, IN_A_ROW, Outside, Sight, Subject, Wrong};
+    use agent_api::problem::Code;
+
+    use super::{GroupId, IN_A_ROW, Outside, Problem, Sight, Subject, Wrong};
 
     const WEB: GroupId = GroupId::FIRST;
+
+    fn closed() -> Wrong {
+        Wrong::Closed { holder: "alpha".to_owned() }
+    }
+
+    impl Outside {
+        fn of(&self, id: GroupId) -> Vec<Problem> {
+            self.problems(id, "web", "beta")
+        }
+    }
 
     #[test]
     fn only_what_was_well_and_then_wrong_several_times_in_a_row_is_told() {
@@ -127,7 +169,7 @@ mod tests {
         {
             let mut outside = Outside::default();
             let look = |outside: &mut Outside, wrong: bool| {
-                let wrong = wrong.then(Wrong::default);
+                let wrong = wrong.then(closed);
                 outside.note(vec![Sight { subject, wrong }]);
             };
             if was_well {
@@ -148,20 +190,35 @@ mod tests {
     #[test]
     fn addresses_with_the_same_fault_are_told_together() {
         let mut outside = Outside::default();
-        let sight = |address: &str, after: &str| Sight {
-            subject: Subject::Unique(WEB, address.parse().unwrap()),
-            wrong: Some(Wrong { before: "lost:", address: address.to_owned(), after: after.to_owned() }),
-        };
-        let sights = [sight("10.0.0.1", "here"), sight("10.0.0.2", "there"), sight("fd00::1", "here")];
+        let duplicate =
+            Wrong::Duplicate { owner: "web".to_owned(), macs: vec!["02:00:00:00:00:01".to_owned()] };
+        let faults = [
+            (Subject::Open(WEB, "10.0.0.1:80".parse().unwrap()), closed()),
+            (Subject::Open(WEB, "[fd00::1]:80".parse().unwrap()), closed()),
+            (
+                Subject::Answered(WEB, "10.0.0.2".parse().unwrap()),
+                Wrong::Unanswered { holder: "alpha".to_owned() },
+            ),
+            (Subject::Unique(WEB, "10.0.0.3".parse().unwrap()), duplicate),
+        ];
+        outside.note(faults.iter().map(|(subject, _)| Sight { subject: *subject, wrong: None }).collect());
+        let sights = faults.map(|(subject, wrong)| Sight { subject, wrong: Some(wrong) });
         (0..IN_A_ROW).for_each(|_| outside.note(sights.to_vec()));
-        assert_eq!(outside.of(WEB), ["lost: 10.0.0.1 and fd00::1 here", "lost: 10.0.0.2 there"]);
+        let problems = outside.of(WEB);
+        let codes: Vec<Code> = problems.iter().map(Problem::code).collect();
+        assert_eq!(codes, [Code::DuplicateAddress, Code::VipUnreachable, Code::PortUnreachable]);
+        assert_eq!(
+            problems[2].to_string(),
+            "alpha serves web, but beta can no longer connect to 10.0.0.1:80 and [fd00::1]:80. \
+             Check the firewall of alpha, or switch over: `xbeat standby web` on alpha."
+        );
     }
 
     #[test]
     fn a_group_that_has_moved_begins_anew_and_what_has_worked_counts_on() {
         let subject = Subject::Answered(WEB, "10.0.0.100".parse().unwrap());
         let mut outside = Outside::default();
-        let wrong = || vec![Sight { subject, wrong: Some(Wrong::default()) }];
+        let wrong = || vec![Sight { subject, wrong: Some(closed()) }];
         outside.note(vec![Sight { subject, wrong: None }]);
         (0..IN_A_ROW).for_each(|_| outside.note(wrong()));
         assert_eq!(outside.of(WEB).len(), 1);

@@ -136,23 +136,13 @@ impl Question {
                     let proxies = answer_for_all(self.address, on, machine)?;
                     others.retain(|mac| !proxies.contains(mac));
                 }
-                let wrong = || {
-                    let macs: Vec<String> = others.iter().map(|mac| show(*mac)).collect();
-                    let after = format!(
-                        "of {}, too, and gets a part of the packets: find the hardware address {}, and take the IP address from that machine",
-                        self.whose,
-                        macs.join(" and ")
-                    );
-                    Wrong { before: "another machine has", address: self.address.to_string(), after }
-                };
-                (Subject::Unique(self.group, self.address), (!others.is_empty()).then(wrong))
+                let macs: Vec<String> = others.into_iter().map(show).collect();
+                let wrong = (!macs.is_empty()).then(|| Wrong::Duplicate { owner: self.whose.clone(), macs });
+                (Subject::Unique(self.group, self.address), wrong)
             }
             About::Served { by, .. } => {
-                let wrong = || {
-                    let after = format!("of {}, which {by} serves", self.whose);
-                    Wrong { before: "no machine answers for", address: self.address.to_string(), after }
-                };
-                (Subject::Answered(self.group, self.address), answering.is_empty().then(wrong))
+                let wrong = answering.is_empty().then(|| Wrong::Unanswered { holder: by.clone() });
+                (Subject::Answered(self.group, self.address), wrong)
             }
         };
         Some(Sight { subject, wrong })
@@ -163,12 +153,11 @@ impl Question {
         let About::Served { by, ports } = &self.about else { return Vec::new() };
         let knock = |port: &u16| {
             let to = SocketAddr::new(self.address, *port);
-            let wrong = || {
-                let after = format!("of {} any more: look at the firewall of {by}", self.whose);
-                Wrong { before: "no other machine gets through to", address: to.to_string(), after }
-            };
             let is_open = knock::is_open(to).ok()?;
-            Some(Sight { subject: Subject::Open(self.group, to), wrong: (!is_open).then(wrong) })
+            Some(Sight {
+                subject: Subject::Open(self.group, to),
+                wrong: (!is_open).then(|| Wrong::Closed { holder: by.clone() }),
+            })
         };
         ports.iter().filter_map(knock).collect()
     }

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use agent_api::event::time_of;
-use agent_api::sentence::Sentence;
+use agent_api::problem::Problem;
 use agent_api::silences::LateStatus;
 use agent_api::status::{
     BothServedStatus, GateDrops, GroupStatus, InterfaceStatus, LineStatus, LinkStatus, NodeStatus,
@@ -17,7 +17,7 @@ use agent_api::time::whole;
 use agent_api::version;
 use agent_api::words::{ClientState, InterfaceState, LineState, Word::Known};
 use agent_common::maps::{COUNTERS, Direction, Refused};
-use agent_common::{GroupId, NodeId, NodeSet, Reject, Release};
+use agent_common::{GroupId, NodeId, NodeSet, Reject, Release, Topic};
 use agent_config::addresses::{self, followed};
 use agent_config::settings::{
     AddressSettings, Cast, GroupSettings, LinkSettings, Medium, NetworkLink, PingSettings,
@@ -27,13 +27,65 @@ use agent_core::config::{Policy, TieBreak};
 use agent_core::{GroupView, Instant, LinkView, NodeView, PeerState};
 
 use crate::channels::stats::Stats;
+use crate::control::problems::network::SendFault;
+use crate::control::problems::{self, peer_reports};
 use crate::control::status::inputs::{AgentInfo, StatusInputs};
 use crate::control::status::{addresses as unserved, databases, reason, services, stop_impact};
-use crate::control::{problems, voters};
+use crate::control::voters;
 use crate::handover::process::{Begun, Process};
 
 impl StatusInputs<'_> {
     pub fn status(&self) -> Status {
+        self.diagnose().0
+    }
+
+    /// Returns the status, and the problems that this node observes itself.
+    pub(in crate::control) fn diagnose(&self) -> (Status, Vec<Problem>) {
+        let mut status = self.facts();
+        let (observed, reported) = (self.observed(&status), self.reported(&status));
+        let own = problems::complete(&mut status, observed, reported);
+        (status, own)
+    }
+
+    /// Returns the problems of this node that the status has no typed field for.
+    fn observed(&self, status: &Status) -> Vec<Problem> {
+        let AgentInfo { settings, outside, maintenance, .. } = self.agent;
+        let me = &status.node;
+        let mut found = Vec::from_iter(maintenance.problem(me).filter(|_| status.maintenance));
+        found.extend(settings.links.iter().filter_map(|link| self.send_problem(link)));
+        for (id, group) in settings.listed_groups() {
+            found.extend(outside.problems(id, &group.name, me));
+            if let Some(report) = self.services.groups.get(&group.name) {
+                found.extend(problems::services::detect(
+                    report,
+                    &group.services.on(settings.me),
+                    &group.undecided,
+                    me,
+                ));
+            }
+        }
+        found
+    }
+
+    /// Returns the problems that the peers report, as far as they are up.
+    fn reported(&self, status: &Status) -> Vec<Problem> {
+        let AgentInfo { settings, pieces, .. } = self.agent;
+        let mut found = Vec::new();
+        for (id, peer) in settings.known_nodes().filter(|(id, _)| *id != settings.me && self.is_heard(*id)) {
+            if !self.sends_only_prose(id) {
+                found.extend(peer_reports::decode(pieces.text(id, Topic::Problems), &peer.name));
+                continue;
+            }
+            for group in &status.groups {
+                let remarks = group.remarks.iter().filter(|remark| remark.node == peer.name);
+                found.extend(remarks.flat_map(|remark| peer_reports::from_remark(remark, group)));
+            }
+        }
+        found
+    }
+
+    /// Returns the status without its problems.
+    fn facts(&self) -> Status {
         let StatusInputs { agent, snapshot, .. } = *self;
         let AgentInfo { settings, stats, .. } = agent;
         let counters = self.counters();
@@ -42,7 +94,7 @@ impl StatusInputs<'_> {
         let interfaces: Vec<InterfaceStatus> = self.interfaces().collect();
         let receives =
             |interface: &InterfaceStatus| Some((interface.name.clone(), interface.receives.clone()?));
-        let mut status = Status {
+        Status {
             node: settings.node_name(settings.me).to_owned(),
             cluster: settings.cluster.clone(),
             quorum: snapshot.quorum,
@@ -87,35 +139,39 @@ impl StatusInputs<'_> {
             alarms: Vec::new(),
             named_clients: Vec::new(),
             notices: agent.notices.of(settings, self.now),
-        };
-        status.set_problems(problems::of(&status).into_iter().map(Sentence::from).collect());
-        status.alarms = problems::alarms(&status);
-        status
+            problem_details: Vec::new(),
+            maintenance_since: agent.maintenance.since().filter(|_| snapshot.maintenance),
+        }
     }
 
     fn send_failures(&self) -> impl Iterator<Item = (String, String)> {
-        let AgentInfo { settings, stats, .. } = self.agent;
-        settings.links.iter().filter_map(|link| {
-            let errno = stats.send_error.get(link.id.index())?.load(Ordering::Relaxed);
-            let error = (errno != 0).then(|| send_error(errno));
-            Some((settings.link_name(link.id), self.lacks_address(link).or(error)?))
-        })
+        let settings = &self.agent.settings;
+        settings
+            .links
+            .iter()
+            .filter_map(|link| Some((settings.link_name(link.id), self.send_problem(link)?.message().into())))
     }
 
-    /// Says so if the interface of a link is up without this node's address.
-    fn lacks_address(&self, link: &LinkSettings) -> Option<String> {
+    fn send_problem(&self, link: &LinkSettings) -> Option<Problem> {
+        let AgentInfo { settings, stats, .. } = self.agent;
+        let errno = stats.send_error.get(link.id.index())?.load(Ordering::Relaxed);
+        let refused = (errno != 0).then(|| SendFault::Refused(io::Error::from_raw_os_error(errno)));
+        let port = link.network().map(|network| network.port);
+        let details = self.lacks_address(link).or(refused)?.to_details(settings.link_name(link.id), port);
+        Some(details.on(settings.node_name(settings.me)))
+    }
+
+    fn lacks_address(&self, link: &LinkSettings) -> Option<SendFault> {
         let settings = &self.agent.settings;
         let Medium::Network(NetworkLink { interface, cast: Cast::Unicast { addresses }, .. }) = &link.medium
         else {
             return None;
         };
-        let address = addresses.get(settings.me.index())?.as_ref()?;
-        let place = followed(settings).iter().position(|name| name == interface)?;
-        let view = self.agent.interfaces.get(place)?;
-        let is_usable = view.usable.contains(link.id);
-        let node = settings.node_name(settings.me);
-        (view.carries && !is_usable)
-            .then(|| format!("{interface} does not have {address}, the address of {node}"))
+        let address = (*addresses.get(settings.me.index())?)?;
+        let index = followed(settings).iter().position(|name| name == interface)?;
+        let view = self.agent.interfaces.get(index)?;
+        (view.carries && !view.usable.contains(link.id))
+            .then(|| SendFault::NoAddress { interface: interface.clone(), address })
     }
 
     fn last_refused(&self) -> impl Iterator<Item = (String, RefusedStatus)> {
@@ -274,16 +330,20 @@ impl StatusInputs<'_> {
             remarks: self.remarks(id).collect(),
             missing: unserved::missing(self.agent, id, group, &view),
             unlisted: unserved::unlisted(self, id, group),
-            outside: self.agent.outside.of(id),
+            outside: self.agent.outside.texts(id, &group.name, &name(self.agent.settings.me)),
             missing_clients: self.missing_clients(id),
+            alerts_missing_clients: group.alert_missing_clients,
+            has_services: !group.services.services.is_empty() || !group.services.checks.is_empty(),
         }
     }
 
     /// What the other nodes say about a group, as far as they are heard.
     pub(in crate::control) fn remarks(&self, group: GroupId) -> impl Iterator<Item = RemarkStatus> {
-        let AgentInfo { settings, remarks, .. } = self.agent;
+        let AgentInfo { settings, pieces, .. } = self.agent;
         let heard = settings.known_nodes().filter(|(node, _)| self.is_heard(*node));
-        heard.filter_map(move |(node, _)| remarks.of(node, settings.node_name(node), group))
+        heard.filter_map(move |(node, _)| {
+            peer_reports::from_prose(pieces.text(node, Topic::Group(group)), settings.node_name(node))
+        })
     }
 
     /// The other of two nodes, if it may serve the group beside its owner: it is silent, and needs nobody's vote.
@@ -331,6 +391,11 @@ impl StatusInputs<'_> {
                 links: view.usable.iter().map(|link| settings.link_name(link)).collect(),
                 set_down: view.is_set_down,
                 ingress_qdisc: view.has_ingress_qdisc,
+                carries_heartbeats: settings
+                    .links
+                    .iter()
+                    .filter_map(LinkSettings::network)
+                    .any(|link| link.interface == name),
             }
         })
     }
@@ -356,14 +421,6 @@ impl StatusInputs<'_> {
         };
         settings.pings.iter().enumerate().filter_map(ping).collect()
     }
-}
-
-fn send_error(errno: i32) -> String {
-    let error = io::Error::from_raw_os_error(errno);
-    if error.kind() == io::ErrorKind::PermissionDenied {
-        return format!("{error}. A firewall on this node drops them");
-    }
-    error.to_string()
 }
 
 fn process_status(process: &Process, stats: &Stats, state_dir: &Path) -> ProcessStatus {

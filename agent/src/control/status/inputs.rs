@@ -15,9 +15,11 @@ use crate::channels::executor::ExecutorView;
 use crate::channels::notes::InterfaceView;
 use crate::channels::pings::PingView;
 use crate::channels::stats::Stats;
+use crate::control::events::maintenance::MaintenanceOrigin;
 use crate::control::moves::Moves;
+use crate::control::pieces::Pieces;
+use crate::control::problems::peer_reports::WITH_CODES;
 use crate::control::reachability::findings::Outside;
-use crate::control::remarks::Remarks;
 use crate::control::silences::Silences;
 use crate::control::status::notices::NoticesTold;
 use crate::control::status::releases::Releases;
@@ -36,7 +38,8 @@ pub struct AgentInfo {
     pub releases: Releases,
     pub moves: Moves,
     pub notices: NoticesTold,
-    pub remarks: Remarks,
+    pub pieces: Pieces,
+    pub maintenance: MaintenanceOrigin,
     /// Why each address could not be added here when that was last tried, or looked at.
     pub refused: BTreeMap<AddressRef, Failure>,
     pub outside: Outside,
@@ -72,7 +75,8 @@ impl AgentInfo {
             releases: Releases::default(),
             moves: Moves::default(),
             notices: NoticesTold::default(),
-            remarks: Remarks::default(),
+            pieces: Pieces::default(),
+            maintenance: MaintenanceOrigin::default(),
             refused: BTreeMap::new(),
             outside: Outside::default(),
             silences: Silences::default(),
@@ -88,6 +92,11 @@ impl AgentInfo {
 }
 
 impl StatusInputs<'_> {
+    /// Returns whether a peer runs a release that reports problems without codes.
+    pub(in crate::control) fn sends_only_prose(&self, id: NodeId) -> bool {
+        self.agent.releases.of(id).is_some_and(|release| release < WITH_CODES)
+    }
+
     pub(in crate::control) fn view(&self, id: NodeId) -> NodeView {
         self.snapshot.nodes.get(id.index()).copied().unwrap_or_default()
     }

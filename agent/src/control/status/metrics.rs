@@ -6,6 +6,7 @@ use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use agent_api::problem::Code;
 use agent_api::status::Status;
 use agent_api::verdict::Served;
 use agent_api::words::Word::{self, Known};
@@ -28,7 +29,7 @@ use crate::control::moves::{Moves, Outages};
 use crate::control::status::inputs::{AgentInfo, StatusInputs};
 
 /// Every metric in the order of the page: its name without `xbeat_`, its type and its help.
-const METRICS: [(&str, MetricType, &str); 84] = [
+const METRICS: [(&str, MetricType, &str); 85] = [
     ("heartbeats_sent", Counter, "Frames handed to the kernel, one for each destination"),
     ("heartbeats_send_failed", Counter, "Frames that the kernel did not take"),
     ("heartbeats_received", Counter, "Heartbeats above everything heard before"),
@@ -75,6 +76,7 @@ const METRICS: [(&str, MetricType, &str); 84] = [
         "Heartbeats that were not sent: replaced by newer ones, line lost, or hop limit",
     ),
     ("serial_reopened", Counter, "Times that the device was opened again after it had been lost"),
+    ("problem", Gauge, "How many problems have the code, as `problem_details` of the status lists them"),
     ("group_state", Gauge, "1 for the state that the group is in on this node"),
     ("group_owner", Gauge, "1 for the node that owns the group in this node's view"),
     ("group_served", Gauge, "1 when clients are served, by any node; absent while this node cannot know it"),
@@ -204,6 +206,7 @@ pub fn render(from: &StatusInputs<'_>) -> String {
     nodes(&status, &mut page);
     late(from.agent, &mut page);
     links(from, &status, &mut page);
+    problems(&status, &mut page);
     groups(&status, &mut page);
     service_addresses(from, &status, &mut page);
     moves(&from.agent.moves, &status, &mut page);
@@ -302,6 +305,17 @@ fn links(from: &StatusInputs<'_>, status: &Status, page: &mut Page) {
     }
 }
 
+fn problems(status: &Status, page: &mut Page) {
+    let mut counts: BTreeMap<(&str, &str), f64> =
+        Code::ALL.iter().map(|code| ((code.word(), code.entry().severity.word()), 0.0)).collect();
+    for problem in &status.problem_details {
+        *counts.entry((&problem.code, &problem.severity)).or_default() += 1.0;
+    }
+    for ((code, severity), count) in counts {
+        page.gauge("problem", &[("code", code), ("severity", severity)], count);
+    }
+}
+
 fn groups(status: &Status, page: &mut Page) {
     for group in &status.groups {
         let of = ("group", group.name.as_str());
@@ -310,7 +324,7 @@ fn groups(status: &Status, page: &mut Page) {
             let is_owner = group.owner.as_ref() == Some(&node.name);
             page.gauge("group_owner", &[of, ("owner", &node.name)], is_owner);
         }
-        match status.serves(group) {
+        match status.verdict_on(group) {
             Served::Yes => page.gauge("group_served", &[of], true),
             Served::No => page.gauge("group_served", &[of], false),
             Served::Unknown => {}

@@ -6,10 +6,8 @@ use agent_api::executor::protocol::{
     CheckReport, DeviceReport, Failure, FenceReport, GroupReport, HowOff, LeftOff, ProgramReport,
     ServiceReport,
 };
-use agent_api::executor::service::{
-    ACCEPT_TIMEOUT, FAILOVER_DELAY, Halt, Interference, Phase, RESTART_GRACE, UPGRADE_GRACE,
-};
-use agent_api::sentence::{Command, Sentence};
+use agent_api::executor::service::Phase;
+use agent_api::problem::Problem;
 use agent_api::services::{
     CheckStatus, DeviceStatus, EtcdStatus, ExecutorStatus, FenceStatus, HookStatus, LastFailure,
     ProgramStatus, ServiceStatus, ServicesStatus,
@@ -17,12 +15,12 @@ use agent_api::services::{
 use agent_api::version;
 use agent_api::words::{CheckState, DeviceState, ProgramState, Word::Known};
 use agent_common::NodeId;
-use agent_config::services::{ServiceKind, ServiceSettings, is_database};
+use agent_config::services::ServiceSettings;
 use agent_config::settings::{GroupSettings, Settings};
-use agent_config::value::show_duration;
 use agent_core::{Instant, NodeView, PeerState, ServicesState};
 
-use crate::channels::executor::{ExecutorView, advice};
+use crate::channels::executor::ExecutorView;
+use crate::control::problems::services::{anomaly, blocker};
 
 /// An upgrade of one node restarts the agent and then the executor, and is over by then.
 const NODE_UPGRADE_TIME: Duration = Duration::from_secs(600);
@@ -112,23 +110,25 @@ pub(in crate::control) fn of_group(
     }
     let state = report.map_or(ServicesState::Unknown, |report| report.state);
     let can_move = here.can_move_at_once();
+    let me = settings.node_name(settings.me);
     let list = here.services.iter().map(|settings| {
-        let failures = view.failures.get(&(group.name.clone(), settings.name.clone()));
-        service(settings, reported(report, settings), can_move, failures.copied().unwrap_or(0), now)
+        let report = reported(report, settings);
+        let note = report.and_then(|report| anomaly(report, settings, can_move));
+        ServiceStatus {
+            name: settings.name.clone(),
+            state: Known(report.map_or(Phase::Unknown, |report| report.phase)),
+            note: note.map(|details| details.on(me).in_group(&group.name).text()),
+            failures: view.failures.get(&(group.name.clone(), settings.name.clone())).copied().unwrap_or(0),
+            last: last_failure(report.and_then(|report| report.failure.as_ref()), now),
+        }
     });
-    let questions = here.services.iter().filter_map(|settings| {
-        let shares = reported(report, settings).and_then(|report| report.shares.as_deref());
-        question(group, settings, shares)
-    });
-    let caveats = report.iter().flat_map(|report| &report.caveats);
+    let blocker =
+        report.and_then(|report| blocker(report, me)).map(|problem| problem.on(me).in_group(&group.name));
     Some(ServicesStatus {
         state: Known(state),
         fit: report.is_some_and(|report| is_fit(report, now)),
         restarts_left: report.map(|report| report.restarts_left),
-        reason: report
-            .and_then(|report| obstacle(report, settings.node_name(settings.me)))
-            .or_else(|| advice(state, &group.name)),
-        caveats: caveats.cloned().chain(questions).collect(),
+        reason: blocker.as_ref().map(Problem::text),
         list: list.collect(),
         checks: report.iter().flat_map(|report| &report.checks).map(|report| check(report, now)).collect(),
     })
@@ -139,31 +139,6 @@ fn reported<'a>(report: Option<&'a GroupReport>, settings: &ServiceSettings) -> 
     report?.services.iter().find(|report| report.name == settings.name)
 }
 
-/// What keeps the services of a group from running here.
-fn obstacle(report: &GroupReport, me: &str) -> Option<Sentence> {
-    let doubt = report.doubt.as_ref().map(|doubt| format!("{me} {doubt}").into());
-    report.obstacle.clone().or(doubt)
-}
-
-fn service(
-    settings: &ServiceSettings,
-    report: Option<&ServiceReport>,
-    can_move: bool,
-    failures: u64,
-    now: Instant,
-) -> ServiceStatus {
-    let interference = report.and_then(|report| report.interference);
-    let ignored_at = report.and_then(|report| report.ignored_at.as_ref());
-    let neglect = ignored_at.map(|address| neglect(address).into());
-    ServiceStatus {
-        name: settings.name.clone(),
-        state: Known(report.map_or(Phase::Unknown, |report| report.phase)),
-        note: interference.map(|interference| note(interference, settings, can_move)).or(neglect),
-        failures,
-        last: last_failure(report.and_then(|report| report.failure.as_ref()), now),
-    }
-}
-
 fn check(report: &CheckReport, now: Instant) -> CheckStatus {
     CheckStatus {
         name: report.name.clone(),
@@ -171,58 +146,6 @@ fn check(report: &CheckReport, now: Instant) -> CheckStatus {
         last: last_failure(report.failure.as_ref(), now),
         warning: report.warning.clone(),
     }
-}
-
-/// Asks whether two copies of a service do harm, where they may and the file does not say so.
-fn question(group: &GroupSettings, service: &ServiceSettings, shares: Option<&str>) -> Option<String> {
-    let ServiceKind::Systemd { unit } = &service.kind else { return None };
-    let why = match shares {
-        Some(place) => format!("has data in {place}, where other nodes can reach it"),
-        None if is_database(unit) => "is a database".to_owned(),
-        None => return None,
-    };
-    group.undecided.contains(unit).then(|| {
-        format!(
-            "{unit} {why}. Write exclusive = true beside its `unit` if two copies would write to the same data, else exclusive = false"
-        )
-    })
-}
-
-/// What somebody else has done to a service, and what follows. `can_move`: whether another node could run the group's services at once.
-fn note(interference: Interference, service: &ServiceSettings, can_move: bool) -> Sentence {
-    let (wait, longest) = (show_duration(RESTART_GRACE), show_duration(UPGRADE_GRACE));
-    let moves = if can_move {
-        format!(". After {}, a node that is ready takes the group", show_duration(FAILOVER_DELAY))
-    } else {
-        String::new()
-    };
-    match interference {
-        Interference::Started => {
-            let unit = if let ServiceKind::Systemd { unit } = &service.kind { unit } else { &service.name };
-            let harm = if service.exclusive { ", and two copies harm its data" } else { "" };
-            let what = format!("somebody else started it here, where its group is not served{harm}. Run ");
-            Sentence::from(what) + Command::new("systemctl stop").arg(unit)
-        }
-        Interference::Stopped(Halt::Change) => "somebody else is restarting or stopping it".into(),
-        Interference::Stopped(Halt::Return) => {
-            format!("somebody else stopped it. xbeat starts it unless it is back within {wait}{moves}").into()
-        }
-        Interference::Stopped(Halt::Upgrade) => {
-            format!(
-                "somebody else stopped it, and packages are being installed. xbeat starts it after that, or after {longest}{moves}"
-            )
-            .into()
-        }
-    }
-}
-
-/// A service lets clients wait at this address, and may have a reason.
-fn neglect(address: &str) -> String {
-    format!(
-        "clients at {address} have waited for more than {}, and nobody takes their connections. xbeat does not restart it, since it is at \
-         work, or waits for others: its log may say for whom",
-        show_duration(ACCEPT_TIMEOUT)
-    )
 }
 
 fn is_fit(report: &GroupReport, now: Instant) -> bool {
@@ -269,30 +192,4 @@ pub(in crate::control) fn program(report: &ProgramReport, now: Instant) -> Progr
 pub(in crate::control) fn hooks(view: &ExecutorView) -> Vec<HookStatus> {
     let left = view.background.iter().filter(|(_, runs)| **runs > 0);
     left.map(|(hook, runs)| HookStatus { run: hook.clone(), background: *runs }).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used, reason = "tests")]
-
-    use agent_config::services::{OnNodes, ServiceTimes};
-    use serde_json::json;
-
-    use super::*;
-
-    #[test]
-    fn a_service_that_lets_clients_wait_is_shown_with_their_address() {
-        let settings = ServiceSettings {
-            name: "nginx".to_owned(),
-            kind: ServiceKind::Systemd { unit: "nginx.service".to_owned() },
-            times: ServiceTimes::default(),
-            exclusive: false,
-            nodes: OnNodes::All,
-        };
-        let report = json!({ "name": "nginx", "phase": "running", "ignored_at": "0.0.0.0:80" });
-        let report: ServiceReport = serde_json::from_value(report).unwrap();
-        let shown = service(&settings, Some(&report), true, 0, Instant(1));
-        let note = String::from(shown.note.unwrap());
-        assert!(note.starts_with("clients at 0.0.0.0:80 have waited for more than 30s"), "{note}");
-    }
 }

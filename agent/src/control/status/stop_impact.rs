@@ -1,7 +1,7 @@
 //! Predicts what becomes of the groups if a node stops now.
 
 use agent_api::status::IfStops;
-use agent_common::{GroupId, NodeId, NodeSet};
+use agent_common::{GroupId, NodeId, NodeSet, Topic};
 use agent_config::settings::GroupSettings;
 use agent_core::GroupView;
 use agent_core::config::{Policy, TieBreak};
@@ -9,17 +9,19 @@ use agent_core::config::{Policy, TieBreak};
 use crate::control::status::inputs::StatusInputs;
 use crate::control::status::{databases, services};
 
-/// Why nobody could serve a group any more.
-enum Obstacle {
+/// Why no node could serve a group any more.
+enum NoFailover {
     /// The configuration has no other node for it.
     ByChoice,
-    Because(String),
+    /// With the node whose fault that is, if it is not the one that stops.
+    Because(String, Option<NodeId>),
 }
 
-impl Obstacle {
-    fn because(why: &str) -> Self {
-        Self::Because(why.to_owned())
-    }
+/// Keeps the `nodes` that are `able`, and fails with `why` if none is.
+fn keep_able(nodes: &mut Vec<NodeId>, why: &str, able: impl Fn(NodeId) -> bool) -> Result<(), NoFailover> {
+    let first = nodes.first().copied();
+    nodes.retain(|node| able(*node));
+    if nodes.is_empty() { Err(NoFailover::Because(why.to_owned(), first)) } else { Ok(()) }
 }
 
 /// Who could take over everything if the owner failed now, the likeliest first.
@@ -40,7 +42,14 @@ fn lacks_address(from: &StatusInputs<'_>, id: GroupId, view: &GroupView, node: N
         return view.not_addable != 0;
     }
     let is_unlisted = from.snapshot.unlisted.iter().any(|(of, address)| *of == node && address.group == id);
-    let says_why = || from.agent.remarks.of(node, "", id).is_some_and(|remark| remark.obstacle.is_some());
+    let says_why = || {
+        from.agent
+            .pieces
+            .text(node, Topic::Group(id))
+            .lines()
+            .next()
+            .is_some_and(|obstacle| !obstacle.is_empty())
+    };
     is_unlisted || view.last_resort.contains(node) && says_why()
 }
 
@@ -57,46 +66,44 @@ pub(in crate::control) fn if_stops(from: &StatusInputs<'_>, node: NodeId) -> Vec
         } else {
             may_decide(from, node, &[view.owner?]).map(|()| None)
         };
-        let (next, reason) = match result {
-            Ok(None) => return None,
-            Ok(Some(next)) => (Some(settings.node_name(next).to_owned()), None),
-            Err(Obstacle::ByChoice) => (None, None),
-            Err(Obstacle::Because(why)) => (None, Some(why)),
-        };
-        Some(IfStops { group: group.name.clone(), next, reason })
+        let name = |node| settings.node_name(node).to_owned();
+        let outcome = IfStops { group: group.name.clone(), ..IfStops::default() };
+        match result {
+            Ok(next) => Some(IfStops { next: Some(name(next?)), ..outcome }),
+            Err(NoFailover::ByChoice) => Some(outcome),
+            Err(NoFailover::Because(why, blamed)) => {
+                Some(IfStops { reason: Some(why), blamed: blamed.map(name), ..outcome })
+            }
+        }
     };
     groups.filter_map(change).collect()
 }
 
 /// The nodes that could take the group from its owner: at least one.
-fn takers(from: &StatusInputs<'_>, group: &GroupSettings, view: &GroupView) -> Result<Vec<NodeId>, Obstacle> {
+fn takers(
+    from: &StatusInputs<'_>,
+    group: &GroupSettings,
+    view: &GroupView,
+) -> Result<Vec<NodeId>, NoFailover> {
     let is_other = |id: &NodeId| Some(*id) != view.owner;
     let mut takers: Vec<NodeId> = group.prefer.iter().copied().filter(is_other).collect();
     if takers.is_empty() {
-        return Err(Obstacle::ByChoice);
+        return Err(NoFailover::ByChoice);
     }
-    takers.retain(|id| is_heard(from, *id));
-    if takers.is_empty() {
-        return Err(Obstacle::because("no other node that may serve is heard"));
-    }
-    takers.retain(|id| !view.used_by_others.contains(*id));
-    if takers.is_empty() {
-        return Err(Obstacle::because("somebody uses the disk on the other nodes"));
-    }
-    takers.retain(|id| !view.failing.contains(*id));
-    if takers.is_empty() {
-        return Err(Obstacle::because("something fails on the other nodes"));
-    }
+    keep_able(&mut takers, "no other node that may serve is up", |id| is_heard(from, id))?;
+    keep_able(&mut takers, "its disk is in use on the other nodes", |id| !view.used_by_others.contains(id))?;
+    keep_able(&mut takers, "it fails on the other nodes", |id| !view.failing.contains(id))?;
     if from.snapshot.maintenance {
-        return Err(Obstacle::because("decisions are suspended for maintenance"));
+        return Err(NoFailover::Because("maintenance mode is on".to_owned(), None));
     }
     let follow = databases::followers(from, group);
-    takers.retain(|id| follow.is_none_or(|nodes| nodes.contains(*id)));
-    let reserved = view.reserved_for.or(view.reserved_elsewhere);
-    takers.retain(|id| view.owner.is_some() || reserved.is_none_or(|node| node == *id));
-    if takers.is_empty() || view.reserved_for.is_some() && view.reserved_for == view.owner {
-        return Err(Obstacle::because("no other node has its newest data"));
-    }
+    let reserved = view.reserved_for.or(view.reserved_elsewhere).filter(|_| view.owner.is_none());
+    let is_with_holder = view.reserved_for.is_some() && view.reserved_for == view.owner;
+    keep_able(&mut takers, "no other node has its newest data", |id| {
+        !is_with_holder
+            && follow.is_none_or(|nodes| nodes.contains(id))
+            && reserved.is_none_or(|node| node == id)
+    })?;
     if let Some(owner) = view.owner {
         may_decide(from, owner, &takers)?;
         may_be_off(from, owner, group)?;
@@ -106,25 +113,27 @@ fn takers(from: &StatusInputs<'_>, group: &GroupSettings, view: &GroupView) -> R
 }
 
 /// Whether one of `servers` may serve a group without `stopped`.
-fn may_decide(from: &StatusInputs<'_>, stopped: NodeId, servers: &[NodeId]) -> Result<(), Obstacle> {
+fn may_decide(from: &StatusInputs<'_>, stopped: NodeId, servers: &[NodeId]) -> Result<(), NoFailover> {
     let voters = from.snapshot.voters.settled.electorate.voters;
     if from.snapshot.maintenance || !voters.contains(stopped) {
         return Ok(());
     }
     let has_etcd = from.services.register.as_ref().is_some_and(|register| register.failure.is_none());
-    let obstacle = match from.agent.settings.quorum.policy_now(from.snapshot.voters.settled) {
-        Policy::Majority => lost_without(from, stopped),
+    let (why, blamed) = match from.agent.settings.quorum.policy_now(from.snapshot.voters.settled) {
+        Policy::Majority => (lost_without(from, stopped), voters.iter().find(|id| !is_heard(from, *id))),
         Policy::TwoNode(TieBreak::Ping) if servers.iter().all(|id| from.view(*id).score == 0) => {
-            Some("the other node reaches no ping group".to_owned())
+            (Some("the other node reaches no ping group".to_owned()), None)
         }
-        Policy::TwoNode(TieBreak::Etcd) if !has_etcd => Some("the etcd does not answer".to_owned()),
-        Policy::TwoNode(_) => None,
+        Policy::TwoNode(TieBreak::Etcd) if !has_etcd => {
+            (Some("etcd does not answer".to_owned()), Some(from.agent.settings.me))
+        }
+        Policy::TwoNode(_) => (None, None),
     };
-    obstacle.map_or(Ok(()), |why| Err(Obstacle::Because(why)))
+    why.map_or(Ok(()), |why| Err(NoFailover::Because(why, blamed)))
 }
 
 /// Whether `owner` can be switched off, if others have to wait for that.
-fn may_be_off(from: &StatusInputs<'_>, owner: NodeId, group: &GroupSettings) -> Result<(), Obstacle> {
+fn may_be_off(from: &StatusInputs<'_>, owner: NodeId, group: &GroupSettings) -> Result<(), NoFailover> {
     let settings = &from.agent.settings;
     let breaks_tie = settings.quorum.policy == Policy::TwoNode(TieBreak::Fence);
     let waits = group.services.are_exclusive() && settings.watchdog_fences.is_none();
@@ -133,9 +142,9 @@ fn may_be_off(from: &StatusInputs<'_>, owner: NodeId, group: &GroupSettings) -> 
     if !breaks_tie && !waits || has_device && !services::cannot_fence(from.services, name) {
         return Ok(());
     }
-    let what = if has_device { "no fence device works that could" } else { "nothing can" };
-    let why = if waits { ", and two copies of the services would do harm" } else { "" };
-    Err(Obstacle::Because(format!("{what} switch {name} off{why}")))
+    let what = if has_device { "no working fence device" } else { "no fence device" };
+    let why = if waits { ", and the services are exclusive" } else { "" };
+    Err(NoFailover::Because(format!("{name} has {what}{why}"), None))
 }
 
 fn is_heard(from: &StatusInputs<'_>, id: NodeId) -> bool {

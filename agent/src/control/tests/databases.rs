@@ -5,15 +5,16 @@ use std::time::Duration;
 
 use agent_api::executor::protocol::ReplicationRole::{Copying, Primary, Replica, Rewinding};
 use agent_api::executor::protocol::{Commits, Follower, Lag, Replication};
-use agent_api::status::{NodeStatus, Status};
-use agent_api::words::{DataState, Word::Known};
+use agent_api::problem::Code;
+use agent_api::status::Status;
+use agent_api::words::Word::Known;
 use agent_common::{Electorate, NodeId, NodeSet, Progress, VoterChange};
 use agent_config::services::GroupServices;
 use agent_core::snapshot::VotersView;
 use agent_core::{GroupView, Instant, LinkState, NodeView, PeerState, Snapshot};
 
 use super::pages::{database_report, postgresql};
-use super::problems::told;
+use super::problems::assert_names_its_commands;
 use crate::channels::executor::ExecutorView;
 use crate::channels::pings::PingView;
 use crate::control::status::databases;
@@ -69,7 +70,6 @@ fn who_has_old_data_waits_for_the_node_that_alone_has_the_newest() {
 
 #[test]
 fn all_is_well_only_if_the_next_failure_costs_nothing() {
-    const LAST: &str = "If alpha stops now, db is no longer served: no other node has its newest data";
     let primary = |followers, commits| Some(Primary { followers, commits });
     let from = || "alpha".to_owned();
     let lag = Lag { bytes: 7, time: Duration::from_secs(3600), transactions: None };
@@ -78,56 +78,27 @@ fn all_is_well_only_if_the_next_failure_costs_nothing() {
         ("alpha", primary(follower(812, 0), Commits::Replicated), false, &[][..]),
         ("beta", Some(Replica { follows: Some(from()), lag: Some(lag) }), false, &[]),
         ("gamma", None, false, &[]),
-        ("gamma", None, true, &[LAST]),
-        (
-            "alpha",
-            primary(Vec::new(), Commits::Alone),
-            true,
-            &["Database postgresql of db: beta does not follow alpha. `xbeat status` on beta says why", LAST],
-        ),
+        ("gamma", None, true, &[Code::NoRedundancy]),
+        ("alpha", primary(Vec::new(), Commits::Alone), true, &[Code::ReplicaDisconnected]),
         (
             "alpha",
             primary(Vec::new(), Commits::Replicated),
             true,
-            &[
-                "Database postgresql of db: commits wait, since no replica follows. They go on once a majority of the nodes has written down \
-                 that only alpha may have the database: start their agents",
-                "Database postgresql of db: beta does not follow alpha. `xbeat status` on beta says why",
-                LAST,
-            ],
+            &[Code::CommitsBlocked, Code::ReplicaDisconnected],
         ),
-        (
-            "alpha",
-            primary(follower(1_234_000_000, 90), Commits::Local),
-            false,
-            &[
-                "Database postgresql of db: beta is 1.2 GB (90 s) behind. If alpha fails now, that is lost. Look at the network between them, \
-               and at the disk of beta",
-            ],
-        ),
-        (
-            "beta",
-            Some(Copying { from: from(), done_bytes, total_bytes }),
-            true,
-            &[
-                "Database postgresql of db: beta copies everything from alpha: 1.2 GB of 40 GB (3 %). It can take over once that is done",
-                LAST,
-            ],
-        ),
-        (
-            "beta",
-            Some(Rewinding { from: from() }),
-            true,
-            &[
-                "Database postgresql of db: beta takes back what alpha never had. It can take over once that is done",
-                LAST,
-            ],
-        ),
+        ("alpha", primary(follower(1_234_000_000, 90), Commits::Local), false, &[Code::ReplicaLagging]),
+        ("beta", Some(Copying { from: from(), done_bytes, total_bytes }), true, &[Code::ReplicaResyncing]),
+        ("beta", Some(Rewinding { from: from() }), true, &[Code::ReplicaResyncing]),
     ] {
         let replication = role.clone().map(|role| Replication { role, obstacle: None, newest_age: None });
         let status = seen(me, replication, reserved);
-        let found = told(&status);
-        assert_eq!(found, expected, "{me}: {role:?}");
+        assert_names_its_commands(&status);
+        let causes = status.problem_details.iter().filter(|problem| problem.caused_by.is_none());
+        assert!(
+            causes.map(|problem| problem.code.clone()).eq(expected.iter().copied().map(Known)),
+            "{me}: {:?}",
+            status.problems
+        );
     }
 }
 
@@ -139,7 +110,7 @@ fn an_obstacle_is_told_in_place_of_its_effect() {
         Some(Replication { role: Replica { follows: None, lag: None }, obstacle, newest_age: None }),
         false,
     );
-    let expected = "Database postgresql of db: the role xbeat may not log in on alpha: run `xbeat check`";
+    let expected = "Database postgresql of db on beta: the role xbeat may not log in on alpha: run `xbeat check`. No redundancy left.";
     assert_eq!(status.problems, [expected]);
 }
 
@@ -183,30 +154,4 @@ fn whoever_stops_the_only_node_with_the_newest_data_is_told() {
     ] {
         assert_eq!(seen("alpha", Some(primary(followers)), reserved).stop_warning.as_deref(), expected);
     }
-}
-
-/// Both nodes were dead, and beta is back first.
-#[test]
-fn a_node_with_old_data_says_for_whom_it_waits() {
-    let mut status = seen(
-        "beta",
-        Some(Replication { role: Replica { follows: None, lag: None }, obstacle: None, newest_age: None }),
-        true,
-    );
-    (status.groups[0].owner, status.groups[0].progress) = (None, None);
-    status.groups[0].databases[0].nodes[0].state = Known(DataState::Unknown);
-    let found = told(&status);
-    let expected = [
-        "db is served by nobody",
-        "db is reserved for alpha, which alone has its newest data. Start alpha. Only if its disk is lost for good: switch alpha off, then run \
-         `xbeat maintenance off --without alpha` on a node with a copy. What alpha committed last is lost then",
-    ];
-    assert_eq!(found, expected);
-
-    // The network between the two is cut, and a third node hears both.
-    status.nodes[0].state = Known(PeerState::Dead);
-    status.nodes.push(NodeStatus { name: "gamma".to_owned(), ..status.nodes[1].clone() });
-    let found = told(&status);
-    let look = "First run `xbeat status` on gamma: if alpha is up there, only the network here is broken. Otherwise start alpha. Only if";
-    assert!(found[1].contains(look), "{found:?}");
 }

@@ -33,10 +33,11 @@ pub(super) fn row(status: &Status, group: &GroupStatus, now: Duration) -> Row {
 
 fn holder(status: &Status, group: &GroupStatus) -> (Mark, String) {
     let owner = group.owner.as_deref().unwrap_or("nobody");
-    match status.serves(group) {
+    match status.verdict_on(group) {
         Served::Yes if group.perhaps.is_empty() => (Mark::Good, format!("served by {owner}")),
         Served::Yes => (Mark::Doubt, format!("served by {}", served_by(group))),
         Served::No => (Mark::Bad, served_by(group)),
+        Served::Unknown if group.owner.is_some() => (Mark::Unknown, format!("held by {owner}, not checked")),
         Served::Unknown => (Mark::Unknown, format!("{} cannot say who serves it", status.node)),
     }
 }

@@ -156,7 +156,7 @@ fn sentence(text: &str) -> String {
 }
 
 fn mark(status: &Status) -> Mark {
-    let is_any = |served| status.groups.iter().any(|group| status.serves(group) == served);
+    let is_any = |served| status.groups.iter().any(|group| status.verdict_on(group) == served);
     if is_any(Served::No) {
         Mark::Bad
     } else if is_any(Served::Unknown) {

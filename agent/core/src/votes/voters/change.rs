@@ -9,7 +9,7 @@
 
 use agent_common::{NodeId, NodeSet, VoterChange};
 
-use crate::base::Obstacle;
+use crate::base::ChangeDelay;
 use crate::peers::Peer;
 
 use super::majority::is_majority;
@@ -34,7 +34,7 @@ impl Voters {
         self.known.electorate.change = wanted;
         if round.has_reserved {
             let is_waiting = wanted != VoterChange::None;
-            self.stop_waiting(is_waiting.then_some(Obstacle::Reserved));
+            self.stop_waiting(is_waiting.then_some(ChangeDelay::Reserved));
         } else if let Some(agreed) = told::agreed_change(round.peers, self.known.number) {
             self.known.electorate.change = agreed;
             self.stop_waiting(None);
@@ -69,7 +69,7 @@ impl Voters {
     }
 
     /// What prevents the vote of `node` from changing, apart from time.
-    fn find_obstacle(&self, node: NodeId, peers: &[Peer]) -> Option<Obstacle> {
+    fn find_obstacle(&self, node: NodeId, peers: &[Peer]) -> Option<ChangeDelay> {
         let mut heard = told::who_knows(peers, self.known.number);
         heard.insert(self.me);
         let differing = told::living(peers).filter(|peer| peer.known.settled != self.said());
@@ -80,7 +80,7 @@ impl Voters {
         // The nodes that are heard must be a majority before the change, and also after it.
         let voters_then = self.known.electorate.next();
         let are_enough = self.is_majority(heard) && is_majority(heard, voters_then);
-        Obstacle::of(silent, disagreeing).or_else(|| (!are_enough).then_some(Obstacle::Minority))
+        ChangeDelay::of(silent, disagreeing).or_else(|| (!are_enough).then_some(ChangeDelay::Minority))
     }
 
     /// Completes the change once a majority has agreed to it. That majority can then agree to no other.
@@ -94,7 +94,7 @@ impl Voters {
             let number = self.known.number.saturating_add(1);
             self.put_in_force(number, self.known.electorate.next());
         } else {
-            self.obstacle = Some(Obstacle::Minority);
+            self.obstacle = Some(ChangeDelay::Minority);
         }
     }
 }

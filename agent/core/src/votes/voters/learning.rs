@@ -7,7 +7,7 @@
 
 use agent_common::{Electorate, NodeSet, VoterChange};
 
-use crate::base::{Obstacle, Settled};
+use crate::base::{ChangeDelay, Settled};
 use crate::peers::Peer;
 
 use super::majority::is_half;
@@ -37,7 +37,7 @@ impl Voters {
         } else {
             let mut silent = (voters | voters_then) - informed;
             silent.remove(self.me);
-            self.obstacle = Obstacle::of(silent, NodeSet::EMPTY).or(Some(Obstacle::Minority));
+            self.obstacle = ChangeDelay::of(silent, NodeSet::EMPTY).or(Some(ChangeDelay::Minority));
         }
     }
 
@@ -71,7 +71,7 @@ impl Voters {
                 differing.insert(peer.id());
             }
         }
-        self.obstacle = Obstacle::of(self.listed - heard, self.listed & differing);
+        self.obstacle = ChangeDelay::of(self.listed - heard, self.listed & differing);
         if self.obstacle.is_none() {
             self.put_in_force(1, self.listed);
         }

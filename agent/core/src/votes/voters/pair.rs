@@ -16,7 +16,7 @@ use core::cmp::Ordering;
 
 use agent_common::{Electorate, NodeId, NodeSet, VoterChange};
 
-use crate::base::{Obstacle, Pair, Settled};
+use crate::base::{ChangeDelay, Pair, Settled};
 use crate::peers::Peer;
 
 use super::{Round, Voters, told};
@@ -103,11 +103,11 @@ impl Voters {
     /// Gives the third node its vote, once the other one of the pair has agreed, too.
     pub(super) fn complete_pair(&mut self, round: &Round<'_>) {
         if !round.is_saved {
-            return self.stop_waiting(Some(Obstacle::Unsaved));
+            return self.stop_waiting(Some(ChangeDelay::Unsaved));
         }
         let Some(other) = self.other_of_pair(round.peers) else {
             let others = self.nodes() - NodeSet::from_iter([self.me]);
-            return self.stop_waiting(Obstacle::of(others, NodeSet::EMPTY));
+            return self.stop_waiting(ChangeDelay::of(others, NodeSet::EMPTY));
         };
         let (
             id,
@@ -136,10 +136,10 @@ impl Voters {
                 self.known.electorate.change = said.change;
                 None
             }
-            VoterChange::Agreed(_) => Some(Obstacle::OtherVote),
-            VoterChange::Wanted(node) if node == third => Some(Obstacle::OtherVote),
+            VoterChange::Agreed(_) => Some(ChangeDelay::OtherVote),
+            VoterChange::Wanted(node) if node == third => Some(ChangeDelay::OtherVote),
             VoterChange::Wanted(_) | VoterChange::None => {
-                Obstacle::of(NodeSet::EMPTY, NodeSet::from_iter([other]))
+                ChangeDelay::of(NodeSet::EMPTY, NodeSet::from_iter([other]))
             }
         };
         self.stop_waiting(obstacle);
@@ -170,18 +170,18 @@ impl Voters {
         third: NodeId,
         other: Option<&Peer>,
         round: &Round<'_>,
-    ) -> Option<Obstacle> {
+    ) -> Option<ChangeDelay> {
         if round.has_reserved {
-            return Some(Obstacle::Reserved);
+            return Some(ChangeDelay::Reserved);
         }
         let heard: NodeSet = told::living(round.peers).map(Peer::id).chain([self.me]).collect();
         let needed = self.nodes() | NodeSet::from_iter([third]);
         let differing = told::living(round.peers).filter(|peer| !self.wants_same(peer, third));
         let others = self.listed & differing.map(Peer::id).collect();
-        let in_the_way = Obstacle::of(needed - heard, others);
+        let in_the_way = ChangeDelay::of(needed - heard, others);
         // A node that has lost its memory votes for nobody until the third vote is agreed on.
         let has_memory = other.is_some_and(|other| other.known.settled.number != 0);
-        in_the_way.or_else(|| (has_memory && !round.is_supported).then_some(Obstacle::OtherVote))
+        in_the_way.or_else(|| (has_memory && !round.is_supported).then_some(ChangeDelay::OtherVote))
     }
 
     /// Whether `peer` wants the vote of `third`, as far as it says.

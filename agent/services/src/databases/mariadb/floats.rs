@@ -2,7 +2,7 @@
 //!
 //! These values are newer than the dump, which does no harm: a row that has changed since then is in the primary's log as a whole, which the copy applies next.
 
-use super::flaws::TABLES_LIMIT;
+use super::inspection::TABLES_LIMIT;
 use super::wire::{Row, Session, WireError};
 use super::words::{literal, name};
 

@@ -6,7 +6,7 @@
 //! relay_log  has a MariaDB apply what it had received before a restart
 //! floats     mends what a dump rounds
 //! tell       reports the state of the server; obstacles: what keeps it from its role; pace: how long a takeover would take
-//! flaws      what would lose something, or stop the replica
+//! inspection what would lose something, or stop the replica
 //! neighbour  what the other node's server says
 //! orders     what a server is told; events: its own jobs
 //! facts      what a server says; history: which copy has what, by gtid (MariaDB) or gtid_set (MySQL)
@@ -25,11 +25,11 @@ mod error_code;
 mod events;
 mod facts;
 mod files;
-pub(super) mod flaws;
 mod floats;
 mod gtid;
 mod gtid_set;
 mod history;
+pub(super) mod inspection;
 mod jobs;
 mod login;
 mod neighbour;
@@ -70,7 +70,7 @@ use crate::sequence::{Halted, Outcome};
 use crate::tools::blocking;
 use facts::{Facts, Feeds, Receiving};
 use files::Files;
-use flaws::Examination;
+use inspection::Examination;
 use jobs::{Job, JobKind};
 use login::Login;
 use neighbour::{Answer, Neighbour};

@@ -1,5 +1,6 @@
 //! What keeps a server from its role, what may do harm later, and what people can do about it.
 
+use agent_api::problem::{Details, Problem};
 use agent_core::copies::{Role, Seen, Server};
 use agent_kernel::clock;
 
@@ -12,7 +13,6 @@ use super::{Here, Keeper, PAUSE};
 
 /// The error of a server that has no connection left.
 const TOO_MANY: u16 = 1040;
-const MORE_CONNECTIONS: &str = "raise its `max_connections`, or have its clients use fewer";
 
 impl Keeper {
     /// What prevents the server from taking its role, and what to do. The first question is whose the data are: until that is settled, nothing else counts.
@@ -77,39 +77,24 @@ impl Keeper {
     }
 
     /// What may do harm later.
-    pub(super) fn caveats(&self, here: &Here) -> Vec<String> {
-        let mut caveats = self.examination.flaws();
-        let Some(facts) = &here.facts else { return caveats };
+    pub(super) fn caveats(&self, here: &Here) -> Vec<Problem> {
+        let mut found = self.examination.problems();
+        let Some(facts) = &here.facts else { return found };
         if facts.gets_data() {
-            caveats.extend(self.slowness(here));
-            caveats.extend(here.neighbour.facts().and_then(|primary| other_series(facts, primary)));
+            found.extend(self.pace.slowness().map(|slowness| match slowness {
+                Slowness::Behind => Details::MysqlApplySlow {}.into(),
+                Slowness::Stalled => Problem::from(Details::MysqlApplyStalled {}),
+            }));
+            found.extend(here.neighbour.facts().and_then(|primary| other_series(facts, primary)));
         }
         if here.feeds.connections >= facts.max_connections {
-            caveats.push(format!(
-                "the primary has no connection left, and refuses new clients: {MORE_CONNECTIONS}"
-            ));
+            found.push(Details::MysqlConnectionsExhausted {}.into());
         }
         if here.feeds.others > 0 && here.wishes.is_synchronous() {
-            let replica = words::of(here.place.dialect).replica;
-            caveats.push(format!(
-                "another server confirms commits in the place of the group's replica, which therefore cannot take over: switch off \
-                 `rpl_semi_sync_{replica}_enabled` there"
-            ));
+            let variable = format!("rpl_semi_sync_{}_enabled", words::of(here.place.dialect).replica);
+            found.push(Details::MysqlForeignSemisync { variable }.into());
         }
-        caveats
-    }
-
-    /// Why clients would wait if the replica here took over.
-    fn slowness(&self, here: &Here) -> Option<String> {
-        let node = &here.wishes.node;
-        Some(match self.pace.slowness()? {
-            Slowness::Behind => format!(
-                "{node} applies rows more slowly than clients write them, and a takeover would wait for that: look at its disk and its load"
-            ),
-            Slowness::Stalled => format!(
-                "{node} receives rows and applies none: `SHOW PROCESSLIST` there says what it waits for. A takeover would end all its sessions"
-            ),
-        })
+        found
     }
 }
 
@@ -133,19 +118,19 @@ impl Here {
 
     /// Why this node cannot ask its server, and what to do.
     fn explain(&self, error: &WireError) -> String {
-        let remedy = if error.code() == Some(TOO_MANY) {
-            MORE_CONNECTIONS.to_owned()
-        } else {
-            self.place.how_to_let_in()
-        };
-        format!("its server runs, and does not let xbeat in ({error}): {remedy}")
+        if error.code() == Some(TOO_MANY) {
+            return format!(
+                "its server runs, and does not let xbeat in ({error}). {}",
+                Problem::from(Details::MysqlConnectionsExhausted {}).remedy().trim_end()
+            );
+        }
+        self.place.access_denied(error).to_string()
     }
 }
 
 /// A replica may be newer than its primary for a while, but the old primary could not follow it.
-fn other_series(own: &Facts, primary: &Facts) -> Option<String> {
-    let (here, there) = (&own.version, &primary.version);
-    (!own.is_of_series(there)).then(|| {
-        format!("the replica runs {here} and the primary {there}, so that one may not follow the other after a move: install the same on both")
-    })
+fn other_series(own: &Facts, primary: &Facts) -> Option<Problem> {
+    let details =
+        Details::MysqlVersionsDiffer { replica: own.version.clone(), primary: primary.version.clone() };
+    (!own.is_of_series(&primary.version)).then(|| details.into())
 }

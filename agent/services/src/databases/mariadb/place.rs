@@ -3,6 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use agent_api::problem::{Details, Problem, Statements};
 use agent_config::services::{Dialect, Mariadb};
 
 use super::options::ServerOptions;
@@ -111,11 +112,13 @@ impl Place {
     }
 
     /// What people do so that xbeat gets in at the server's socket.
-    pub(super) fn how_to_let_in(&self) -> String {
+    pub(super) fn access_denied(&self, error: &impl ToString) -> Problem {
         let (user, by_socket) = (&self.owner.name, words::of(self.dialect).by_socket);
-        format!(
-            "as root of the primary, run `CREATE USER IF NOT EXISTS {user}@localhost {by_socket}; GRANT ALL ON *.* TO {user}@localhost WITH GRANT OPTION`"
-        )
+        let statements = vec![
+            format!("CREATE USER IF NOT EXISTS {user}@localhost {by_socket}"),
+            format!("GRANT ALL ON *.* TO {user}@localhost WITH GRANT OPTION"),
+        ];
+        Details::MysqlAccessDenied { error: error.to_string(), statements: Statements(statements) }.into()
     }
 
     /// What people type to have the data replaced by a copy.

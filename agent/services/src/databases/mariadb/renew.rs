@@ -27,7 +27,7 @@ use super::place::Place;
 use super::settings::{BINARY_LOG, Settings};
 use super::wire::Session;
 use super::words::literal;
-use super::{flaws, floats};
+use super::{floats, inspection};
 use crate::databases::driver::SOON;
 use crate::databases::kept::Kept;
 use crate::kinds::systemd::Systemd;
@@ -273,14 +273,14 @@ impl Server {
             ));
         }
         if self.place.dialect == Dialect::Mysql
-            && !flaws::tables(&mut session, flaws::NOT_INNODB).await?.is_empty()
+            && !inspection::tables(&mut session, inspection::NOT_INNODB).await?.is_empty()
         {
             return Err("no copy is made, since tables that are not in InnoDB would be empty in it: `xbeat check` on the primary names them".to_owned());
         }
         if self.place.dialect == Dialect::Mariadb && !session.rows("XA RECOVER").await?.is_empty() {
             return Err("the copy waits, since it would lack the prepared transactions that `XA RECOVER` on the primary lists".to_owned());
         }
-        let size = session.rows_within(flaws::TABLES_LIMIT, SIZE).await?;
+        let size = session.rows_within(inspection::TABLES_LIMIT, SIZE).await?;
         Ok(size.first().and_then(|row| row.number("bytes")).unwrap_or_default())
     }
 

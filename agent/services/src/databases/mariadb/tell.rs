@@ -29,7 +29,7 @@ impl Keeper {
         }
         // Nothing delays a takeover.
         if seen.is_known && self.promoting.is_none() {
-            self.examination.renew(&here.database, &here.wishes.node, (self.process, facts.only_reads));
+            self.examination.renew(&here.database, (self.process, facts.only_reads));
         }
     }
 

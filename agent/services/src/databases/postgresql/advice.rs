@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use agent_api::problem::{Details, Problem, Shell};
 use agent_core::Instant;
 use agent_kernel::clock;
 
@@ -33,7 +34,7 @@ pub(super) struct Advice {
     loaded_at: String,
     /// Whether commits wait for replicas, unless a session wants something else.
     pub(super) lets_wait: bool,
-    pub(super) caveats: Vec<String>,
+    pub(super) caveats: Vec<Problem>,
 }
 
 impl Keeper {
@@ -66,39 +67,33 @@ impl Advice {
         if is_synchronous && !lets_wait {
             let mend =
                 ["ALTER SYSTEM SET synchronous_commit = on", "SELECT pg_reload_conf()"].map(str::to_owned);
-            caveats.push(format!(
-                "`synchronous = true` has no effect, since PostgreSQL's own synchronous_commit is {level}: a takeover may lose rows. Run `{}`",
-                contact.psql(&mend)
-            ));
-        } else if is_synchronous && row.is("some") {
             caveats.push(
-                "some databases or roles have synchronous_commit = off or local, so a takeover may lose their newest rows: `\\drds` in psql names them"
-                    .to_owned(),
+                Details::PostgresqlCommitsAsync {
+                    level: level.to_owned(),
+                    alter: Shell(contact.psql(&mend)),
+                }
+                .into(),
             );
+        } else if is_synchronous && row.is("some") {
+            caveats.push(Details::PostgresqlSomeCommitsAsync {}.into());
         }
         if row.is("readonly") {
-            caveats.push(
-                "somebody has made the server read-only, by default_transaction_read_only = on".to_owned(),
-            );
+            caveats.push(Details::PostgresqlReadOnly {}.into());
         }
         // Earlier versions do not know this column.
         if let Ok(rows) = session.rows(MIXED_UP).await {
             caveats.extend(rows.iter().filter_map(|row| Some(mixed_up(row.text("name")?, &contact))));
         }
-        caveats.extend(missing(session, server, place, &here.wishes.node).await?);
+        caveats.extend(missing(session, server, place).await?);
         Ok(Self { lets_wait, caveats, ..Self::default() })
     }
 }
 
 /// An upgrade of the operating system may bring other rules for sorting texts, and then an index does not find what it has.
-fn mixed_up(database: &str, contact: &Contact) -> String {
+fn mixed_up(database: &str, contact: &Contact) -> Problem {
     let refresh = format!("ALTER DATABASE \"{database}\" REFRESH COLLATION VERSION");
-    format!(
-        "the operating system sorts texts in another way than when the indexes of database {database} were made, so they may miss rows: run \
-         `{}`, then `{}`",
-        contact.reindex(database),
-        contact.psql(&[refresh])
-    )
+    let (reindex, refresh) = (Shell(contact.reindex(database)), Shell(contact.psql(&[refresh])));
+    Details::PostgresqlCollationChanged { database: database.to_owned(), reindex, refresh }.into()
 }
 
 /// Extensions whose files are not installed on this node. Queries that need them fail once it serves.
@@ -106,19 +101,36 @@ async fn missing(
     session: &Session,
     server: &Postmaster,
     place: &Place,
-    node: &str,
-) -> Result<Vec<String>, SessionError> {
+) -> Result<Vec<Problem>, SessionError> {
     let mut found = Vec::new();
     for database in session.rows(DATABASES).await?.iter().take(DATABASES_MAX) {
         let Some(database) = database.text("name") else { continue };
         // Somebody may remove it just now.
         let Ok(inside) = Session::open_in(database, server, &place.owner).await else { continue };
         for row in inside.rows(MISSING).await? {
-            let extension = row.text("name").unwrap_or_default();
-            found.push(format!(
-                "{node} lacks the files of extension {extension}, which database {database} uses: install its package there, as on the other nodes"
-            ));
+            let extension = row.text("name").unwrap_or_default().to_owned();
+            found.push(
+                Details::PostgresqlExtensionMissing { extension, database: database.to_owned() }.into(),
+            );
         }
     }
     Ok(found)
+}
+
+#[cfg(test)]
+mod tests {
+    use agent_api::problem::Code;
+
+    use super::{Contact, mixed_up};
+
+    #[test]
+    fn a_changed_collation_names_both_commands() {
+        let problem = mixed_up("my shop", &Contact { user: "pg".to_owned(), port: 5432, unit: None });
+        assert_eq!(problem.code(), Code::PostgresqlCollationChanged);
+        assert_eq!(
+            problem.remedy().commands()[0].line,
+            "runuser -u pg -- reindexdb --concurrently -d 'my shop'"
+        );
+        assert!(problem.remedy().commands()[1].line.contains("REFRESH COLLATION VERSION"));
+    }
 }

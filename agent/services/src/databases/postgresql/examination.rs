@@ -3,6 +3,7 @@
 use std::io;
 use std::path::PathBuf;
 
+use agent_api::problem::Problem;
 use agent_config::services::Postgresql;
 use agent_kernel::cgroup::Cgroup;
 use tokio::runtime::Builder;
@@ -13,7 +14,7 @@ use super::files::{self, Files, Postmaster};
 use super::place::{DEFAULT_PORT, Place};
 use super::programs::Programs;
 use super::proof::{self, Demand, Proof};
-use super::readiness::{Contact, Lack, Readiness};
+use super::readiness::{Contact, Readiness};
 use super::session::{Session, SessionError};
 use super::settings::Settings;
 use super::source::Source;
@@ -34,7 +35,7 @@ pub struct Examination {
     /// The other nodes.
     pub others: Vec<(String, Other)>,
     /// Why a stranger could get the password from this node, for each node whose server lacks something.
-    pub unproven: Vec<Lack>,
+    pub unproven: Vec<Problem>,
 }
 
 /// The server of another node, as the role of xbeat finds it from here.
@@ -98,7 +99,7 @@ async fn ask_others(
     me: &str,
     place: &Place,
     files: &Files,
-) -> (Vec<(String, Other)>, Vec<Lack>) {
+) -> (Vec<(String, Other)>, Vec<Problem>) {
     let programs = Programs::new(place, &Cgroup::NONE);
     let own = programs.version().await;
     let is_other = |version: u32| own.as_ref().is_ok_and(|own| *own != version);

@@ -3,10 +3,11 @@
 //!
 //! A server that has given this proof once must always give it from then on. So it is asked for the proof while all is well.
 
+use agent_api::problem::{Details, Problem, Shell};
 use agent_config::services::{ChannelBinding, Postgresql};
 
 use super::place::Place;
-use super::readiness::{Contact, Lack};
+use super::readiness::Contact;
 
 /// The option of a connection that demands the proof.
 pub(super) const DEMAND: &str = "channel_binding=require";
@@ -65,34 +66,35 @@ impl Proof {
 }
 
 /// What the server of `node` lacks for a proof. `None` if it needs none.
-pub(super) fn lack(reason: Reason, node: &str, settings: &Postgresql, place: &Place) -> Option<Lack> {
+pub(super) fn lack(reason: Reason, node: &str, settings: &Postgresql, place: &Place) -> Option<Problem> {
     let (role, contact) = (&settings.role, Contact::new(place));
     let (why, remedy) = match reason {
         Reason::NoPassword => return None,
         Reason::NoTls => ("has no TLS", contact.tls(&settings.directory, node)),
         Reason::OldPassword => (
-            "does not check it by scram-sha-256",
+            "does not use scram-sha-256",
             contact.psql(&[
                 "SET password_encryption = 'scram-sha-256'".to_owned(),
                 format!("\\password {role}"),
             ]),
         ),
     };
-    Some(Lack {
-        what: format!(
-            "if a stranger takes the address of {node}, this node tells it the password of the role {role}, since the server there {why}"
-        ),
-        remedy: format!(
-            "run `{remedy}` on {node}, or write `channel_binding = \"disable\"` beside `directory`"
-        ),
-    })
+    Some(
+        Details::PostgresqlNoChannelBinding {
+            primary: node.to_owned(),
+            role: role.clone(),
+            reason: why.to_owned(),
+            fix: Shell(remedy),
+        }
+        .into(),
+    )
 }
 
 /// What to do about a server that does not give the proof any more. `None` if the error has another reason.
 pub(super) fn withdrawn(error: &str, node: &str, settings: &Postgresql, place: &Place) -> Option<String> {
     let Proof::Missing(reason) = Proof::of::<()>(&Err(error.to_owned())) else { return None };
     let remedy = match lack(reason, node, settings, place) {
-        Some(Lack { remedy, .. }) => remedy,
+        Some(problem) => problem.remedy().into(),
         None => format!(
             "have pg_hba.conf on {node} ask for a password, or write `channel_binding = \"disable\"` beside `directory`"
         ),

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use agent_api::problem::Problem;
 use agent_core::Instant;
 use agent_kernel::clock;
 
 use super::proof::{Demand, Proof, lack};
-use super::readiness::Lack;
 use super::source::Source;
 use super::{Here, Keeper};
 
@@ -18,7 +18,7 @@ const AGAIN: Duration = Duration::from_secs(60);
 pub(super) struct Unproven {
     node: String,
     asked_at: Instant,
-    lack: Option<Lack>,
+    lack: Option<Problem>,
 }
 
 impl Keeper {
@@ -59,13 +59,12 @@ impl Keeper {
     }
 
     /// What people should know although nothing fails now.
-    pub(super) fn caveats(&self, here: &Here) -> Vec<String> {
+    pub(super) fn caveats(&self, here: &Here) -> Vec<Problem> {
         let of_way = self
             .unproven
             .as_ref()
             .filter(|it| here.wishes.primary() == Some(&it.node) && here.settings.channel_binding.is_none());
-        let lack =
-            of_way.and_then(|it| it.lack.as_ref()).map(|Lack { what, remedy }| format!("{what}: {remedy}"));
+        let lack = of_way.and_then(|it| it.lack.clone());
         let of_server = self.advice.iter().flat_map(|advice| &advice.caveats).cloned();
         lack.into_iter().chain(of_server).collect()
     }

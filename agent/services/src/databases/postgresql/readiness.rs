@@ -6,6 +6,7 @@ use std::path::Path;
 use super::look::literal;
 use super::place::{DEFAULT_PORT, Place};
 use super::session::{Session, SessionError};
+use agent_api::problem::{Details, Problem, Shell};
 use agent_config::shell::shell_word;
 
 use crate::databases::shell::word;
@@ -50,13 +51,6 @@ pub struct Contact {
     pub unit: Option<String>,
 }
 
-/// Something that is missing on a server, and what to do.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Lack {
-    pub what: String,
-    pub remedy: String,
-}
-
 impl Readiness {
     pub(super) async fn ask(session: &Session, role: &str) -> Result<Self, SessionError> {
         let may_run =
@@ -89,32 +83,30 @@ impl Readiness {
     /// What prevents other nodes from following, and what to do.
     pub(super) fn obstacle(&self, role: &str, contact: &Contact) -> Option<String> {
         let of_settings = || self.lacking_settings(contact).filter(|_| self.keeps_others_out());
-        let Lack { what, remedy } = self.lacking_role(role, contact).or_else(of_settings)?;
-        Some(format!("{what}: {remedy}"))
+        self.lacking_role(role, contact).or_else(of_settings).as_ref().map(Problem::to_string)
     }
 
-    pub fn lacking_role(&self, role: &str, contact: &Contact) -> Option<Lack> {
-        let (what, verb) = match self.role {
+    pub fn lacking_role(&self, name: &str, contact: &Contact) -> Option<Problem> {
+        let role = name.to_owned();
+        let details = match self.role {
             RoleState::Fits => return None,
-            RoleState::Missing => {
-                (format!("the server has no role {role}, by which other nodes read its data"), "CREATE")
-            }
-            RoleState::Poor => (format!("the role {role} lacks rights to read the data"), "ALTER"),
+            RoleState::Poor => Details::PostgresqlRoleUnprivileged {
+                role,
+                grant: Shell(contact.psql(&role_statements("ALTER", name))),
+            },
+            RoleState::Missing => Details::PostgresqlRoleMissing {
+                role,
+                create: Shell(contact.psql(&role_statements("CREATE", name))),
+                password: Shell(contact.psql(&[format!("\\password {name}")])),
+                passfile: contact.passwords(),
+                user: contact.user.clone(),
+            },
         };
-        let mut remedy = format!("run `{}`", contact.psql(&role_statements(verb, role)));
-        if self.role == RoleState::Missing {
-            remedy += &format!(
-                ", and `{}` for its password. On every node, {} needs the line `*:*:*:{role}:PASSWORD`, the owner {} and the mode 0600",
-                contact.psql(&[format!("\\password {role}")]),
-                contact.passwords(),
-                contact.user
-            );
-        }
-        Some(Lack { what, remedy })
+        Some(details.into())
     }
 
     /// Settings that take effect only after a restart of the server. xbeat does not restart it for them.
-    pub fn lacking_settings(&self, contact: &Contact) -> Option<Lack> {
+    pub fn lacking_settings(&self, contact: &Contact) -> Option<Problem> {
         let wanted = [
             (self.is_local(), "listen_addresses = '*'"),
             (self.wal_level == "minimal", "wal_level = replica"),
@@ -126,19 +118,20 @@ impl Readiness {
         if wanted.is_empty() {
             return None;
         }
-        let what = if self.keeps_others_out() {
-            format!("other nodes cannot follow the server without {}", wanted.join(", "))
-        } else {
-            "without `wal_log_hints` the data are copied anew after each takeover, which takes long"
-                .to_owned()
-        };
         let statements: Vec<String> =
             wanted.iter().map(|setting| format!("ALTER SYSTEM SET {setting}")).collect();
-        let restart = contact.unit.as_ref().map_or_else(
-            || "restart the server".to_owned(),
-            |unit| format!("restart the server: `systemctl restart {}`", unit.trim_end_matches(".service")),
-        );
-        Some(Lack { what, remedy: format!("run `{}`, then {restart}", contact.psql(&statements)) })
+        let alter = Shell(contact.psql(&statements));
+        let unit = contact.unit.as_ref().map(|unit| unit.trim_end_matches(".service").to_owned());
+        let details = if self.keeps_others_out() {
+            Details::PostgresqlNotReplicable {
+                settings: wanted.into_iter().map(str::to_owned).collect(),
+                alter,
+                unit,
+            }
+        } else {
+            Details::PostgresqlCannotRewind { alter, unit }
+        };
+        Some(details.into())
     }
 
     fn keeps_others_out(&self) -> bool {
@@ -200,6 +193,8 @@ pub(super) fn role_statements(verb: &str, role: &str) -> [String; 2] {
 
 #[cfg(test)]
 mod tests {
+    use agent_api::problem::Code;
+
     use super::*;
 
     fn contact() -> Contact {
@@ -221,27 +216,41 @@ mod tests {
             assert_eq!(fine.obstacle("xbeat", &contact()), None);
         }
         assert_eq!(ready.lacking_settings(&contact()), None);
-        let hints = lacks_hints.lacking_settings(&contact()).map(|it| it.what).unwrap_or_default();
-        assert!(hints.contains("copied anew after each takeover"), "{hints}");
-        for (readiness, expected) in [
+        assert_eq!(
+            lacks_hints.lacking_settings(&contact()).map(|problem| problem.code()),
+            Some(Code::PostgresqlCannotRewind)
+        );
+        for (readiness, code, expected) in [
             (
                 Readiness { role: RoleState::Missing, ..ready.clone() },
-                "no role xbeat, by which other nodes read its data: run `runuser -u pg -- psql -d postgres -c \"CREATE ROLE \\\"xbeat\\\" LOGIN",
+                Code::PostgresqlRoleMissing,
+                "Run `runuser -u pg -- psql -d postgres -c \"CREATE ROLE \\\"xbeat\\\" LOGIN",
             ),
             (
                 Readiness { role: RoleState::Poor, ..ready.clone() },
+                Code::PostgresqlRoleUnprivileged,
                 "ALTER ROLE \\\"xbeat\\\" LOGIN REPLICATION",
             ),
             (
                 Readiness { listen_addresses: "localhost, ::1".to_owned(), ..lacks_hints },
-                "without listen_addresses = '*', wal_log_hints = on: run `",
+                Code::PostgresqlNotReplicable,
+                "without listen_addresses = '*' and wal_log_hints = on. Run `",
             ),
             (
                 Readiness { wal_level: "minimal".to_owned(), ..ready.clone() },
+                Code::PostgresqlNotReplicable,
                 "-c \"ALTER SYSTEM SET wal_level = replica\"`, then restart the server: `systemctl restart pg`",
             ),
-            (Readiness { max_wal_senders: 2, ..ready }, "ALTER SYSTEM SET max_wal_senders = 10"),
+            (
+                Readiness { max_wal_senders: 2, ..ready },
+                Code::PostgresqlNotReplicable,
+                "ALTER SYSTEM SET max_wal_senders = 10",
+            ),
         ] {
+            let problem = readiness
+                .lacking_role("xbeat", &contact())
+                .or_else(|| readiness.lacking_settings(&contact()));
+            assert_eq!(problem.map(|problem| problem.code()), Some(code));
             let obstacle = readiness.obstacle("xbeat", &contact()).unwrap_or_default();
             assert!(obstacle.contains(expected), "{obstacle}");
         }

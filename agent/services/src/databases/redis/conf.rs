@@ -4,6 +4,7 @@ use std::io;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
+use agent_api::problem::{Details, Problem};
 use agent_config::services::Redis;
 
 use super::tls::{self, Tls};
@@ -194,7 +195,20 @@ impl Conf {
     }
 
     /// Why other nodes or clients cannot connect, and what to write. `address`: that of this node.
-    pub fn obstacle(&self, address: &str) -> Option<(String, String)> {
+    pub fn problem(&self, database: &Redis, address: &str) -> Option<Problem> {
+        let (issue, fix) = self.issue(address)?;
+        Some(
+            Details::RedisMisconfigured {
+                file: database.config.display().to_string(),
+                issue,
+                fix,
+                unit: database.unit.clone(),
+            }
+            .into(),
+        )
+    }
+
+    fn issue(&self, address: &str) -> Option<(String, String)> {
         let everywhere =
             || format!("write `bind * -::*` instead of the `bind` in {}", self.bound_in.display());
         if let Some(unfit) = self.unfit {
@@ -345,7 +359,7 @@ mod tests {
 
     #[test]
     fn what_keeps_other_nodes_out_is_said() {
-        let obstacle = |text| read(text).obstacle("10.0.0.1").map(|(what, _)| what).unwrap_or_default();
+        let obstacle = |text| read(text).issue("10.0.0.1").map(|(what, _)| what).unwrap_or_default();
         assert!(obstacle("bind 127.0.0.1 -::1").contains("does not listen at 10.0.0.1"));
         assert!(obstacle("bind 127.0.0.1 10.0.0.1").contains("not at that of the group"));
         assert!(obstacle("bind * -::*").contains("no password"));

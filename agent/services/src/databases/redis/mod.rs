@@ -23,6 +23,7 @@ use std::io;
 use std::rc::Rc;
 use std::time::Duration;
 
+use agent_api::problem::Problem;
 use agent_config::services::{Redis, ServiceKind};
 use agent_core::Instant;
 use agent_core::copies::{self, Connection, Data, Following, Role, Seen, Source, Standing, Step, Successors};
@@ -360,14 +361,9 @@ impl Here {
     }
 
     /// Why clients or other nodes cannot connect.
-    fn caveat(&self) -> Option<String> {
+    fn caveat(&self) -> Option<Problem> {
         let address = self.settings.addresses.get(&self.wishes.node)?;
-        let (what, remedy) = self.conf.obstacle(address)?;
-        Some(format!(
-            "{}: {what}: {remedy}; then restart {}",
-            self.settings.config.display(),
-            self.settings.unit
-        ))
+        self.conf.problem(&self.settings, address)
     }
 
     fn info(&self) -> Option<&Info> {

@@ -11,8 +11,8 @@ use roxmltree::{Document, Node, ParsingOptions};
 
 use super::pacemaker;
 use crate::tools::blocking;
-use crate::tools::obstacle::Obstacle;
 use crate::tools::program::{self, ANSWER_LIMIT};
+use agent_api::problem::{Details, Problem};
 
 /// Programs of Pacemaker that agents call, and the function of resource-agents that calls one. Here, nothing answers such calls.
 const PACEMAKER: [&str; 8] = [
@@ -144,7 +144,7 @@ impl Metadata {
     }
 
     /// Why the agent cannot be used here, or must not be promoted: it waits for something that only Pacemaker does.
-    pub fn caveat(&self, agent: &OcfAgent) -> Option<Obstacle> {
+    pub fn caveat(&self, agent: &OcfAgent) -> Option<Problem> {
         if let Some(need) = pacemaker::need(agent) {
             return Some(need);
         }
@@ -163,13 +163,15 @@ impl Metadata {
                 "leave out `promotable` and put its data on a replicated disk; `man xbeat-services` has other ways"
             }
         };
-        Some(Obstacle {
-            what: format!(
-                "ocf:{provider}:{name} waits for what only Pacemaker does ({}), so a planned move may lose data",
-                needs.join(", ")
-            ),
-            remedy: remedy.to_owned(),
-        })
+        let needs = needs.into_iter().map(str::to_owned).collect();
+        Some(
+            Details::AgentPromotionUnsafe {
+                agent: format!("ocf:{provider}:{name}"),
+                needs,
+                alternative: remedy.to_owned(),
+            }
+            .into(),
+        )
     }
 
     /// The least times that the agent advises. Its promotion counts as part of the start, its demotion as part of the stop.

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use agent_api::problem::Code;
+
 use super::*;
 
 /// The metadata of `ocf:heartbeat:IPaddr2` in resource-agents 4.12, shortened. `nic` is as in `AoEtarget`.
@@ -112,7 +114,10 @@ fn an_agent_that_waits_for_pacemaker_is_named_where_it_is_promoted() {
     };
     let pgsql = Metadata { calls: calls(script), ..parse(DRBD).unwrap() };
     let caveat = pgsql.caveat(&agent(true)).unwrap();
-    assert!(caveat.what.contains("(notify, crm_master, ocf_promotion_score)"), "{caveat}");
+    assert_eq!(caveat.code(), Code::AgentPromotionUnsafe);
+    assert!(caveat.message().contains("(notify, crm_master and ocf_promotion_score)"), "{caveat}");
+    let galera = OcfAgent { provider: "heartbeat".to_owned(), agent: "galera".to_owned(), ..agent(false) };
+    assert_eq!(pgsql.caveat(&galera).unwrap().code(), Code::AgentNeedsPacemaker);
     assert_eq!(pgsql.caveat(&agent(false)), None);
     assert_eq!(parse(IPADDR2).unwrap().caveat(&agent(true)), None);
 }

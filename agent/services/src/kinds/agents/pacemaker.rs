@@ -2,7 +2,7 @@
 
 use agent_config::services::OcfAgent;
 
-use crate::tools::obstacle::Obstacle;
+use agent_api::problem::{Details, Problem};
 
 /// Agents, why they do not work here, and what to do instead.
 const TABLE: [(&[&str], &str, &str); 6] = [
@@ -54,14 +54,15 @@ const TABLE: [(&[&str], &str, &str); 6] = [
 ];
 
 /// Why an agent cannot do its work here.
-pub fn need(agent: &OcfAgent) -> Option<Obstacle> {
+pub fn need(agent: &OcfAgent) -> Option<Problem> {
     let OcfAgent { provider, agent: name, .. } = agent;
     // Agents of other providers may have the same names.
     if !matches!(provider.as_str(), "heartbeat" | "pacemaker") {
         return None;
     }
     let (_, why, remedy) = TABLE.iter().find(|(agents, ..)| agents.contains(&name.as_str()))?;
-    Some(Obstacle { what: format!("ocf:{provider}:{name} {why}"), remedy: (*remedy).to_owned() })
+    let (reason, alternative) = ((*why).to_owned(), (*remedy).to_owned());
+    Some(Details::AgentNeedsPacemaker { agent: format!("ocf:{provider}:{name}"), reason, alternative }.into())
 }
 
 #[cfg(test)]
@@ -80,7 +81,7 @@ mod tests {
         };
         assert!(
             needs("heartbeat", "galera")
-                .is_some_and(|it| it.what.contains("asks Pacemaker which node leads"))
+                .is_some_and(|it| it.message().contains("asks Pacemaker which node leads"))
         );
         assert_eq!((needs("acme", "galera"), needs("heartbeat", "apache")), (None, None));
     }

@@ -16,6 +16,7 @@ use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use agent_api::problem::{Details, Problem};
 use agent_config::services::Filesystem;
 use agent_kernel::cgroup::Cgroup;
 use nix::sys::signal::Signal;
@@ -90,9 +91,9 @@ impl Mounting<'_> {
     }
 
     /// Why the file system could not be mounted here.
-    pub(crate) async fn obstacle(&self) -> Option<String> {
+    pub(crate) async fn obstacle(&self) -> Option<Problem> {
         let is_absent = self.device().await.is_ok_and(|device| device == Device::Absent);
-        is_absent.then(|| format!("this machine does not see the disk {}", self.settings.device))
+        is_absent.then(|| Details::DiskMissing { device: self.settings.device.to_string() }.into())
     }
 
     async fn find(&self) -> io::Result<Found> {

@@ -19,7 +19,6 @@ use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 
-use agent_config::shell::shell_word;
 use agent_kernel::cgroup::Cgroup;
 use futures_util::future::join;
 use tokio::sync::Mutex;
@@ -30,8 +29,8 @@ use zbus::fdo;
 use crate::sequence::start_limit::StartLimit;
 use crate::sequence::{Halt, Outcome};
 use crate::tools::blocking;
-use crate::tools::obstacle::Obstacle;
 use crate::tools::program::ANSWER_LIMIT;
+use agent_api::problem::{Details, Problem};
 
 use guard::DropIns;
 use units::{UnitState, Units};
@@ -134,22 +133,19 @@ impl Systemd {
     }
 
     /// Why systemd could not start a unit, and what to do. `is_first`: whether no other service starts before it.
-    pub(crate) async fn obstacle(&self, unit: &str, is_first: bool) -> Option<String> {
+    pub(crate) async fn obstacle(&self, unit: &str, is_first: bool) -> Option<Problem> {
         if !is_here() {
             return None;
         }
         let state = self.ask(async |units| units.load_state(unit).await).await.ok()?;
-        match state.as_str() {
-            "not-found" => {
-                Some(format!("this machine has no unit {unit}: install the package that it belongs to"))
-            }
-            "masked" => Some(format!("{unit} is masked: run `systemctl unmask {}`", shell_word(unit))),
-            _ => self.flaw(unit, is_first).await.map(|flaw| flaw.to_string()),
+        match unloadable(unit, &state) {
+            Some(problem) => Some(problem),
+            None => self.precheck(unit, is_first).await,
         }
     }
 
-    async fn flaw(&self, unit: &str, is_first: bool) -> Option<Obstacle> {
-        self.ask(async |units| units.flaw(unit, is_first).await).await.ok().flatten()
+    async fn precheck(&self, unit: &str, is_first: bool) -> Option<Problem> {
+        self.ask(async |units| units.precheck(unit, is_first).await).await.ok().flatten()
     }
 
     pub(crate) async fn start(&self, unit: &str) -> Outcome {
@@ -336,14 +332,24 @@ impl Systemd {
     }
 }
 
+/// Returns why systemd can never start a unit with this `LoadState`.
+pub fn unloadable(unit: &str, load_state: &str) -> Option<Problem> {
+    let unit = unit.to_owned();
+    match load_state {
+        "not-found" => Some(Details::UnitMissing { unit }.into()),
+        "masked" => Some(Details::UnitMasked { unit }.into()),
+        _ => None,
+    }
+}
+
 /// Why a unit that systemd knows could not be kept running here, for `xbeat check`. `is_first`: whether no other service starts before it.
-pub fn flaw(unit: &str, is_first: bool) -> Option<Obstacle> {
+pub fn precheck(unit: &str, is_first: bool) -> Option<Problem> {
     if !is_here() {
         return None;
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?;
     let systemd = Systemd::default();
-    let look = async { tokio::time::timeout(ANSWER_LIMIT, systemd.flaw(unit, is_first)).await };
+    let look = async { tokio::time::timeout(ANSWER_LIMIT, systemd.precheck(unit, is_first)).await };
     LocalSet::new().block_on(&runtime, look).ok().flatten()
 }
 

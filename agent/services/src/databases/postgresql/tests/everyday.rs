@@ -1,5 +1,6 @@
 //! What people and their programs do to servers that work: they read, archive, restore, and set too little.
 
+use agent_api::problem::{Code, Problem};
 use std::process::Child;
 
 use super::*;
@@ -235,10 +236,15 @@ async fn nobody_is_told_that_commits_wait_when_a_setting_of_the_server_says_no()
         alpha.run("ALTER SYSTEM SET synchronous_commit = off").await;
         alpha.run("SELECT pg_reload_conf()").await;
         let status = alpha.until(|status| waits_for(status) == Some(Commits::Local)).await;
-        assert!(
-            status.caveats[0].contains("synchronous_commit is off: a takeover may lose rows"),
-            "{status:?}"
-        );
+        assert_eq!(status.caveats[0].code(), Code::PostgresqlCommitsAsync, "{status:?}");
+        alpha.run("ALTER SYSTEM RESET synchronous_commit").await;
+        alpha.run("ALTER ROLE CURRENT_USER IN DATABASE template1 SET synchronous_commit = local").await;
+        alpha.run("UPDATE pg_extension SET extname = 'gone'").await;
+        alpha.run("ALTER SYSTEM SET default_transaction_read_only = on").await;
+        alpha.run("SELECT pg_reload_conf()").await;
+        let expected =
+            [Code::PostgresqlSomeCommitsAsync, Code::PostgresqlReadOnly, Code::PostgresqlExtensionMissing];
+        alpha.until(|status| status.caveats.iter().map(Problem::code).eq(expected)).await;
     };
     LocalSet::new().run_until(tokio::time::timeout(PATIENCE, work)).await.unwrap();
 }

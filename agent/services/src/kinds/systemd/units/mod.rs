@@ -1,6 +1,6 @@
 //! What systemd says about its units. This module follows systemd's signals, so that it need not ask when a unit dies.
 
-mod obstacle;
+mod diagnosis;
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,7 +16,7 @@ use tokio::task::{AbortHandle, spawn_local};
 use zbus::proxy::CacheProperties;
 use zbus::{Connection, MessageStream, OwnedObjectPath, OwnedVariant, fdo};
 
-use obstacle::{Condition, Step};
+use diagnosis::{Condition, Step};
 
 const SIGNALS: &str = "type='signal',path_namespace='/org/freedesktop/systemd1'";
 const SYSTEMD: &str = "org.freedesktop.systemd1";

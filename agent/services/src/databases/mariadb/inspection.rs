@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
+use agent_api::problem::{Details, Problem, Statements};
 use agent_config::services::{Dialect, Mariadb};
 use agent_core::Instant;
 use agent_kernel::clock;
@@ -20,7 +21,7 @@ use crate::tools::blocking;
 
 /// How often a server is examined, and how often while somebody may be mending what was found.
 const EVERY: Duration = Duration::from_secs(600);
-const WHILE_FLAWED: Duration = Duration::from_secs(30);
+const WHILE_FAULTY: Duration = Duration::from_secs(30);
 /// A server with many tables takes long to list them.
 pub(super) const TABLES_LIMIT: Duration = Duration::from_secs(60);
 /// How many tables or users are named at once.
@@ -59,73 +60,63 @@ const FILTERS: [&str; 11] = [
     "replica-skip-errors",
 ];
 
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Flaw {
-    pub what: String,
-    pub remedy: String,
-}
-
-fn flaw(what: impl Into<String>, remedy: impl Into<String>) -> Flaw {
-    Flaw { what: what.into(), remedy: remedy.into() }
-}
-
-/// Looks at the server of this machine, for `xbeat check`. `me`: the name of this node.
-pub fn examine(database: &Mariadb, me: &str) -> Result<Vec<Flaw>, String> {
+/// Looks at the server of this machine, for `xbeat check`.
+pub fn examine(database: &Mariadb) -> Result<Vec<Problem>, String> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    LocalSet::new().block_on(&runtime.map_err(|error| error.to_string())?, look(database, me))
+    LocalSet::new().block_on(&runtime.map_err(|error| error.to_string())?, look(database))
 }
 
-/// Looks for flaws now and then. The server may take long to answer, so nobody waits for it.
+/// Looks for problems now and then. The server may take long to answer, so nobody waits for it.
 #[derive(Debug, Default)]
 pub(super) struct Examination {
-    found: Rc<RefCell<Vec<Flaw>>>,
+    found: Rc<RefCell<Vec<Problem>>>,
     /// When the last one began, and the server's process then, with whether it only read.
     last: Option<(Instant, (Option<Pid>, bool))>,
 }
 
 impl Examination {
-    pub(super) fn flaws(&self) -> Vec<String> {
-        self.found.borrow().iter().map(|Flaw { what, remedy }| format!("{what}: {remedy}")).collect()
+    pub(super) fn problems(&self) -> Vec<Problem> {
+        self.found.borrow().clone()
     }
 
     /// Begins another one if that is due, or if the `server` has changed.
-    pub(super) fn renew(&mut self, database: &Mariadb, me: &str, server: (Option<Pid>, bool)) {
-        let (now, pause) = (clock::now(), if self.found.borrow().is_empty() { EVERY } else { WHILE_FLAWED });
+    pub(super) fn renew(&mut self, database: &Mariadb, server: (Option<Pid>, bool)) {
+        let (now, pause) = (clock::now(), if self.found.borrow().is_empty() { EVERY } else { WHILE_FAULTY });
         if self.last.is_some_and(|(at, examined)| examined == server && now < at.after(pause)) {
             return;
         }
         self.last = Some((now, server));
-        let (database, me, found) = (database.clone(), me.to_owned(), Rc::clone(&self.found));
+        let (database, found) = (database.clone(), Rc::clone(&self.found));
         spawn_local(async move {
             // A server that has just changed its role has other work.
             tokio::time::sleep(Duration::from_secs(1)).await;
             // If it fails, it is repeated the next time.
-            if let Ok(flaws) = look(&database, &me).await {
-                found.replace(flaws);
+            if let Ok(problems) = look(&database).await {
+                found.replace(problems);
             }
         });
     }
 }
 
 /// Of a server that does not run, only what its files say.
-async fn look(database: &Mariadb, me: &str) -> Result<Vec<Flaw>, String> {
+async fn look(database: &Mariadb) -> Result<Vec<Problem>, String> {
     let place = Place::find(database).await?;
-    let mut flaws = of_options(&place);
-    flaws.extend(of_address(&place, database.addresses.get(me)));
-    flaws.extend(of_login(&place).await);
+    let mut problems = of_options(&place);
+    problems.extend(of_address(&place));
+    problems.extend(of_login(&place).await);
     let version = place.version().await?;
-    flaws.extend(of_version(place.dialect, &version));
+    problems.extend(of_version(place.dialect, &version));
     match login::open(&place).await {
         Ok((_, mut session)) => {
-            flaws.extend(of_server(&mut session, &place).await?);
+            problems.extend(of_server(&mut session, &place).await?);
             session.close().await;
         }
         Err(error) if error.is_refusal() && is_unknown(&place).await => {
-            flaws.push(flaw(format!("the server does not let xbeat in ({error})"), place.how_to_let_in()));
+            problems.push(place.access_denied(&error));
         }
         Err(_) => {}
     }
-    Ok(flaws)
+    Ok(problems)
 }
 
 /// Whether the server has data that are to become the group's. Of any other one, `status` says what is in the way.
@@ -134,15 +125,15 @@ async fn is_unknown(place: &Place) -> bool {
     blocking::run(move || Files::read(&place)).await.is_ok_and(|files| files.kept.is_none() && !files.is_new)
 }
 
-fn of_options(place: &Place) -> Vec<Flaw> {
+fn of_options(place: &Place) -> Vec<Problem> {
     let options = &place.options;
-    let remove = format!(
-        "remove it from the server's files on both nodes, then run `systemctl restart {}`",
-        place.service()
-    );
-    let mut flaws = Vec::new();
+    let mut problems = Vec::new();
     let mut add = |option: &str, harm: &str| {
-        flaws.push(flaw(format!("`{}` {harm}", option.replace('-', "_")), &remove))
+        let unit = place.service().to_owned();
+        problems.push(
+            Details::MysqlOptionHarmful { option: option.replace('-', "_"), harm: harm.to_owned(), unit }
+                .into(),
+        );
     };
     for (option, harm) in HARMFUL.iter().filter(|(option, _)| options.is_on(option) == Some(true)) {
         add(option, harm);
@@ -170,107 +161,95 @@ fn of_options(place: &Place) -> Vec<Flaw> {
         add(option, "puts a part of the data where no copy can replace it");
     }
     if !options.overruled.is_empty() {
-        let (file, names) = (place.settings.display(), options.overruled.join(", ").replace('-', "_"));
-        let remedy = "have `!includedir` with its directory be the last line of my.cnf, and remove them from files that come later";
-        flaws.push(flaw(
-            format!("the server does not go by what xbeat has written into {file} ({names})"),
-            remedy,
-        ));
+        let options = options.overruled.iter().map(|option| option.replace('-', "_")).collect();
+        problems.push(
+            Details::MysqlOptionsOverridden { file: place.settings.display().to_string(), options }.into(),
+        );
     }
-    flaws
+    problems
 }
 
 /// Whether the other node and the clients get in. A server that names its addresses lacks that of the group whenever it starts as a replica.
-fn of_address(place: &Place, own: Option<&String>) -> Option<Flaw> {
+fn of_address(place: &Place) -> Option<Problem> {
     let listens = place.options.get("bind-address").filter(|it| !it.is_empty())?;
     let is_any =
         |address: &str| address == "*" || address.parse::<IpAddr>().is_ok_and(|it| it.is_unspecified());
     if listens.split(',').any(is_any) {
         return None;
     }
-    let is_own = listens.split(',').any(|address| own.is_some_and(|own| own == address));
-    let who = if is_own {
-        "clients may not get in at the group's address"
-    } else {
-        "the other node does not get in"
+    let details = Details::MysqlBindAddress {
+        addresses: listens.to_owned(),
+        section: words::of(place.dialect).server.to_owned(),
+        file: place.settings.with_file_name("xbeat-pair.cnf").display().to_string(),
+        unit: place.service().to_owned(),
     };
-    let directory = place.settings.parent().unwrap_or(&place.settings).display();
-    let (group, service) = (words::of(place.dialect).server, place.service());
-    Some(flaw(
-        format!("the server listens only at {listens}, so {who}"),
-        format!(
-            "write `bind-address = *` below `[{group}]` into {directory}/xbeat-pair.cnf, then run `systemctl restart {service}`"
-        ),
-    ))
+    Some(details.into())
 }
 
-async fn of_login(place: &Place) -> Option<Flaw> {
-    let login = match Login::read(place, "").await {
-        Ok(login) => login,
-        Err(why) => return Some(flaw(why, "write it on both nodes")),
-    };
-    if let Err(what) = login.check_password_length() {
-        let file = place.login.display();
-        return Some(flaw(what, format!("choose a shorter one, on the primary and in {file} on both nodes")));
-    }
+async fn of_login(place: &Place) -> Option<Problem> {
+    let file = place.login.display().to_string();
+    let login =
+        match Login::read(place, "").await.and_then(|login| login.check_password_length().map(|()| login)) {
+            Ok(login) => login,
+            Err(reason) => return Some(Details::MysqlLoginUnusable { reason, file }.into()),
+        };
     let needs_tls =
         place.dialect == Dialect::Mysql || place.options.is_on("require-secure-transport") == Some(true);
-    (needs_tls && login.authority.is_none()).then(|| {
-        let remedy = format!(
-            "write `ssl-ca =` with the authority of the servers' certificates into {}",
-            place.login.display()
-        );
-        flaw("the servers let each other in only over TLS", remedy)
-    })
+    (needs_tls && login.authority.is_none()).then(|| Details::MysqlCaMissing { file }.into())
 }
 
-fn of_version(dialect: Dialect, version: &str) -> Option<Flaw> {
-    let (oldest, remedy) = match dialect {
-        Dialect::Mariadb => (
-            OF_MARIADB,
-            "install MariaDB 10.6.19, 10.11.9, 11.4.3 or a later one of these series, on both nodes",
-        ),
-        Dialect::Mysql => (OF_MYSQL, "install MySQL 8.4 or 9 on both nodes"),
+fn of_version(dialect: Dialect, version: &str) -> Option<Problem> {
+    let (oldest, required) = match dialect {
+        Dialect::Mariadb => (OF_MARIADB, "MariaDB 10.6.19, 10.11.9, 11.4.3 or later in these series"),
+        Dialect::Mysql => (OF_MYSQL, "MySQL 8.4 or 9"),
     };
-    if dialect == Dialect::Mysql && version.contains("MariaDB") {
-        return Some(flaw(format!("the server is {version}, not MySQL"), "write type = \"mariadb\""));
-    }
+    let is_other_flavor = dialect == Dialect::Mysql && version.contains("MariaDB");
     let mut numbers = version.split(['.', '-']).map_while(|it| it.parse().ok());
     let release: [u32; 3] = std::array::from_fn(|_| numbers.next().unwrap_or_default());
     let series = oldest.iter().find(|it| it[..2] == release[..2]).or(oldest.last())?;
-    (release < *series).then(|| flaw(format!("{} {version} is too old for a pair", dialect.name()), remedy))
+    let details =
+        Details::MysqlVersionUnsupported { version: version.to_owned(), required: required.to_owned() };
+    (is_other_flavor || release < *series).then(|| details.into())
 }
 
 /// What the server says about its tables and users. A replica has the same as its primary.
-async fn of_server(session: &mut Session, place: &Place) -> Result<Vec<Flaw>, WireError> {
-    let mut flaws = Vec::new();
+async fn of_server(session: &mut Session, place: &Place) -> Result<Vec<Problem>, WireError> {
+    let mut problems = Vec::new();
     if place.dialect == Dialect::Mysql {
-        let what = "what `SET PERSIST` has stored counts more than the settings of xbeat";
-        flaws.extend(named(&session.rows(PERSISTED).await?, what, |name| format!("RESET PERSIST {name}")));
+        let persisted = fixes(&session.rows(PERSISTED).await?, |name| format!("RESET PERSIST {name}"));
+        problems.extend(
+            persisted
+                .map(|(count, statements)| Details::MysqlPersistedVariables { count, statements }.into()),
+        );
     }
     if session.row("SELECT @@read_only AS closed").await?.is_on("closed") {
-        return Ok(flaws);
+        return Ok(problems);
     }
-    let to_innodb = |table: &str| format!("ALTER TABLE {table} ENGINE = InnoDB");
-    let in_memory = "tables in memory are empty after a restart of the replica, which then stops";
-    flaws.extend(named(&tables(session, "'MEMORY'").await?, in_memory, to_innodb));
-    let without_transactions = match place.dialect {
-        Dialect::Mariadb => {
-            "tables in MyISAM or Aria show writes before the replica has them, so a takeover may lose those"
-        }
-        Dialect::Mysql => "tables that are not in InnoDB are empty in a copy, so none is made",
-    };
-    flaws.extend(named(&tables(session, NOT_INNODB).await?, without_transactions, to_innodb));
-    let slow =
-        "a replica needs minutes to change the rows of tables without a key, and a takeover waits for that";
-    let add_key =
-        |table: &str| format!("ALTER TABLE {table} ADD row_id BIGINT AUTO_INCREMENT INVISIBLE PRIMARY KEY");
-    flaws.extend(named(&session.rows_within(TABLES_LIMIT, WITHOUT_KEY).await?, slow, add_key));
+    let in_memory = fixes(&tables(session, "'MEMORY'").await?, to_innodb);
+    problems
+        .extend(in_memory.map(|(count, statements)| Details::MysqlMemoryTables { count, statements }.into()));
+    let not_innodb = fixes(&tables(session, NOT_INNODB).await?, to_innodb);
+    problems.extend(
+        not_innodb
+            .map(|(count, statements)| Details::MysqlNonTransactionalTables { count, statements }.into()),
+    );
+    let without_key = fixes(&session.rows_within(TABLES_LIMIT, WITHOUT_KEY).await?, |table| {
+        format!("ALTER TABLE {table} ADD row_id BIGINT AUTO_INCREMENT INVISIBLE PRIMARY KEY")
+    });
+    problems.extend(
+        without_key.map(|(count, statements)| Details::MysqlTablesWithoutKey { count, statements }.into()),
+    );
     let own = literal(&format!("'{}'@%", place.owner.name));
-    let writers = session.rows(&format!("{WRITERS}{own}")).await?;
-    let what = "some users may write on the replica, which then stops";
-    flaws.extend(named(&writers, what, |user| format!("REVOKE READ_ONLY ADMIN ON *.* FROM {user}")));
-    Ok(flaws)
+    let writers = fixes(&session.rows(&format!("{WRITERS}{own}")).await?, |user| {
+        format!("REVOKE READ_ONLY ADMIN ON *.* FROM {user}")
+    });
+    problems
+        .extend(writers.map(|(count, statements)| Details::MysqlReplicaWriters { count, statements }.into()));
+    Ok(problems)
+}
+
+fn to_innodb(table: &str) -> String {
+    format!("ALTER TABLE {table} ENGINE = InnoDB")
 }
 
 /// The engines that keep rows on the disk, and know no transactions.
@@ -281,14 +260,10 @@ pub(super) async fn tables(session: &mut Session, engines: &str) -> Result<Vec<R
     session.rows_within(TABLES_LIMIT, &format!("{TABLES}({engines})")).await
 }
 
-/// One flaw for all that a question has `found`, with the statement that mends each.
-fn named(found: &[Row], what: &str, mend: impl Fn(&str) -> String) -> Option<Flaw> {
-    let statements: Vec<String> = found.iter().take(NAMED).map(|row| mend(&full_name(row))).collect();
-    let more = match found.len().saturating_sub(NAMED) {
-        0 => String::new(),
-        more => format!(". `xbeat check` then names the next of {more} more"),
-    };
-    (!found.is_empty()).then(|| flaw(what, format!("tell the server {};{more}", statements.join("; "))))
+/// Returns how many rows a query has `found`, and the statements that fix the first of them.
+fn fixes(found: &[Row], fix: impl Fn(&str) -> String) -> Option<(u64, Statements)> {
+    let statements = found.iter().take(NAMED).map(|row| fix(&full_name(row))).collect();
+    (!found.is_empty()).then_some((found.len() as u64, Statements(statements)))
 }
 
 /// A table with its database, or any other name as the server has it.
@@ -320,7 +295,8 @@ mod tests {
             (Dialect::Mysql, "9.6.0", true),
             (Dialect::Mysql, "10.11.19-MariaDB", false),
         ] {
-            assert_eq!(of_version(dialect, version).is_none(), will_do, "{version}");
+            let expected = (!will_do).then_some(agent_api::problem::Code::MysqlVersionUnsupported);
+            assert_eq!(of_version(dialect, version).map(|problem| problem.code()), expected, "{version}");
         }
     }
 }

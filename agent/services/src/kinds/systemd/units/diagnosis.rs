@@ -5,8 +5,8 @@ use agent_config::shell::shell_word;
 
 use super::{Member, UnitState, Units};
 use crate::kinds::systemd::guard;
-use crate::tools::obstacle::Obstacle;
 use crate::tools::program;
+use agent_api::problem::{Details, Problem};
 
 /// A condition or an assertion of a unit file.
 #[derive(Clone, Debug, serde::Deserialize, zbus::zvariant::Type, zbus::zvariant::OwnedValue)]
@@ -88,7 +88,7 @@ impl Units {
 
     /// Why a unit that systemd knows could not be kept running here. Nothing is started for that. `is_first`: whether no other service starts before
     /// it, which may bring what its conditions ask for.
-    pub(crate) async fn flaw(&self, unit: &str, is_first: bool) -> zbus::Result<Option<Obstacle>> {
+    pub(crate) async fn precheck(&self, unit: &str, is_first: bool) -> zbus::Result<Option<Problem>> {
         for member in &self.family(unit).await?.members {
             let ends = self.ends_at_once(member).await?;
             if ends.is_some() {
@@ -104,22 +104,18 @@ impl Units {
         Ok(None)
     }
 
-    async fn ends_at_once(&self, member: &Member) -> zbus::Result<Option<Obstacle>> {
+    async fn ends_at_once(&self, member: &Member) -> zbus::Result<Option<Problem>> {
         let service = self.service(member).await?;
         // Only services have a start type.
         let is_oneshot = service.kind().await.is_ok_and(|kind| kind == "oneshot");
         if !is_oneshot || service.remain_after_exit().await? {
             return Ok(None);
         }
-        let (name, word) = (&member.name, shell_word(&member.name));
-        Ok(Some(Obstacle {
-            what: format!("{name} counts as stopped as soon as its program has ended (Type=oneshot)"),
-            remedy: format!("run `systemctl edit {word}`, and write RemainAfterExit=yes below [Service]"),
-        }))
+        Ok(Some(Details::UnitOneshot { unit: member.name.clone() }.into()))
     }
 
     /// A condition of the unit that is not met now. systemd itself looks only when the unit is to start.
-    async fn unmet(&self, member: &Member) -> zbus::Result<Option<Obstacle>> {
+    async fn unmet(&self, member: &Member) -> zbus::Result<Option<Problem>> {
         let unit = self.unit(&member.path).await?;
         let all = [unit.conditions().await?, unit.asserts().await?].concat();
         let texts: Vec<String> =
@@ -133,9 +129,8 @@ impl Units {
         let said = answer.await.map(|output| [output.stdout, output.stderr].concat()).unwrap_or_default();
         let said = String::from_utf8_lossy(&said);
         let unmet = texts.iter().find(|text| said.contains(&format!("{text} failed")));
-        Ok(unmet.map(|text| Obstacle {
-            what: format!("systemd would not start {} on this machine", member.name),
-            remedy: format!("its {text} is not met"),
+        Ok(unmet.map(|text| {
+            Details::UnitConditionUnmet { unit: member.name.clone(), condition: text.clone() }.into()
         }))
     }
 

@@ -1,0 +1,227 @@
+//! The types that the details of a problem can have.
+
+use std::time::Duration;
+
+use serde_json::Value;
+
+use crate::sentence::Sentence;
+use crate::time::{span, whole};
+
+/// Limits of a field in a report to peers: characters of a text, items of a list, and characters of a command.
+const TEXT_MAX: usize = 300;
+const ITEMS_MAX: usize = 10;
+const COMMAND_MAX: usize = 600;
+
+/// A whole command line, already quoted for a shell.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Shell(pub String);
+
+/// SQL statements, without their semicolons.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Statements(pub Vec<String>);
+
+pub(super) trait Field {
+    /// Returns the text in a message. `None` omits the optional part of the template that has the field.
+    fn text(&self) -> Option<Sentence>;
+
+    fn to_json(&self) -> Value;
+
+    fn from_json(json: &Value) -> Option<Self>
+    where
+        Self: Sized;
+
+    /// Returns the form for peers, or `None` if the value is too long and must not be cut.
+    fn to_bounded_json(&self) -> Option<Value> {
+        Some(self.to_json())
+    }
+
+    /// Returns whether the text is a command line, and must not be quoted again.
+    fn is_shell(&self) -> bool {
+        false
+    }
+}
+
+/// Replaces what a terminal would interpret: control characters, and overrides of the writing direction.
+pub fn sanitize(text: &str) -> String {
+    let harmless = |character: char| match character {
+        '\n' | '\r' | '\t' => ' ',
+        '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}' => '?',
+        _ if character.is_control() => '?',
+        _ => character,
+    };
+    text.chars().map(harmless).collect()
+}
+
+/// Applies [`sanitize`] to every string in `json`.
+pub fn sanitize_json(json: &mut Value) {
+    match json {
+        Value::String(text) => *text = sanitize(text),
+        Value::Array(items) => items.iter_mut().for_each(sanitize_json),
+        Value::Object(fields) => fields.values_mut().for_each(sanitize_json),
+        Value::Null | Value::Bool(_) | Value::Number(_) => {}
+    }
+}
+
+fn shorten(text: &str) -> String {
+    if text.chars().count() <= TEXT_MAX {
+        return text.to_owned();
+    }
+    text.chars().take(TEXT_MAX - 3).chain("...".chars()).collect()
+}
+
+impl Field for String {
+    fn text(&self) -> Option<Sentence> {
+        (!self.is_empty()).then(|| sanitize(self).into())
+    }
+
+    fn to_json(&self) -> Value {
+        self.as_str().into()
+    }
+
+    fn from_json(json: &Value) -> Option<Self> {
+        json.as_str().map(str::to_owned)
+    }
+
+    fn to_bounded_json(&self) -> Option<Value> {
+        Some(shorten(self).into())
+    }
+}
+
+/// Keeps its commands only in the process that made it.
+impl Field for Sentence {
+    fn text(&self) -> Option<Sentence> {
+        let mut clean = Self::from(sanitize(self));
+        clean.recall(self.commands().to_vec());
+        (!clean.is_empty()).then_some(clean)
+    }
+
+    fn to_json(&self) -> Value {
+        (&**self).into()
+    }
+
+    fn from_json(json: &Value) -> Option<Self> {
+        json.as_str().map(Self::from)
+    }
+
+    /// The text may end in a command.
+    fn to_bounded_json(&self) -> Option<Value> {
+        (self.chars().count() <= COMMAND_MAX).then(|| self.to_json())
+    }
+}
+
+impl Field for Shell {
+    fn text(&self) -> Option<Sentence> {
+        self.0.text()
+    }
+
+    fn to_json(&self) -> Value {
+        self.0.to_json()
+    }
+
+    fn from_json(json: &Value) -> Option<Self> {
+        String::from_json(json).map(Self)
+    }
+
+    fn to_bounded_json(&self) -> Option<Value> {
+        (self.0.chars().count() <= COMMAND_MAX).then(|| self.to_json())
+    }
+
+    fn is_shell(&self) -> bool {
+        true
+    }
+}
+
+/// Reads as "a, b and c".
+impl Field for Vec<String> {
+    fn text(&self) -> Option<Sentence> {
+        match self.as_slice() {
+            [] => None,
+            [only] => only.text(),
+            [most @ .., last] => format!("{} and {last}", most.join(", ")).text(),
+        }
+    }
+
+    fn to_json(&self) -> Value {
+        self.as_slice().into()
+    }
+
+    fn from_json(json: &Value) -> Option<Self> {
+        json.as_array()?.iter().map(String::from_json).collect()
+    }
+
+    fn to_bounded_json(&self) -> Option<Value> {
+        let more = self.len().saturating_sub(ITEMS_MAX);
+        let items = self.iter().take(ITEMS_MAX).map(|item| shorten(item));
+        Some(items.chain((more > 0).then(|| format!("{more} more"))).collect())
+    }
+}
+
+impl Field for Statements {
+    fn text(&self) -> Option<Sentence> {
+        format!("{};", self.0.join("; ")).text()
+    }
+
+    fn to_json(&self) -> Value {
+        self.0.to_json()
+    }
+
+    fn from_json(json: &Value) -> Option<Self> {
+        Vec::from_json(json).map(Self)
+    }
+
+    fn to_bounded_json(&self) -> Option<Value> {
+        let length: usize = self.0.iter().map(|statement| statement.chars().count()).sum();
+        (length <= COMMAND_MAX).then(|| self.to_json())
+    }
+}
+
+impl Field for u64 {
+    fn text(&self) -> Option<Sentence> {
+        Some(self.to_string().into())
+    }
+
+    fn to_json(&self) -> Value {
+        (*self).into()
+    }
+
+    fn from_json(json: &Value) -> Option<Self> {
+        json.as_u64()
+    }
+}
+
+/// Milliseconds in JSON, so the name of such a field ends in `_ms`.
+impl Field for Duration {
+    fn text(&self) -> Option<Sentence> {
+        Some(span(*self).into())
+    }
+
+    fn to_json(&self) -> Value {
+        whole(self.as_millis()).into()
+    }
+
+    fn from_json(json: &Value) -> Option<Self> {
+        json.as_u64().map(Self::from_millis)
+    }
+}
+
+impl<T: Field> Field for Option<T> {
+    fn text(&self) -> Option<Sentence> {
+        self.as_ref()?.text()
+    }
+
+    fn to_json(&self) -> Value {
+        self.as_ref().map_or(Value::Null, T::to_json)
+    }
+
+    fn from_json(json: &Value) -> Option<Self> {
+        if json.is_null() { Some(None) } else { T::from_json(json).map(Some) }
+    }
+
+    fn to_bounded_json(&self) -> Option<Value> {
+        self.as_ref().map_or(Some(Value::Null), T::to_bounded_json)
+    }
+
+    fn is_shell(&self) -> bool {
+        self.as_ref().is_some_and(T::is_shell)
+    }
+}

@@ -1,0 +1,769 @@
+//! Every problem that xbeat reports. `docs/problems.md` and `xbeat explain` are generated from this table.
+//!
+//! A message gives the cause, a remedy ends with the command. A cause stands before the codes that it explains, and
+//! problems of one severity are listed in this order. Codes and field names never change.
+
+use std::time::Duration;
+
+use super::entry::Impact::{Membership, Service, Standby};
+use super::entry::{Entry, critical, info, problems, warning};
+use super::field::{Field, Shell, Statements};
+use crate::sentence::Sentence;
+
+/// What follows when a node cannot send heartbeats.
+const ISOLATED: &[Code] = &[
+    Code::NoQuorum,
+    Code::NodeDown,
+    Code::NodeNeverHeard,
+    Code::NodeDeaf,
+    Code::LinkDown,
+    Code::SplitBrainPossible,
+];
+/// What follows when an interface does not work.
+const OFFLINE: &[Code] = &[Code::NodeAddressMissing, Code::HeartbeatsNotSent, Code::VipNotAdded];
+/// What follows when a node is absent.
+const ABSENT: &[Code] = &[Code::NoQuorum, Code::NoRedundancy];
+/// What follows when a node cannot run a group.
+const UNFIT: &[Code] = &[
+    Code::GroupFailed,
+    Code::GroupStalled,
+    Code::GroupInTransition,
+    Code::GroupUnserved,
+    Code::GroupFailing,
+    Code::GroupOnStandby,
+    Code::NoRedundancy,
+];
+/// What follows when a group waits for another node.
+const WAITING: &[Code] =
+    &[Code::GroupStalled, Code::GroupInTransition, Code::GroupUnserved, Code::GroupUnknown];
+/// What follows when a replica does not replicate.
+const NOT_REPLICATING: &[Code] = &[Code::ReplicaStopped, Code::ReplicaDisconnected];
+
+problems! {
+    // The cluster
+
+    /// An operator has suspended all decisions. What was served stays served, whether it works or not.
+    Maintenance = "maintenance" { since: Option<String> } =>
+        warning("Maintenance mode is on< since {since}>: services are not checked, and nothing fails over.")
+        .remedy("When you are done, run $(xbeat maintenance off).")
+        .mutes_all().explains(&[&[Code::GroupUnchecked, Code::GroupUnknown]]);
+
+    /// Names the user who turned maintenance mode on, for as long as the node on which that happened is up.
+    MaintenanceOrigin = "maintenance_origin" { user: String } =>
+        info("Maintenance mode was turned on by {user} on {node}.").shared();
+
+    /// The agent was told to stop, and hands its groups over first.
+    NodeLeaving = "node_leaving" {} =>
+        warning("{node} is leaving the cluster.").mutes_all().explains(&[WAITING, &[Code::NoQuorum]]);
+
+    /// The configuration has no `[[group]]`, as after a typo in a template. A witness does not report this.
+    NoGroups = "no_groups" {} =>
+        warning("The configuration has no groups, so nothing is served.")
+        .remedy("Add a `[[group]]`, then run $(xbeat push).");
+
+    // The network of a node
+
+    /// The configuration names an interface that the kernel does not have.
+    InterfaceMissing = "interface_missing" { interface: String } =>
+        warning("Interface {interface} does not exist on {node}.")
+        .remedy("Create it, or correct its name in the configuration: see $(ip link) on {node}.")
+        .shared().notifies_locally("interface {interface}").explains(&[OFFLINE, ISOLATED, UNFIT]);
+
+    /// The interface is administratively down.
+    InterfaceDown = "interface_down" { interface: String } =>
+        warning("Interface {interface} was set down on {node}.")
+        .remedy("Run $(ip link set {interface} up) on {node}.")
+        .shared().notifies_locally("interface {interface}").explains(&[OFFLINE, ISOLATED, UNFIT]);
+
+    /// The interface is up, but has no link: the cable, the switch port or the hypervisor.
+    InterfaceNoCarrier = "interface_no_carrier" { interface: String } =>
+        warning("Interface {interface} has no carrier on {node}.")
+        .remedy("Check the cable and the switch port, then $(ip link show {interface}) on {node}.")
+        .shared().notifies_locally("interface {interface}").explains(&[OFFLINE, ISOLATED, UNFIT]);
+
+    /// A unicast link names an address for this node that its interface lacks, as after an expired DHCP lease.
+    NodeAddressMissing = "node_address_missing" { interface: String, address: String } =>
+        warning("{node} has lost its IP address {address} on {interface}, and cannot send heartbeats there.")
+        .remedy("Restore the address: see $(ip address show {interface}) on {node}.")
+        .shared().explains(&[ISOLATED]);
+
+    /// The kernel refuses to send heartbeats with EPERM, which a netfilter rule causes.
+    HeartbeatsBlocked = "heartbeats_blocked" { link: String, port: Option<u64> } =>
+        warning("The firewall of {node} drops its outgoing heartbeats on {link}.")
+        .remedy("Allow them< (UDP port {port})>: see $(nft list ruleset) on {node}.")
+        .shared().explains(&[ISOLATED]);
+
+    /// The kernel refuses to send heartbeats, for example without a route.
+    HeartbeatsNotSent = "heartbeats_not_sent" { link: String, error: String } =>
+        warning("{node} cannot send heartbeats on {link}: {error}.")
+        .remedy("Run $(xbeat doctor) on {node}.")
+        .shared().explains(&[ISOLATED]);
+
+    /// The device of a serial link cannot be opened. The agent retries twice a second.
+    SerialLineLost = "serial_line_lost" { device: String } =>
+        warning("The serial line {device} is gone on {node}.")
+        .remedy("Check the adapter and its cable: see $(ls -l {device}) on {node}.")
+        .shared().explains(&[ISOLATED]);
+
+    /// The eBPF gate could not be attached, so the node serves no virtual IP on this interface.
+    GateMissing = "gate_missing" { interface: String } =>
+        warning("Interface {interface} has no gate on {node}, so no virtual IP is served on it.")
+        .remedy("Run $(xbeat doctor) on {node}.")
+        .shared().notifies_locally("interface {interface}").explains(&[UNFIT]);
+
+    /// Before Linux 6.6, the gate needs a `clsact` qdisc, which cannot coexist with an `ingress` qdisc.
+    IngressQdisc = "ingress_qdisc" { interface: String } =>
+        warning("An ingress qdisc on {interface} of {node} leaves no room for the whole gate.")
+        .remedy("Move its filters to a clsact qdisc, then run $(systemctl restart xbeat) on {node}.")
+        .shared();
+
+    /// Another machine answers ARP or neighbor solicitations for a virtual IP, or for the address of a node.
+    DuplicateAddress = "duplicate_address" { addresses: Vec<String>, owner: String, macs: Vec<String> } =>
+        warning("Another machine also has {addresses} of {owner}, and gets part of the traffic.")
+        .remedy("Find the MAC address {macs}, and remove the IP address there.")
+        .shared().notifies();
+
+    // Membership
+
+    /// The sender's heartbeats have a format that this release cannot read.
+    IncompatibleRelease = "incompatible_release" { sender: String } =>
+        warning("{sender} runs a release of xbeat that cannot form a cluster with this one.")
+        .remedy("Stop all nodes, then start them with the same release.")
+        .notifies().costs(Membership).explains(&[ABSENT]);
+
+    /// The node runs, but its heartbeats fail validation here. The reason is a label of `xbeat_heartbeats_rejected_total`.
+    NodeRejected = "node_rejected" { reason: String, advice: Sentence } =>
+        warning("{node} is up, but its heartbeats are rejected ({reason}): {advice}.")
+        .notifies().costs(Membership).explains(&[ABSENT]);
+
+    /// Heartbeats from an unknown sender are rejected while a node is missing, so they may be that node's.
+    HeartbeatsRejected = "heartbeats_rejected" { count: u64, sender: Option<String>, reason: String, advice: Sentence } =>
+        warning("{count} heartbeats were rejected<, the last from {sender}> ({reason}): {advice}.");
+
+    /// This node receives heartbeats from no majority of the voters, and serves nothing. It cannot tell whether the others are
+    /// down or whether it is cut off from them. If they are lost for good, reduce the cluster as `docs/nodes.md` describes.
+    NoQuorum = "no_quorum" { votes: u64, voters: u64, down: Vec<String>, last: Option<String> } =>
+        critical("Quorum lost: {node} has only {votes} of {voters} votes, and serves nothing.< Down or unreachable: {down}.>")
+        .remedy("Check the network of {node}.< If it works, start the other nodes: $(systemctl start xbeat) on {last}.>")
+        .notifies().costs(Membership)
+        .explains(&[&[Code::NodeDown, Code::NodeStopped, Code::NodeNeverHeard, Code::GroupUnknown]]);
+
+    /// A node that has no record of the voters waits until it learns them from its peers.
+    VotersUnknown = "voters_unknown" { waits_for: Sentence } =>
+        warning("This node does not know the voters yet, and serves nothing: {waits_for}.")
+        .explains(&[WAITING]);
+
+    /// A node is being added or removed. Votes change one at a time.
+    VotersChanging = "voters_changing" { change: String, waits_for: Sentence } =>
+        warning("The voters are changing ({change}): {waits_for}.").explains(&[&[Code::NoVote]]);
+
+    /// The configuration lists this node, but the cluster does not count its vote.
+    NoVote = "no_vote" {} =>
+        warning("{node} has no vote.").remedy("Give all nodes the same configuration: $(xbeat push).")
+        .costs(Membership);
+
+    /// The node holds the reboot lock, for `xbeat reboot` or `xbeat drill`.
+    RebootPending = "reboot_pending" {} =>
+        warning("{node} holds the reboot lock: no other node reboots until it is back.");
+
+    /// The node is down for `xbeat reboot` or `xbeat drill`.
+    NodeRebooting = "node_rebooting" {} =>
+        warning("{node} is down for a planned reboot or a drill.")
+        .remedy("If it is gone for good, power it off and run $(xbeat maintenance off --without {node}).")
+        .costs(Membership).explains(&[&[Code::NoRedundancy]]);
+
+    /// The node has held the reboot lock for 30 minutes, and is still down. No other node reboots meanwhile.
+    RebootOverdue = "reboot_overdue" {} =>
+        warning("{node} has not come back from a planned reboot or a drill.")
+        .remedy("Start it. If it is gone for good, power it off and run $(xbeat maintenance off --without {node}).")
+        .notifies().costs(Membership).explains(&[&[Code::NoRedundancy]]);
+
+    /// Its fence device reports that the node is off, or this node fenced it and could not power it on again.
+    NodePoweredOff = "node_powered_off" {} =>
+        warning("{node} is powered off, according to its fence device.").remedy("Power it on.")
+        .notifies().costs(Membership).explains(&[&[Code::NoRedundancy]]);
+
+    /// With `tie_break = "always"` or `"ping"`, two nodes cannot tell a dead peer from a broken link. A witness prevents this.
+    SplitBrainPossible = "split_brain_possible" { silent_ms: Option<Duration> } =>
+        warning("{node} is down or unreachable< ({silent_ms})>. If it still runs, both nodes serve (split brain).")
+        .remedy("Check the link and the machine, then $(systemctl status xbeat) on {node}.")
+        .notifies().costs(Membership).explains(&[&[Code::NoRedundancy]]);
+
+    /// The agent left the cluster cleanly. After 30 minutes this becomes `node_down`.
+    NodeStopped = "node_stopped" { silent_ms: Option<Duration> } =>
+        warning("xbeat was stopped on {node}< ({silent_ms} ago)>.").remedy("Run $(systemctl start xbeat) on {node}.")
+        .costs(Membership).explains(&[&[Code::NoRedundancy]]);
+
+    /// No heartbeat has arrived for the deadtime. The machine, its network or its agent has failed.
+    NodeDown = "node_down" { silent_ms: Option<Duration> } =>
+        warning("{node} is down< ({silent_ms})>.")
+        .remedy("Check the machine and its network, then $(systemctl status xbeat) on {node}.")
+        .notifies().costs(Membership).explains(&[&[Code::NoRedundancy]]);
+
+    /// No heartbeat of the node has arrived since this agent started.
+    NodeNeverHeard = "node_never_heard" { ports: Vec<String> } =>
+        warning("No heartbeat has arrived from {node} since this agent started.")
+        .remedy("<Allow UDP port {ports} between the nodes. >Run $(systemctl start xbeat) on {node}.")
+        .notifies().costs(Membership).explains(&[&[Code::NoRedundancy]]);
+
+    /// Heartbeats pass in one direction only. A node that joined by `autojoin` may need a `[[node]]` of its own.
+    NodeDeaf = "node_deaf" { ports: Vec<String> } =>
+        warning("{node} does not receive the heartbeats of {reporters}.")
+        .remedy("Check the link<, and allow UDP port {ports} in both firewalls>: see $(xbeat doctor) on {node}.")
+        .notifies().costs(Membership).explains(&[&[Code::NoRedundancy]]);
+
+    /// The node is up, but one of its redundant links carries no heartbeats.
+    LinkDown = "link_down" { link: String, port: Option<u64> } =>
+        warning("No heartbeats arrive from {node} on {link}< (UDP port {port})>.")
+        .remedy("Check that link and its firewalls: see $(xbeat doctor) on {node}.").notifies();
+
+    /// Heartbeats arrive a deadtime or more after they were sent, and do not count.
+    HeartbeatsDelayed = "heartbeats_delayed" {} =>
+        warning("The heartbeats of {node} arrive too late to count: the network holds them back, or {node} keeps stalling.")
+        .remedy("Run $(xbeat doctor) on {node}.").notifies();
+
+    /// The node exceeded `warntime` in five minutes of the last hour, and may soon be declared dead.
+    NodeOftenLate = "node_often_late" { minutes: u64, last: String, cause: String } =>
+        warning("{node} was late in {minutes} of the last 60 minutes, most recently by {last}: {cause}.")
+        .remedy("Fix that, or choose a longer deadtime with $(xbeat tune).")
+        .notifies_locally("late heartbeats of {node}");
+
+    /// The nodes have different files, or one has not reloaded its file yet.
+    ConfigDiffers = "config_differs" { parts: Vec<String>, effects: Vec<String> } =>
+        warning("The configuration of {node} differs from this node's: {parts}.< It {effects}.>")
+        .remedy("Make the files the same, then run $(xbeat reload) on each node.");
+
+    /// A rolling upgrade has not been completed for a day.
+    ReleaseOutdated = "release_outdated" { version: String, newest: String } =>
+        info("{node} runs xbeat {version}, and other nodes run {newest}.").remedy("Upgrade {node} when you can.");
+
+    // Fencing
+
+    /// The node was fenced from shared storage. It registers again when it boots.
+    NodeStorageFenced = "node_storage_fenced" {} =>
+        warning("{node} is fenced off from its disks.").remedy("Reboot {node}.");
+
+    /// A fence device fails its periodic check, or failed to fence. Exclusive services cannot fail over without one.
+    FenceDeviceFailed = "fence_device_failed" { agent: String, reason: String, down: Option<String> } =>
+        warning("The fence device {agent} of {node} fails: {reason}.")
+        .remedy("Check the device and its `[[fence]]` with $(xbeat check).< If you have seen that {down} has no power, run $(xbeat confirm-down {down}).>")
+        .notifies().explains(&[&[Code::GroupUnserved, Code::NoRedundancy]]);
+
+    /// A node must register with shared storage before it runs exclusive services.
+    UnfencingFailed = "unfencing_failed" { agent: String, reason: String } =>
+        warning("{node} gets no access to its disks from {agent}: {reason}.")
+        .remedy("Check the storage, then run $(xbeat check) on {node}.")
+        .shared().notifies_locally("disks").explains(&[UNFIT]);
+
+    /// With `tie_break = "etcd"`, etcd has the third vote.
+    EtcdDown = "etcd_down" { reason: String } =>
+        warning("{node} cannot reach etcd, which a failover needs: {reason}.")
+        .remedy("Check etcd and the network to it, then run $(xbeat check) on {node}.")
+        .shared().notifies_locally("etcd").explains(&[&[Code::NoRedundancy]]);
+
+    // The agent and its machine
+
+    /// The executor runs services and checks. Without it they keep running, unmonitored.
+    ExecutorDown = "executor_down" { reason: Sentence } =>
+        warning("Services are not monitored on {node}: {reason}.")
+        .shared().notifies_locally("executor").explains(&[UNFIT, &[Code::GroupUnchecked]]);
+
+    /// An upgrade replaced only one of the two processes. Services keep running while they restart.
+    ExecutorOutdated = "executor_outdated" { executor: String, agent: String } =>
+        warning("On {node}, the executor runs xbeat {executor}, and the agent {agent}.")
+        .remedy("Run $(xbeat restart && systemctl restart xbeat-executor) on {node}.").shared();
+
+    /// The agent tests `state_dir` every 30 s. Without it, votes for maintenance mode and for database promotions stall.
+    StateDirUnwritable = "state_dir_unwritable" { reason: String } =>
+        warning("{node} cannot write to its state directory {reason}.")
+        .remedy("Free space or remount it. If it was deleted, run $(systemctl restart xbeat) on {node}.")
+        .shared().notifies_locally("state_dir");
+
+    /// Two agents overwrite each other's persistent state.
+    StateDirShared = "state_dir_shared" {} =>
+        warning("Another agent on {node} uses the same state directory.")
+        .remedy("Give each its own `state_dir` in `[runtime]`.").shared().notifies_locally("state_dir");
+
+    /// The configuration or the key file was edited, and has an error. The running agent is not affected.
+    FileInvalid = "file_invalid" { file: String, error: String } =>
+        warning("{file} is invalid on {node}, so its agent would not start again: {error}.")
+        .remedy("Run $(xbeat check) on {node}.").shared().notifies_locally("file {file}");
+
+    /// The configuration or the key file was edited. The change takes effect at the next start, if not before.
+    FileNotReloaded = "file_not_reloaded" { file: String, parts: Vec<String> } =>
+        warning("{file} was changed on {node}< ({parts})>, but not reloaded.")
+        .remedy("Run $(xbeat reload) on {node}.").shared();
+
+    /// `xbeat restart` could not start the new binary, so the old process continues.
+    RestartFailed = "restart_failed" { reason: String } =>
+        warning("The last restart of the agent on {node} failed: {reason}.")
+        .remedy("Fix that, then run $(xbeat restart) on {node}.").shared();
+
+    /// A `[[program]]` has exited. The executor restarts it with a backoff.
+    ProgramFailed = "program_failed" { program: String, reason: String } =>
+        warning("Program {program} failed on {node}: {reason}.")
+        .remedy("See $(journalctl -u xbeat-executor) on {node}.").shared().notifies_locally("program {program}");
+
+    /// Twenty or more runs of a hook have left processes behind.
+    HookLeaksProcesses = "hook_leaks_processes" { hook: String, runs: u64 } =>
+        warning("Hook {hook} has left processes of {runs} runs behind on {node}.")
+        .remedy("Make it check for its daemon before it starts one: see $(systemd-cgls -u xbeat-executor) on {node}.")
+        .shared();
+
+    /// Notifications are queued and retried. This problem sends none, since it would not arrive either.
+    NoticeUndelivered = "notice_undelivered" { to: String, waiting: u64, failing_ms: Option<Duration>, reason: String } =>
+        warning("{node} cannot deliver notifications to {to}< (for {failing_ms})>, and has queued {waiting}: {reason}.")
+        .remedy("Fix that, then try $(xbeat notice --test) on {node}.").shared();
+
+    /// After a failover, clients beyond the limit get no TCP reset, and wait for their own timeout.
+    ConnectionTableFull = "connection_table_full" { limit: u64 } =>
+        warning("Clients have {limit} connections or more. After a failover, the newest end only by a timeout.");
+
+    // What a service needs on its machine. `xbeat check` reports these too, without a subject.
+
+    /// A script or an agent that the configuration names is not installed.
+    ProgramMissing = "program_missing" { program: String } =>
+        warning("<{group} on {node}: >{program} does not exist.").remedy("Install its package, or copy it there.")
+        .shared().notifies().explains(&[UNFIT]);
+
+    /// The file has no execute permission, or is no regular file.
+    ProgramNotExecutable = "program_not_executable" { program: String } =>
+        warning("<{group} on {node}: >{program} is not executable.").remedy("Run $(chmod +x {program}).")
+        .shared().notifies().explains(&[UNFIT]);
+
+    /// The kernel takes the carriage return as part of the interpreter's name.
+    ProgramHasCrlf = "program_has_crlf" { program: String } =>
+        warning("<{group} on {node}: >{program} has Windows line endings.").remedy("Run $(sed -i 's/\\r$//' {program}).")
+        .shared().notifies().explains(&[UNFIT]);
+
+    /// The first line of a script names a program that is not installed.
+    InterpreterMissing = "interpreter_missing" { program: String, interpreter: String } =>
+        warning("<{group} on {node}: >{program} needs {interpreter}, which does not exist.").remedy("Install it.")
+        .shared().notifies().explains(&[UNFIT]);
+
+    /// A `[[notice]]` with `mail` needs a mail transfer agent.
+    SendmailMissing = "sendmail_missing" {} =>
+        warning("sendmail is not installed.").remedy("Install a mail server (Debian: postfix, or msmtp-mta for a relay).");
+
+    /// systemd has no unit file of this name.
+    UnitMissing = "unit_missing" { unit: String } =>
+        warning("<{group} on {node}: >systemd has no unit {unit}.").remedy("Install its package.")
+        .shared().notifies().explains(&[UNFIT]);
+
+    /// systemd starts no masked unit. On Debian, the init script of a masked unit reports success and does nothing.
+    UnitMasked = "unit_masked" { unit: String } =>
+        warning("<{group} on {node}: >{unit} is masked.").remedy("Run $(systemctl unmask {unit}).")
+        .shared().notifies().explains(&[UNFIT]);
+
+    /// xbeat would take the unit for failed as soon as its program has exited.
+    UnitOneshot = "unit_oneshot" { unit: String } =>
+        warning("<{group} on {node}: >{unit} has Type=oneshot, so it counts as stopped once its program exits.")
+        .remedy("Add RemainAfterExit=yes to its `[Service]` section: $(systemctl edit {unit}).")
+        .shared().notifies().explains(&[UNFIT]);
+
+    /// systemd silently skips a unit whose condition is false.
+    UnitConditionUnmet = "unit_condition_unmet" { unit: String, condition: String } =>
+        warning("<{group} on {node}: >systemd would not start {unit}, because {condition} is not met.")
+        .remedy("See $(systemctl cat {unit}).").shared().notifies().explains(&[UNFIT]);
+
+    /// The device of a file system is not visible on this node.
+    DiskMissing = "disk_missing" { device: String } =>
+        warning("<{group} on {node}: >the disk {device} is not visible.").remedy("Attach it, and check with $(lsblk -f).")
+        .shared().notifies().explains(&[UNFIT]);
+
+    /// The OCF agent calls Pacemaker's tools, and cannot work without them.
+    AgentNeedsPacemaker = "agent_needs_pacemaker" { agent: String, reason: String, alternative: String } =>
+        warning("<{group} on {node}: >{agent} {reason}.").remedy("Instead, {alternative}.").shared();
+
+    /// The promotable OCF agent relies on Pacemaker's notifications or scores.
+    AgentPromotionUnsafe = "agent_promotion_unsafe" { agent: String, needs: Vec<String>, alternative: String } =>
+        warning("<{group} on {node}: >{agent} relies on Pacemaker ({needs}), so a switchover may lose data.")
+        .remedy("Instead, {alternative}.").shared();
+
+    /// An nftables rule drops all traffic to a port that a health check names.
+    FirewallDropsClients = "firewall_drops_clients" { port: u64, table: String } =>
+        warning("<{group} on {node}: >the firewall drops connections to TCP port {port} (nft table {table}).")
+        .remedy("Remove that rule: see $(nft -a list ruleset).").shared();
+
+    /// The unit looks like a database, or keeps data on shared storage, and the configuration does not say whether it is exclusive.
+    ExclusiveUndecided = "exclusive_undecided" { unit: String, directory: Option<String> } =>
+        warning("{unit} of {group} may keep data that two nodes must not write< ({directory} is shared)>.")
+        .remedy("Set `exclusive = true` beside its `unit` if two instances would write to the same data, else `exclusive = false`.");
+
+    // Settings of database servers. `xbeat check` reports these too.
+
+    /// Replicas connect with a role of their own.
+    PostgresqlRoleMissing = "postgresql_role_missing" { role: String, create: Shell, password: Shell, passfile: String, user: String } =>
+        warning("PostgreSQL has no role {role}, which replicas need.")
+        .remedy("On each node, {passfile} needs the line `*:*:*:{role}:PASSWORD`, the owner {user} and the mode 0600. \
+                 Run $({create}), and $({password}) for its password.");
+
+    /// The role needs LOGIN, REPLICATION and the functions that `pg_rewind` calls.
+    PostgresqlRoleUnprivileged = "postgresql_role_unprivileged" { role: String, grant: Shell } =>
+        warning("The PostgreSQL role {role} lacks privileges that replicas need.").remedy("Run $({grant}).");
+
+    /// These settings take effect only after a restart of the server, which xbeat does not do for them.
+    PostgresqlNotReplicable = "postgresql_not_replicable" { settings: Vec<String>, alter: Shell, unit: Option<String> } =>
+        warning("Replicas cannot connect to PostgreSQL without {settings}.")
+        .remedy("Run $({alter}), then restart the server<: $(systemctl restart {unit})>.");
+
+    /// `pg_rewind` needs `wal_log_hints` or data checksums.
+    PostgresqlCannotRewind = "postgresql_cannot_rewind" { alter: Shell, unit: Option<String> } =>
+        warning("Without `wal_log_hints`, an old primary needs a full base backup after each failover.")
+        .remedy("Run $({alter}), then restart the server<: $(systemctl restart {unit})>.");
+
+    /// Channel binding needs TLS and a SCRAM password on the primary.
+    PostgresqlNoChannelBinding = "postgresql_no_channel_binding" { primary: String, role: String, reason: String, fix: Shell } =>
+        warning("<{group} on {node}: >PostgreSQL on {primary} {reason}, so a machine that takes its address would get the password of {role}.")
+        .remedy("Set `channel_binding = \"disable\"` beside `directory`, or run $({fix}) on {primary}.").shared();
+
+    /// PostgreSQL's own setting decides whether a commit waits for a standby.
+    PostgresqlCommitsAsync = "postgresql_commits_async" { level: String, alter: Shell } =>
+        warning("<{group} on {node}: >`synchronous = true` has no effect, because synchronous_commit is {level}. A failover may lose rows.")
+        .remedy("Run $({alter}).").shared();
+
+    /// `ALTER DATABASE` or `ALTER ROLE` has turned synchronous commits off.
+    PostgresqlSomeCommitsAsync = "postgresql_some_commits_async" {} =>
+        warning("<{group} on {node}: >some databases or roles have synchronous_commit = off or local. A failover may lose their newest rows.")
+        .remedy("`\\drds` in psql lists them.").shared();
+
+    /// Clients cannot write, although the server is the primary.
+    PostgresqlReadOnly = "postgresql_read_only" {} =>
+        warning("<{group} on {node}: >PostgreSQL is read-only, because default_transaction_read_only is on.").shared();
+
+    /// An upgrade of the operating system has changed the sort order of text.
+    PostgresqlCollationChanged = "postgresql_collation_changed" { database: String, reindex: Shell, refresh: Shell } =>
+        warning("<{group} on {node}: >the collation version of database {database} has changed, so its indexes may miss rows.")
+        .remedy("Run $({reindex}), then $({refresh}).").shared();
+
+    /// Queries that need the extension fail while this node is the primary.
+    PostgresqlExtensionMissing = "postgresql_extension_missing" { extension: String, database: String } =>
+        warning("<{group} on {node}: >extension {extension} is not installed, but database {database} uses it.")
+        .remedy("Install its package, as on the other nodes.").shared();
+
+    /// The option breaks replication in MariaDB or MySQL, or loses rows at a failover.
+    MysqlOptionHarmful = "mysql_option_harmful" { option: String, harm: String, unit: String } =>
+        warning("<{group} on {node}: >`{option}` {harm}.")
+        .remedy("Remove it from the option files of both nodes, then run $(systemctl restart {unit}).").shared();
+
+    /// A later option file overrides what xbeat has written.
+    MysqlOptionsOverridden = "mysql_options_overridden" { file: String, options: Vec<String> } =>
+        warning("<{group} on {node}: >other option files override {options} of {file}.")
+        .remedy("Remove them there, and make `!includedir` of that directory the last line of my.cnf.").shared();
+
+    /// The server must listen on the node's address and on the virtual IP, which is absent while it is a replica.
+    MysqlBindAddress = "mysql_bind_address" { addresses: String, section: String, file: String, unit: String } =>
+        warning("<{group} on {node}: >the server listens only on {addresses}, so the other node or the clients cannot connect.")
+        .remedy("Set `bind-address = *` in `[{section}]` of {file}, then run $(systemctl restart {unit}).").shared();
+
+    /// The option file with the replication account is missing or unusable.
+    MysqlLoginUnusable = "mysql_login_unusable" { reason: String, file: String } =>
+        warning("<{group} on {node}: >{reason}.").remedy("Correct {file} on both nodes, and the account on the primary.").shared();
+
+    /// MySQL, and MariaDB with `require_secure_transport`, replicate only over TLS.
+    MysqlCaMissing = "mysql_ca_missing" { file: String } =>
+        warning("<{group} on {node}: >the servers require TLS, but no certificate authority is configured.")
+        .remedy("Set `ssl-ca` in {file}.").shared();
+
+    /// xbeat connects over the Unix socket, as the server's own user.
+    MysqlAccessDenied = "mysql_access_denied" { error: String, statements: Statements } =>
+        warning("<{group} on {node}: >the server denies xbeat access ({error}).")
+        .remedy("As root of the primary, run: {statements}").shared();
+
+    /// The server's version or flavor does not match what the driver needs.
+    MysqlVersionUnsupported = "mysql_version_unsupported" { version: String, required: String } =>
+        warning("<{group} on {node}: >server version {version} is not supported with this `type`.")
+        .remedy("Correct `type`, or install {required} on both nodes.").shared();
+
+    /// Variables from `SET PERSIST` take precedence over every option file.
+    MysqlPersistedVariables = "mysql_persisted_variables" { count: u64, statements: Statements } =>
+        warning("<{group} on {node}: >`SET PERSIST` overrides settings of xbeat ({count}).").remedy("Run: {statements}").shared();
+
+    /// The remedy names ten tables at a time.
+    MysqlMemoryTables = "mysql_memory_tables" { count: u64, statements: Statements } =>
+        warning("<{group} on {node}: >MEMORY tables ({count}) are empty after a restart of the replica, which stops replication.")
+        .remedy("Run: {statements}").shared();
+
+    /// MariaDB shows their writes before the replica has them. MySQL's clone leaves them empty, so no replica is cloned.
+    MysqlNonTransactionalTables = "mysql_non_transactional_tables" { count: u64, statements: Statements } =>
+        warning("<{group} on {node}: >tables outside InnoDB, such as MyISAM or Aria ({count}), may lose writes in a failover or a clone.")
+        .remedy("Run: {statements}").shared();
+
+    /// The replica scans the whole table for each changed row.
+    MysqlTablesWithoutKey = "mysql_tables_without_key" { count: u64, statements: Statements } =>
+        warning("<{group} on {node}: >tables without a unique key ({count}) slow the replica down, and a failover waits for it.")
+        .remedy("Run: {statements}").shared();
+
+    /// A write on the replica stops replication.
+    MysqlReplicaWriters = "mysql_replica_writers" { count: u64, statements: Statements } =>
+        warning("<{group} on {node}: >some users ({count}) may write on a read-only replica.").remedy("Run: {statements}").shared();
+
+    /// All of `max_connections` are in use.
+    MysqlConnectionsExhausted = "mysql_connections_exhausted" {} =>
+        warning("<{group} on {node}: >the primary has no connection left, and refuses new clients.")
+        .remedy("Raise `max_connections`, or shrink the clients' pools.").shared();
+
+    /// A server outside the group acknowledges commits, so the group's replica may lack them.
+    MysqlForeignSemisync = "mysql_foreign_semisync" { variable: String } =>
+        warning("<{group} on {node}: >another server acknowledges commits instead of the replica, which therefore cannot take over.")
+        .remedy("Turn `{variable}` off on that server.").shared();
+
+    /// The relay log grows. A promotion first applies all of it.
+    MysqlApplySlow = "mysql_apply_slow" {} =>
+        warning("<{group} on {node}: >the replica applies rows more slowly than clients write them, and a failover would wait for it.")
+        .remedy("Check its disk and its load.").shared();
+
+    /// The applier waits, usually for a lock of a session on the replica. A failover ends all those sessions.
+    MysqlApplyStalled = "mysql_apply_stalled" {} =>
+        warning("<{group} on {node}: >the replica receives rows, but applies none.")
+        .remedy("`SHOW PROCESSLIST` there shows what it waits for.").shared();
+
+    /// A server cannot replicate from a later release series.
+    MysqlVersionsDiffer = "mysql_versions_differ" { replica: String, primary: String } =>
+        warning("<{group} on {node}: >the replica runs {replica} and the primary {primary}, so replication may stop after a failover.")
+        .remedy("Install the same release on both nodes.").shared();
+
+    /// The Redis configuration keeps replicas or clients out.
+    RedisMisconfigured = "redis_misconfigured" { file: String, issue: String, fix: String, unit: String } =>
+        warning("<{group} on {node}: >{file}: {issue}.").remedy("To fix it, {fix}; then run $(systemctl restart {unit}).").shared();
+
+    // Services and checks
+
+    /// The server cannot take its role as primary or replica. The driver's reason says what to do.
+    DatabaseBlocked = "database_blocked" { database: String, reason: Sentence } =>
+        warning("Database {database} of {group} on {node}: {reason}.")
+        .shared().notifies().explains(&[NOT_REPLICATING, UNFIT, &[Code::ServiceFailed]]);
+
+    /// The group's services cannot start on this node, for a reason that has no code. Nodes of 0.3.0 report all causes like this.
+    ServicesBlocked = "services_blocked" { reason: Sentence } =>
+        warning("{group} on {node}: {reason}.")
+        .shared().notifies().explains(&[UNFIT, &[Code::ResourceInUse, Code::SwitchoverFailed, Code::GroupStuck]]);
+
+    /// The kernel refuses the address. The node serves the group without it, and only if no other node can.
+    VipNotAdded = "vip_not_added" { addresses: Vec<String>, reason: String } =>
+        warning("{node} cannot add {addresses} of {group}: {reason}.").remedy("Run $(xbeat doctor) on {node}.")
+        .shared().notifies().costs(Standby).explains(&[UNFIT]);
+
+    /// Neither a stop nor a kill has ended the service. Do not start it elsewhere: it may still write.
+    ServiceStuck = "service_stuck" { service: Option<String>, reason: Option<String> } =>
+        warning("A service of {group}< ({service})> does not stop on {node}<: {reason}>.")
+        .remedy("End it by hand, then run $(xbeat cleanup {group}) on {node}.")
+        .shared().notifies().explains(&[UNFIT, &[Code::GroupStuck, Code::SwitchoverFailed]]);
+
+    /// A health check fails. Depending on its `mode`, the services restart, or the node serves only as a last resort, or not at all.
+    CheckFailed = "check_failed" { check: String, reason: Option<String> } =>
+        warning("Check {check} of {group} fails on {node}<: {reason}>.")
+        .remedy("Fix the cause, and try the check with $(xbeat check) on {node}.")
+        .shared().notifies().explains(&[UNFIT]);
+
+    /// The service has failed too often, or cannot start. The node serves the group only if no other node can.
+    ServiceFailed = "service_failed" { service: Option<String>, reason: Option<String> } =>
+        warning("<{service} of >{group} fails on {node}<: {reason}>.")
+        .remedy("Fix the cause, then run $(xbeat cleanup {group}) on {node}.")
+        .shared().notifies().explains(&[UNFIT]);
+
+    /// The services have started, but their health check has not passed yet.
+    CheckPending = "check_pending" { check: String, reason: String } =>
+        warning("{group} is starting on {node}, and waits for check {check}: {reason}.")
+        .remedy("If that lasts, see $(xbeat events) on {node}.").shared().explains(&[WAITING]);
+
+    /// An operator or a package script stopped the service. xbeat waits 15 s for it to return, or 5 minutes during an upgrade.
+    ServiceStoppedExternally = "service_stopped_externally" { service: String, restart_ms: Option<Duration>, failover_ms: Option<Duration> } =>
+        warning("{service} of {group} was stopped on {node}, not by xbeat.< xbeat starts it within {restart_ms}.>\
+                 < A ready node takes over after {failover_ms}.>")
+        .shared().explains(&[WAITING]);
+
+    /// A second instance runs on a node that does not hold the group. For an exclusive service, that endangers its data.
+    ServiceStartedExternally = "service_started_externally" { service: String, unit: String } =>
+        warning("{service} of {group} was started on {node}, not by xbeat, although the group is not served there.")
+        .remedy("Run $(systemctl stop {unit}) on {node}.").shared().explains(&[&[Code::ResourceInUse]]);
+
+    /// The service is busy or waits for another one, so xbeat does not restart it.
+    ServiceNotAccepting = "service_not_accepting" { service: String, address: String, waited_ms: Duration } =>
+        warning("{service} of {group} on {node} has accepted no connection on {address} for {waited_ms}.")
+        .remedy("Its log may say what it waits for.").shared();
+
+    /// The check works, but may not test what it should.
+    CheckSuspect = "check_suspect" { checks: Vec<String>, reason: Sentence } =>
+        warning("Check {checks} of {group} on {node}: {reason}.").shared();
+
+    /// A warning without a code, from an executor or a node of release 0.3.0.
+    ServiceWarning = "service_warning" { text: Sentence } =>
+        warning("{group} on {node}: {text}.").shared();
+
+    // Replication
+
+    /// Clients hang in COMMIT until a majority has recorded that the primary alone has the newest data.
+    CommitsBlocked = "commits_blocked" { database: String } =>
+        warning("Commits of database {database} of {group} wait on {node}, because no replica is connected.")
+        .remedy("They resume once a majority of the agents is up: $(systemctl start xbeat) on each node.")
+        .shared().notifies();
+
+    /// The replica is a minute or more behind, and commits do not wait for it.
+    ReplicaLagging = "replica_lagging" { database: String, lag: String } =>
+        warning("Database {database} of {group}: {lag}. A failover now would lose those writes.")
+        .remedy("Check the network to {node}, and its disk.").shared().notifies();
+
+    /// The replica is being rewound or cloned, and can take over afterwards.
+    ReplicaResyncing = "replica_resyncing" { database: String, progress: String } =>
+        warning("Database {database} of {group}: {progress}.")
+        .shared().costs(Standby).explains(&[NOT_REPLICATING, &[Code::NoRedundancy]]);
+
+    /// The replica's server does not run. xbeat keeps trying to start it.
+    ReplicaStopped = "replica_stopped" { database: String } =>
+        warning("The replica of database {database} of {group} is stopped on {node}.")
+        .remedy("See $(journalctl -u xbeat-executor) on {node}.")
+        .shared().notifies().costs(Standby).explains(&[&[Code::ReplicaDisconnected, Code::NoRedundancy]]);
+
+    /// The replica's node is up, but its server receives nothing from the primary. xbeat keeps trying.
+    ReplicaDisconnected = "replica_disconnected" { database: String, primary: String } =>
+        warning("Database {database} of {group}: {node} does not replicate from {primary}.")
+        .remedy("If that lasts, run $(xbeat check) on {node}.")
+        .shared().notifies().costs(Standby).explains(&[&[Code::NoRedundancy]]);
+
+    // What a group waits for
+
+    /// No other node may take over, because it could lose committed writes.
+    GroupReserved = "group_reserved" { newest_write_ms: Option<Duration>, peer: Option<String> } =>
+        warning("{group} is reserved for {node}, which alone has its newest data.< The newest write on this node is {newest_write_ms} old.>")
+        .remedy("<If $(xbeat status) on {peer} shows it as up, only the network here is broken. >Start {node}. \
+                 Only if its data is lost for good: power it off, and give up its last writes with \
+                 $(xbeat maintenance off --without {node}) on a node with a copy.")
+        .explains(&[WAITING]);
+
+    /// In maintenance mode a group stays with its holder, and a restarted holder does not start it again.
+    GroupHeldByMaintenance = "group_held_by_maintenance" {} =>
+        warning("{node} was restarted in maintenance mode, and no other node may serve {group}.")
+        .remedy("Run $(xbeat maintenance off).").explains(&[WAITING]);
+
+    /// A disk or a unit of the group is in use by another program. xbeat leaves it alone.
+    ResourceInUse = "resource_in_use" {} =>
+        warning("A resource of {group} is in use on {node}, not by xbeat, so the group cannot run there.")
+        .remedy("See $(xbeat status) on {node}.").notifies().costs(Standby).explains(&[UNFIT]);
+
+    /// Exclusive services start only once their previous node is certainly off.
+    AwaitingFence = "awaiting_fence" {} =>
+        warning("{group} waits until {node} is fenced, because its services may still run there.").explains(&[WAITING]);
+
+    /// The previous holder's watchdog resets it, unless its agent stops the services first.
+    AwaitingWatchdog = "awaiting_watchdog" { remaining_ms: Duration } =>
+        warning("{group} waits up to {remaining_ms} for the watchdog of {node}, because its services may still run there.")
+        .remedy("If you have seen that {node} has no power, run $(xbeat confirm-down {node}).").explains(&[WAITING]);
+
+    /// The previous holder is up, and stops the exclusive services.
+    AwaitingStop = "awaiting_stop" {} =>
+        warning("{group} waits until {node} has stopped its services.").explains(&[WAITING]);
+
+    /// The previous holder has no working fence device, so only an operator can tell that it is off.
+    AwaitingConfirmation = "awaiting_confirmation" {} =>
+        warning("{group} waits for {node}: its services may still run there, and it cannot be fenced.")
+        .remedy("Start its agent. Or power it off, then run $(xbeat confirm-down {node}).").explains(&[WAITING]);
+
+    /// A switchover was cancelled, and the group runs on where it was.
+    SwitchoverFailed = "switchover_failed" { service: Option<String>, reason: Option<String> } =>
+        warning("{group} stays on {node}, because its services did not stop for a switchover< ({service}: {reason})>.")
+        .remedy("Fix the cause, then run $(xbeat cleanup {group}) on {node}.").notifies();
+
+    /// Both nodes of a pair served while they were partitioned. This is reported for a day.
+    SplitBrainOccurred = "split_brain_occurred" { lasted_ms: Duration, ended_ms: Duration } =>
+        warning("Split brain: both nodes served {group} for {lasted_ms}, until {ended_ms} ago.")
+        .remedy("Check whether clients changed data on both, then run $(xbeat cleanup {group}).").notifies();
+
+    /// The nodes' configurations put the address into different groups.
+    VipHeldElsewhere = "vip_held_elsewhere" { address: String } =>
+        warning("{node} does not serve {address} of {group}, because another node has it in another group.")
+        .remedy("Give all nodes the same configuration: $(xbeat push).").shared();
+
+    // Probes from other nodes. A node is not a client, so they never cause a failover.
+
+    /// Other nodes got ARP or NDP replies for the virtual IP before, and now get none.
+    VipUnreachable = "vip_unreachable" { addresses: Vec<String> } =>
+        warning("{node} serves {group}, but does not answer {reporters} for {addresses}.")
+        .remedy("Check the network of {node}, or switch over: $(xbeat standby {group}) on {node}.").shared().notifies();
+
+    /// Other nodes could connect to a port of a health check before, and now cannot.
+    PortUnreachable = "port_unreachable" { addresses: Vec<String> } =>
+        warning("{node} serves {group}, but {reporters} can no longer connect to {addresses}.")
+        .remedy("Check the firewall of {node}, or switch over: $(xbeat standby {group}) on {node}.").shared().notifies();
+
+    /// A node of release 0.3.0 reports the result of its probe as text.
+    ProbeFailed = "probe_failed" { text: Sentence } =>
+        warning("As seen from {reporters}, {text}.").notifies();
+
+    // The state of a group. These show only while their cause is unknown.
+
+    /// The holder cannot run the group, and no other node can take it.
+    GroupFailed = "group_failed" {} =>
+        critical("{group} is not served: it fails on {node}, and no other node can take over.")
+        .remedy("See $(xbeat status) on {node}.").notifies().costs(Service)
+        .explains(&[&[Code::GroupFailing, Code::GroupOnStandby]]);
+
+    /// No other node starts the group while its services may still run.
+    GroupStuck = "group_stuck" {} =>
+        critical("{group} is not served: its services do not stop on {node}.")
+        .remedy("See $(xbeat status) on {node}.").notifies().costs(Service);
+
+    /// The group is starting, stopping or waiting after a failure, for 30 s of a restart, or for 5 minutes of a switchover.
+    GroupStalled = "group_stalled" { state: String, lasted_ms: Option<Duration> } =>
+        critical("{group} is not served: it has been {state} on {node}< for {lasted_ms}>.")
+        .remedy("See $(xbeat events) on {node}.").notifies().costs(Service);
+
+    /// A switchover or a restart is in progress. If it takes long, this becomes `group_stalled`.
+    GroupInTransition = "group_in_transition" { state: String, lasted_ms: Duration } =>
+        critical("{group} is not served: it has been {state} on {node} for {lasted_ms}.").costs(Service);
+
+    /// This node has quorum, and no node holds the group's lease.
+    GroupUnserved = "group_unserved" { reason: Option<String> } =>
+        critical("No node serves {group}.< On {reporters}: {reason}.>").remedy("See $(xbeat why).").notifies().costs(Service);
+
+    /// Another node may serve the group, but this node receives no heartbeats from it.
+    GroupUnknown = "group_unknown" {} =>
+        warning("This node cannot tell who serves {group}.").remedy("Run $(xbeat status) on a node with quorum.").costs(Service);
+
+    /// The holder has the lease, but nothing checks the services: in maintenance mode, or without an executor.
+    GroupUnchecked = "group_unchecked" {} =>
+        warning("{node} holds {group}, but does not check whether it works.");
+
+    /// A service, a check or an interface fails on the node.
+    GroupFailing = "group_failing" {} =>
+        warning("{group} fails on {node}, which serves it only if no other node can.")
+        .remedy("See $(xbeat status) on {node}.").notifies().costs(Standby).explains(&[&[Code::NoRedundancy]]);
+
+    /// The node was on standby, and took the group because no other node could.
+    StandbyServes = "standby_serves" { ready: Option<String> } =>
+        warning("{node} serves {group} as the last resort, although it is on standby.")
+        .remedy("<Run $(xbeat takeover {group}) on {ready} to switch over. >To keep it there, run $(xbeat takeover {group}) on {node}.");
+
+    /// An operator ran `xbeat standby`. A node of release 0.1.0 reports a failure like this, too.
+    GroupOnStandby = "group_on_standby" {} =>
+        warning("{node} is on standby for {group}, and serves it only if no other node can.")
+        .remedy("To fail back, run $(xbeat takeover {group}) on {node}.");
+
+    /// The group is served, but would not survive the next failure.
+    NoRedundancy = "no_redundancy" { critical_nodes: Vec<String>, reason: String } =>
+        warning("No redundancy for {group}: {reason}. Single point of failure: {critical_nodes}.")
+        .effect("No redundancy left.").costs(Standby);
+
+    // Clients
+
+    /// Regular clients have not reconnected since the last failover, and the group has `alert_missing_clients = true`.
+    ClientsLost = "clients_lost" { count: u64 } =>
+        warning("Clients of {group} that have not reconnected to {node}: {count}.")
+        .remedy("Restart the programs on the machines that $(xbeat clients {group}) lists, or dismiss this with $(xbeat cleanup {group}) on {node}.")
+        .shared().notifies_locally("clients of {group}");
+
+    /// Regular clients have not reconnected since the last failover. They may just have left.
+    ClientsMissing = "clients_missing" { count: u64 } =>
+        info("Clients of {group} that have not reconnected to {node}: {count}.")
+        .remedy("See $(xbeat clients {group}) on {node}.").shared();
+
+    // Reports of peers
+
+    /// The problem has a code of a later release, or details that are too long for heartbeats.
+    DetailsUnavailable = "details_unavailable" { code: String } =>
+        warning("{reporters} reports {code}< for {group}>.").remedy("See $(xbeat status) on {reporters}.").shared();
+
+    /// Heartbeats carry about 4 kB of problems for each node, the most severe first.
+    ProblemsOmitted = "problems_omitted" { count: u64 } =>
+        warning("{node} has more problems ({count}) than heartbeats can carry.").remedy("See $(xbeat status) on {node}.").shared();
+}

@@ -1,0 +1,64 @@
+//! A problem as `status --json` shows it.
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::problem::{Code, Entry, Problem, Severity, Subject};
+use crate::words::Word::{self, Known, Other};
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ProblemStatus {
+    pub code: Word<Code>,
+    pub severity: Word<Severity>,
+    pub subject: Subject,
+    /// The nodes that observe the problem.
+    pub reporters: Vec<String>,
+    /// An object, with the fields that the code has.
+    pub details: Value,
+    pub message: String,
+    /// Empty if there is nothing to do.
+    pub remedy: String,
+    /// The code of the cause that hides this problem in `xbeat status`. That is the nearest entry above without a cause.
+    pub caused_by: Option<Word<Code>>,
+}
+
+impl ProblemStatus {
+    pub fn new(problem: &Problem, caused_by: Option<Code>) -> Self {
+        Self {
+            code: Known(problem.code()),
+            severity: Known(problem.severity),
+            subject: problem.subject.clone(),
+            reporters: problem.reporters.clone(),
+            details: problem.details.to_json(),
+            message: problem.message().into(),
+            remedy: problem.remedy().into(),
+            caused_by: caused_by.map(Known),
+        }
+    }
+
+    /// Returns `None` for a code of a later release.
+    pub const fn entry(&self) -> Option<&'static Entry> {
+        match self.code {
+            Known(code) => Some(code.entry()),
+            Other(_) => None,
+        }
+    }
+
+    pub fn is(&self, code: Code) -> bool {
+        self.code == Known(code)
+    }
+
+    /// Returns the severity. One of a later release counts as a warning.
+    pub const fn severity(&self) -> Severity {
+        match self.severity {
+            Known(severity) => severity,
+            Other(_) => Severity::Warning,
+        }
+    }
+
+    /// Returns the message, followed by the remedy.
+    pub fn text(&self) -> String {
+        format!("{} {}", self.message, self.remedy).trim_end().to_owned()
+    }
+}

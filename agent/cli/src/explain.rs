@@ -1,0 +1,82 @@
+//! `xbeat explain`: prints entries of the reference of problems. It needs neither an agent nor a configuration.
+
+use agent_api::problem::Code;
+use clap::Args;
+
+use crate::print::{self, Exit, Failure};
+
+const INTRODUCTION: &str = "\
+# Problems
+
+Each problem in [`xbeat status`](status.md#problems) has one of these codes. `xbeat explain CODE` prints its entry.
+Words in capitals stand for the problem's subject and details. This page is generated from `agent/api/src/problem/table.rs`.
+";
+
+#[derive(Debug, Args)]
+pub(crate) struct ExplainArgs {
+    /// Codes that `xbeat status` names, such as node_down [default: list all codes]
+    #[arg(value_name = "CODE")]
+    codes: Vec<String>,
+    /// Print the whole reference, as Markdown
+    #[arg(long, conflicts_with = "codes")]
+    all: bool,
+}
+
+pub(crate) fn explain(args: &ExplainArgs) -> Result<Exit, Failure> {
+    let text = if args.all {
+        reference()
+    } else if args.codes.is_empty() {
+        Code::ALL
+            .iter()
+            .map(|code| format!("{:<8}  {}\n", code.entry().severity.word(), code.word()))
+            .collect()
+    } else {
+        args.codes
+            .iter()
+            .map(|word| find(word).map(Code::reference))
+            .collect::<Result<Vec<_>, _>>()?
+            .join("\n")
+    };
+    print::out(&text)?;
+    Ok(Exit::Done)
+}
+
+fn find(word: &str) -> Result<Code, Failure> {
+    let word = word.to_ascii_lowercase().replace('-', "_");
+    Code::from_word(&word).ok_or_else(|| {
+        let similar: Vec<&str> =
+            Code::ALL.iter().map(|code| code.word()).filter(|known| known.contains(&word)).collect();
+        let hint = if similar.is_empty() {
+            "`xbeat explain` lists all".to_owned()
+        } else {
+            format!("did you mean {}?", similar.join(", "))
+        };
+        Failure::new(Exit::Usage, format!("no problem has the code {word:?}: {hint}"))
+    })
+}
+
+fn reference() -> String {
+    let mut codes = Code::ALL.to_vec();
+    codes.sort_by_key(|code| code.word());
+    std::iter::once(INTRODUCTION.to_owned())
+        .chain(codes.into_iter().map(Code::reference))
+        .collect::<Vec<_>>()
+        .join("\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// `UPDATE_PAGES=1` rewrites the page.
+    #[test]
+    fn the_page_has_an_entry_for_each_code() {
+        crate::compare::compare("../../../docs/problems.md", &reference());
+    }
+
+    #[test]
+    fn an_unknown_code_gets_suggestions() {
+        assert_eq!(find("Node-Down").ok(), Some(Code::NodeDown));
+        assert!(find("quorum").is_err_and(|failure| failure.text.ends_with("did you mean no_quorum?")));
+    }
+}

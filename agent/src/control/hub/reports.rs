@@ -1,0 +1,83 @@
+//! Sends this node's problems and outages to its peers, and receives theirs.
+
+use std::time::Duration;
+
+use agent_api::problem::{Code, Problem};
+use agent_api::status::Status;
+use agent_common::{NodeId, Remark, Topic};
+use agent_core::Instant;
+use agent_kernel::clock;
+
+use crate::channels::commands::{COMMANDS, Command};
+use crate::control::hub::Hub;
+use crate::control::problems::peer_reports;
+use crate::control::status::inputs::AgentInfo;
+
+const REPORT_DELAY: Duration = Duration::from_millis(100);
+
+impl Hub {
+    /// Sends what has changed about this node's problems, and returns the status that has them.
+    pub(super) fn report_problems(&mut self) -> Status {
+        let inputs = self.inputs();
+        let (status, own) = inputs.diagnose();
+        let has_old_peer = inputs.agent.settings.known_nodes().any(|(node, _)| inputs.sends_only_prose(node));
+        let mut texts = Vec::new();
+        for (index, ((id, _), group)) in inputs.agent.settings.listed_groups().zip(&status.groups).enumerate()
+        {
+            let caveats = inputs.services.groups.get(&group.name).map_or(&[][..], |report| &report.caveats);
+            // The last release knows only problems of groups, so the first group carries those of the node.
+            let more = own.iter().filter(|problem| match &problem.subject.group {
+                Some(name) => *name == group.name && problem.code() == Code::ClientsLost,
+                None => has_old_peer && index == 0 && problem.entry().is_shared,
+            });
+            let more: Vec<&Problem> = more.collect();
+            texts.push((Topic::Group(id), peer_reports::to_prose(group, &status.node, caveats, &more)));
+        }
+        let report = self.throttle.report(&own, &status.node, clock::now());
+        for (topic, lines) in report.map(|lines| (Topic::Problems, lines)).into_iter().chain(texts) {
+            self.side.agent.pieces.send(topic, &lines);
+        }
+        self.flush_pieces();
+        status
+    }
+
+    /// Sends the outages that this node knows best.
+    pub(super) fn report_outages(&mut self) {
+        let AgentInfo { settings, moves, pieces, .. } = &mut self.side.agent;
+        let outages = moves.for_others(settings);
+        for (id, group) in settings.listed_groups() {
+            if let Some((_, lines)) =
+                outages.iter().find(|(name, lines)| *name == group.name && !lines.is_empty())
+            {
+                pieces.send(Topic::Outages(id), lines);
+            }
+        }
+        self.flush_pieces();
+    }
+
+    pub(super) fn receive_piece(&mut self, node: NodeId, piece: &Remark, at: Instant) {
+        let AgentInfo { settings, moves, pieces, .. } = &mut self.side.agent;
+        if let (Some(text), Topic::Outages(group)) = (pieces.receive(node, piece), piece.topic) {
+            moves.hear_of_others(settings.node_name(node), settings.group_name(group), text, at, settings);
+        }
+    }
+
+    /// Half of the queue stays free for commands. The rest follows soon.
+    fn flush_pieces(&mut self) {
+        let (unsent, commands) = (self.side.agent.pieces.unsent(), &mut self.side.queues.commands);
+        while commands.room() > COMMANDS / 2
+            && let Some(piece) = unsent.pop_front()
+        {
+            // There is room.
+            let _ = commands.send(Command::Remark(piece));
+        }
+        if !unsent.is_empty() {
+            self.report_soon();
+        }
+    }
+
+    /// Schedules a report. The core has judged by then what a note means, and a burst of notes costs one status.
+    pub(super) fn report_soon(&mut self) {
+        self.report_due.get_or_insert_with(|| clock::now().after(REPORT_DELAY));
+    }
+}

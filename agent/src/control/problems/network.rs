@@ -1,0 +1,144 @@
+//! Detects problems of this node's interfaces, addresses and serial lines.
+
+use std::io;
+use std::net::IpAddr;
+
+use agent_api::problem::{Details, Problem};
+use agent_api::status::{InterfaceStatus, Status};
+use agent_api::words::Word::{Known, Other};
+use agent_api::words::{InterfaceState, LineState};
+
+use crate::channels::notes::AddressGuard;
+
+/// Why this node cannot send heartbeats on a link.
+#[derive(Debug)]
+pub(in crate::control) enum SendFault {
+    /// The interface is up, but lacks the address that the configuration names.
+    NoAddress {
+        interface: String,
+        address: IpAddr,
+    },
+    Refused(io::Error),
+}
+
+impl SendFault {
+    pub(in crate::control) fn to_details(&self, link: String, port: Option<u16>) -> Details {
+        match self {
+            Self::NoAddress { interface, address } => {
+                Details::NodeAddressMissing { interface: interface.clone(), address: address.to_string() }
+            }
+            Self::Refused(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+                Details::HeartbeatsBlocked { link, port: port.map(u64::from) }
+            }
+            Self::Refused(error) => Details::HeartbeatsNotSent { link, error: error.to_string() },
+        }
+    }
+}
+
+pub(super) fn detect(status: &Status) -> Vec<Problem> {
+    let mut found: Vec<Problem> = status.interfaces.iter().flat_map(of_interface).collect();
+    let lost = status.lines.iter().filter(|line| line.state == Known(LineState::Lost));
+    found.extend(lost.map(|line| Details::SerialLineLost { device: line.device.clone() }.into()));
+    found.into_iter().map(|problem| problem.on(&status.node)).collect()
+}
+
+fn of_interface(status: &InterfaceStatus) -> Vec<Problem> {
+    let interface = status.name.clone();
+    let mut found = Vec::new();
+    let is_gone = status.state == Known(InterfaceState::Gone);
+    if !is_gone && status.gate.as_deref() == AddressGuard::Missing.label() {
+        found.push(Details::GateMissing { interface: interface.clone() }.into());
+    }
+    if status.ingress_qdisc && status.gate.is_some() {
+        found.push(Details::IngressQdisc { interface: interface.clone() }.into());
+    }
+    let down = Problem::from(match status.state {
+        Known(InterfaceState::Up) => return found,
+        Known(InterfaceState::Gone) => Details::InterfaceMissing { interface },
+        Known(InterfaceState::Down) if status.set_down => Details::InterfaceDown { interface },
+        Known(InterfaceState::Down) | Other(_) => Details::InterfaceNoCarrier { interface },
+    });
+    found.push(if status.carries_heartbeats { down.mute() } else { down });
+    found
+}
+
+/// Returns whether a fault on this node keeps it from using the link.
+pub(super) fn is_unusable(link: &str, status: &Status) -> bool {
+    let mut up = status.interfaces.iter().filter(|interface| interface.state == Known(InterfaceState::Up));
+    let has_interface = up.any(|interface| interface.links.iter().any(|usable| usable == link));
+    let has_line = status.lines.iter().any(|line| line.link == link && line.state == Known(LineState::Open));
+    status.send_failures.contains_key(link) || !(has_interface || has_line)
+}
+
+/// Returns whether this node can use none of its links, so that the silence of its peers says nothing about them.
+pub(super) fn is_isolated(status: &Status) -> bool {
+    status.nodes.iter().flat_map(|node| &node.links).all(|link| is_unusable(&link.link, status))
+}
+
+#[cfg(test)]
+mod tests {
+    use agent_api::problem::Code;
+    use agent_api::status::LineStatus;
+
+    use super::*;
+    use crate::control::problems::testing::{assert_first, assert_raised, diagnose, healthy, kill};
+
+    #[test]
+    fn each_fault_is_the_first_line() {
+        assert_raised(&[
+            (
+                |status| status.interfaces[0].state = Known(InterfaceState::Gone),
+                Code::InterfaceMissing,
+                "eth0 does not exist",
+            ),
+            (
+                |status| status.interfaces[0].state = Known(InterfaceState::Down),
+                Code::InterfaceNoCarrier,
+                "has no carrier",
+            ),
+            (
+                |status| {
+                    status.interfaces[0].state = Known(InterfaceState::Down);
+                    status.interfaces[0].set_down = true;
+                },
+                Code::InterfaceDown,
+                "Run `ip link set eth0 up` on alpha.",
+            ),
+            (
+                |status| status.interfaces[0].gate = Some("missing".to_owned()),
+                Code::GateMissing,
+                "has no gate",
+            ),
+            (|status| status.interfaces[0].ingress_qdisc = true, Code::IngressQdisc, "clsact"),
+            (
+                |status| {
+                    let (device, link) = ("/dev/ttyS0".to_owned(), "serial".to_owned());
+                    status.lines.push(LineStatus { device, link, state: Known(LineState::Lost) });
+                },
+                Code::SerialLineLost,
+                "/dev/ttyS0 is gone",
+            ),
+        ]);
+    }
+
+    #[test]
+    fn a_node_that_cannot_send_blames_neither_its_peers_nor_their_firewalls() {
+        let no_address = SendFault::NoAddress { interface: "eth0".to_owned(), address: [10, 0, 0, 1].into() };
+        let refused = |errno| SendFault::Refused(io::Error::from_raw_os_error(errno));
+        for (fault, code, text) in [
+            (no_address, Code::NodeAddressMissing, "alpha has lost its IP address 10.0.0.1 on eth0"),
+            (refused(libc::EPERM), Code::HeartbeatsBlocked, "(UDP port 694)"),
+            (refused(libc::ENETUNREACH), Code::HeartbeatsNotSent, "unreachable"),
+        ] {
+            let mut status = healthy();
+            status.quorum = false;
+            status.groups[0].owner = None;
+            status.nodes[1..].iter_mut().for_each(kill);
+            status.send_failures.insert("ucast:eth0".to_owned(), String::new());
+            let status =
+                diagnose(status, vec![fault.to_details("ucast:eth0".to_owned(), Some(694)).on("alpha")]);
+            assert_first(&status, code, text);
+            assert_eq!(status.problems.len(), 1, "{:?}", status.problems);
+        }
+    }
+}

@@ -1,0 +1,143 @@
+//! Detects the senders of rejected heartbeats. They explain why a running node seems to be down.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use agent_api::problem::{Details, Problem};
+use agent_api::status::{NodeStatus, RefusedStatus, Status};
+use agent_api::words::Word::Known;
+use agent_common::Reject;
+use agent_core::PeerState::{Dead, Unknown};
+
+/// An older rejection explains nothing.
+const RECENT: Duration = Duration::from_secs(10);
+/// The reasons for which heartbeats of another release are rejected.
+const OF_OTHER_RELEASES: [Reject; 2] = [Reject::Version, Reject::Sections];
+/// The reasons that reject every heartbeat of a node. The others may also hit the last ones of a node that has died.
+const OF_LIVE_NODES: [Reject; 6] =
+    [Reject::Node, Reject::Link, Reject::Key, Reject::Timing, Reject::Screen, Reject::Digest];
+/// The longest time that a heartbeat is in flight.
+const IN_FLIGHT_MAX: Duration = Duration::from_secs(1);
+
+pub(super) fn detect(status: &Status) -> Vec<Problem> {
+    let incompatible = incompatible_senders(status).into_iter().map(|(sender, is_node)| {
+        let details = Details::IncompatibleRelease { sender: sender.clone() };
+        if is_node { details.on(&sender) } else { details.into() }
+    });
+    incompatible.chain(of_unknown_senders(status)).collect()
+}
+
+pub(super) fn is_incompatible(node: &NodeStatus, status: &Status) -> bool {
+    incompatible_senders(status).contains_key(&node.name)
+}
+
+/// Returns the name or the address of each sender whose release this one cannot read, and whether it is a name.
+fn incompatible_senders(status: &Status) -> BTreeMap<String, bool> {
+    let rejected = OF_OTHER_RELEASES.iter().filter_map(|reason| status.last_refused.get(reason.label()));
+    let rejected = rejected.filter(|last| !is_old(last));
+    let rejected =
+        rejected.map(|last| (last.node.as_ref().unwrap_or(&last.sender).clone(), last.node.is_some()));
+    // The heartbeats of such a node are authentic, but neither acknowledge ours nor name a release.
+    let unreadable = status
+        .nodes
+        .iter()
+        .filter(|node| node.last_heard.is_none() && node.heartbeats > 0 && node.version.is_none());
+    let senders = rejected.chain(unreadable.map(|node| (node.name.clone(), true)));
+    senders.filter(|(name, _)| status.find_node(name).is_none_or(is_absent)).collect()
+}
+
+fn is_absent(node: &NodeStatus) -> bool {
+    matches!(node.state, Known(Dead | Unknown))
+}
+
+fn is_old(last: &RefusedStatus) -> bool {
+    last.ago.is_some_and(|time| time > RECENT)
+}
+
+/// Returns why the heartbeats of an absent node are rejected, unless it may serve or is known to be off.
+pub(super) fn reason(node: &NodeStatus, status: &Status) -> Option<Reject> {
+    let may_serve = status.groups.iter().any(|group| group.perhaps.contains(&node.name));
+    let is_off = node.fence.as_ref().is_some_and(|fence| fence.left_off.is_some());
+    if !is_absent(node) || may_serve || is_off {
+        return None;
+    }
+    OF_LIVE_NODES.into_iter().find(|reason| {
+        let last = status.last_refused.get(reason.label());
+        last.is_some_and(|last| last.node.as_ref() == Some(&node.name) && still_sends(node, last))
+    })
+}
+
+/// Returns whether the node sent the rejected heartbeat after the last accepted one.
+fn still_sends(node: &NodeStatus, last: &RefusedStatus) -> bool {
+    let Some(ago) = last.ago.filter(|_| !is_old(last)) else { return false };
+    node.last_heard.is_none_or(|heard| heard > ago + IN_FLIGHT_MAX)
+}
+
+fn of_unknown_senders(status: &Status) -> Vec<Problem> {
+    if !status.nodes.iter().any(is_absent) {
+        return Vec::new();
+    }
+    let attributed: Vec<Reject> =
+        status.nodes.iter().filter_map(|node| reason(node, status)).chain(OF_OTHER_RELEASES).collect();
+    let others = Reject::ALL.iter().filter(|reason| !attributed.contains(reason));
+    let problems = others.filter_map(|reason| {
+        let count = *status.rejected.get(reason.label())?;
+        let last = status.last_refused.get(reason.label());
+        let sender = last.map(|last| last.sender.clone());
+        let details = Details::HeartbeatsRejected {
+            count,
+            sender,
+            reason: reason.label().to_owned(),
+            advice: reason.text().into(),
+        };
+        (!last.is_some_and(is_old)).then(|| details.into())
+    });
+    problems.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use agent_api::problem::Code;
+
+    use super::*;
+    use crate::control::problems::testing::{MINUTE, assert_raised, diagnose, healthy, kill};
+
+    fn reject(status: &mut Status, reason: Reject, node: Option<&str>, ago: Duration) {
+        kill(&mut status.nodes[1]);
+        let last =
+            RefusedStatus { sender: "10.0.0.2".to_owned(), ago: Some(ago), node: node.map(str::to_owned) };
+        status.last_refused.insert(reason.label().to_owned(), last);
+        status.rejected.insert(reason.label().to_owned(), 7);
+    }
+
+    #[test]
+    fn a_recent_rejection_explains_an_absent_node() {
+        assert_raised(&[
+            (
+                |status| reject(status, Reject::Screen, Some("beta"), Duration::ZERO),
+                Code::NodeRejected,
+                "compare keys.toml",
+            ),
+            (
+                |status| reject(status, Reject::Version, Some("beta"), Duration::ZERO),
+                Code::IncompatibleRelease,
+                "beta runs a release",
+            ),
+            (
+                |status| reject(status, Reject::Screen, None, Duration::ZERO),
+                Code::HeartbeatsRejected,
+                "the last from 10.0.0.2",
+            ),
+            (|status| reject(status, Reject::Screen, Some("beta"), MINUTE), Code::NodeDown, "beta is down"),
+        ]);
+    }
+
+    #[test]
+    fn a_rejected_node_is_not_also_down() {
+        for reason in [Reject::Screen, Reject::Version] {
+            let mut status = healthy();
+            reject(&mut status, reason, Some("beta"), Duration::ZERO);
+            assert_eq!(diagnose(status, Vec::new()).problem_details.len(), 1, "{reason:?}");
+        }
+    }
+}

@@ -1,0 +1,137 @@
+//! A healthy cluster to break, for the tests of the detectors.
+
+use std::fs;
+use std::path::Path;
+use std::time::Duration;
+
+use agent_api::problem::{Code, Problem};
+use agent_api::services::LastFailure;
+use agent_api::status::{GroupStatus, InterfaceStatus, LinkStatus, NodeStatus, Status};
+use agent_api::voters::Voters;
+use agent_api::words::InterfaceState;
+use agent_api::words::Word::Known;
+use agent_common::Progress;
+use agent_core::{LinkState, PeerState};
+
+/// A fault, the code that it must raise, and a part of the first line of `xbeat status`.
+pub(super) type Case = (fn(&mut Status), Code, &'static str);
+
+pub(super) const MINUTE: Duration = Duration::from_secs(60);
+
+pub(super) fn names<const N: usize>(names: [&str; N]) -> Vec<String> {
+    names.map(str::to_owned).to_vec()
+}
+
+pub(super) fn failure(reason: &str) -> LastFailure {
+    LastFailure { failure: Some(reason.to_owned()), failed: Some(MINUTE) }
+}
+
+/// Returns the status of alpha, which serves web. beta could take over, and gamma is a witness.
+pub(super) fn healthy() -> Status {
+    let link = LinkStatus {
+        link: "ucast:eth0".to_owned(),
+        state: Known(LinkState::Up),
+        port: Some(694),
+        ..LinkStatus::default()
+    };
+    let nodes = ["alpha", "beta", "gamma"].map(|name| NodeStatus {
+        name: name.to_owned(),
+        state: Known(PeerState::Up),
+        witness: name == "gamma",
+        last_heard: Some(Duration::ZERO),
+        links: if name == "alpha" { Vec::new() } else { vec![link.clone()] },
+        version: Some("0.4.0".to_owned()),
+        ..NodeStatus::default()
+    });
+    let web = GroupStatus {
+        name: "web".to_owned(),
+        owner: Some("alpha".to_owned()),
+        progress: Some(Known(Progress::Serving)),
+        progress_time: Some(MINUTE),
+        ready: names(["beta"]),
+        ..GroupStatus::default()
+    };
+    let eth0 = InterfaceStatus {
+        name: "eth0".to_owned(),
+        state: Known(InterfaceState::Up),
+        index: Some(2),
+        receives: None,
+        gate: Some("kernel".to_owned()),
+        links: names(["ucast:eth0"]),
+        set_down: false,
+        ingress_qdisc: false,
+        carries_heartbeats: true,
+    };
+    Status {
+        node: "alpha".to_owned(),
+        version: "0.4.0".to_owned(),
+        quorum: true,
+        nodes: nodes.to_vec(),
+        groups: vec![web],
+        interfaces: vec![eth0],
+        voters: Voters { number: 1, names: names(["alpha", "beta", "gamma"]), ..Voters::default() },
+        ..Status::default()
+    }
+}
+
+pub(super) fn kill(node: &mut NodeStatus) {
+    node.state = Known(PeerState::Dead);
+    node.last_heard = Some(Duration::from_secs(6));
+}
+
+pub(super) fn diagnose(mut status: Status, observed: Vec<Problem>) -> Status {
+    super::complete(&mut status, observed, Vec::new());
+    status
+}
+
+#[track_caller]
+pub(super) fn assert_first(status: &Status, code: Code, text: &str) {
+    let first = status.problem_details.first().map(|problem| problem.code.clone());
+    assert_eq!(first, Some(Known(code)), "{:?}", status.problems);
+    let line = status.problems.first().unwrap_or(&status.problem_details[0].message);
+    assert!(line.contains(text), "{code:?}: {line}");
+}
+
+#[track_caller]
+pub(super) fn assert_raised(cases: &[Case]) {
+    for (fault, code, text) in cases {
+        let mut status = healthy();
+        fault(&mut status);
+        assert_first(&diagnose(status, Vec::new()), *code, text);
+    }
+}
+
+#[test]
+fn a_healthy_cluster_has_no_problem() {
+    let status = diagnose(healthy(), Vec::new());
+    assert_eq!((status.problem_details, status.alarms), (Vec::new(), Vec::new()));
+}
+
+/// Appends the test code of all sources below `directory`.
+fn read_tests(directory: &Path, tests: &mut String) {
+    for path in fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()) {
+        if path.is_dir() {
+            read_tests(&path, tests);
+        } else if path.extension().is_some_and(|extension| extension == "rs") {
+            let source = fs::read_to_string(&path).unwrap();
+            let is_all_tests =
+                path.iter().any(|part| part == "tests") || path.to_string_lossy().ends_with("tests.rs");
+            let of_module = source.split_once("\nmod tests {").map_or("", |(_, module)| module);
+            tests.push_str(if is_all_tests { &source } else { of_module });
+        }
+    }
+}
+
+/// A test counts if it stands beside the detectors, and expects the code by its name in `Code`. To construct a problem takes `Details`.
+#[test]
+fn each_code_has_a_test_that_raises_it() {
+    let mut tests = String::new();
+    for directory in ["src/control", "services/src"] {
+        read_tests(&Path::new(env!("CARGO_MANIFEST_DIR")).join(directory), &mut tests);
+    }
+    let words: Vec<&str> =
+        tests.split(|character: char| !character.is_alphanumeric() && character != ':').collect();
+    let untested: Vec<&Code> =
+        Code::ALL.iter().filter(|code| !words.contains(&format!("Code::{code:?}").as_str())).collect();
+    assert!(untested.is_empty(), "no test raises {untested:?}");
+}
