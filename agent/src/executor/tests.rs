@@ -25,6 +25,7 @@ fn settings(directory: &std::path::Path, check: Option<CheckMode>) -> Settings {
     let mut settings = agent_config::parse("two-node.toml", text, "alpha").unwrap().0;
     settings.control_socket = directory.join("xbeat.sock");
     let check = check.map(|mode| CheckSettings {
+        thresholds: Default::default(),
         name: None,
         probe: Probe::Process { name: "nginx".to_owned() },
         interval: Duration::from_secs(1),

@@ -11,7 +11,7 @@ use http::Uri;
 use crate::reader::cluster::Nodes;
 use crate::reader::programs;
 use crate::reader::section::{At, Section, Types, all_keys};
-use crate::services::{CheckMode, CheckSettings, OnNodes, Probe, ServiceSettings};
+use crate::services::{CheckMode, CheckSettings, OnNodes, Probe, ServiceSettings, Thresholds};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum CheckType {
@@ -31,7 +31,7 @@ const TYPES: &Types<CheckType> = &[
     ("exec", (CheckType::Exec, &["run", "user", "name"])),
     ("process", (CheckType::Process, &["name"])),
 ];
-const COMMON: &[&str] = &["interval", "timeout", "mode", "scope", "nodes"];
+const COMMON: &[&str] = &["interval", "timeout", "rise", "fall", "mode", "scope", "nodes"];
 const CHECKS_MAX: usize = 16;
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -56,6 +56,10 @@ fn check(section: &Section<'_>, checked: &Checked<'_>) -> Option<CheckSettings> 
     let interval = section.duration("interval", TIME_BOUNDS).map_or(INTERVAL, |at| at.value);
     let timeout = section.duration("timeout", TIME_BOUNDS).map_or(INTERVAL.max(interval), |at| at.value);
     let mode = mode(section, !checked.services.is_empty());
+    let thresholds = Thresholds {
+        rise: threshold(section, "rise").unwrap_or(Thresholds::DEFAULT.rise),
+        fall: threshold(section, "fall").unwrap_or(Thresholds::DEFAULT.fall),
+    };
     let nodes = checked.nodes.on_nodes(section, Some(checked.prefer));
     if mode == CheckMode::Monitor {
         look_for_service(section, nodes, checked);
@@ -66,7 +70,11 @@ fn check(section: &Section<'_>, checked: &Checked<'_>) -> Option<CheckSettings> 
     let probe = probe(section, kind)?;
     // In a check for a process, `name` is the process.
     let name = if matches!(probe, Probe::Process { .. }) { None } else { name(section) };
-    Some(CheckSettings { name, probe, interval, timeout, mode, nodes })
+    Some(CheckSettings { name, probe, interval, timeout, mode, thresholds, nodes })
+}
+
+fn threshold(section: &Section<'_>, key: &str) -> Option<u32> {
+    section.integer(key, 1..=Thresholds::MAX.into())?.value.try_into().ok()
 }
 
 fn name(section: &Section<'_>) -> Option<String> {

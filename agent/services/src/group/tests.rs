@@ -40,6 +40,7 @@ fn service(directory: &Path, daemon: &str) -> GroupServices {
     };
     let interval = Duration::from_millis(20);
     let check = CheckSettings {
+        thresholds: Default::default(),
         name: None,
         probe,
         interval,

@@ -7,7 +7,7 @@ use super::Conf;
 use super::scripts::seconds;
 use super::statement::Statement;
 use crate::import::{Machine, Place};
-use crate::services::{CheckMode, CheckSettings, OnNodes, Probe};
+use crate::services::{CheckMode, CheckSettings, OnNodes, Probe, Thresholds};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
@@ -64,6 +64,7 @@ impl VirtualServer {
             interval: self.interval,
             timeout: self.interval.max(INTERVAL),
             mode: CheckMode::Prefer,
+            thresholds: Thresholds::DEFAULT,
             nodes: OnNodes::All,
         })
     }

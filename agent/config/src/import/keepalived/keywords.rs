@@ -126,8 +126,7 @@ const KEYWORDS: &[Row] = &[
     (Block::Instance, Fate::Instead(OWN_INTERFACE), "use_vmac use_ipvlan"),
     (Block::Instance, Fate::Instead("write the interface of the VRF as `interface` of the [[link]]"), "vrf"),
 
-    (Block::Script, Fate::Converted, "script interval timeout weight fall user"),
-    (Block::Script, Fate::Differs("after a failure, one good result is enough"), "rise"),
+    (Block::Script, Fate::Converted, "script interval timeout weight rise fall user"),
     (Block::Script, Fate::NotNeeded, "init_fail"),
 
     (Block::Process, Fate::Converted, "process param_match full_command weight quorum quorum_max"),

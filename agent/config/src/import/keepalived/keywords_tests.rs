@@ -51,6 +51,7 @@ const LINES: &[(Block, &str, &str)] = &[
     (Block::Script, "", "timeout 7"),
     (Block::Script, "", "weight 7"),
     (Block::Script, "", "fall 7"),
+    (Block::Script, "", "rise 7"),
     (Block::Script, "", "user mail"),
     (Block::Process, "", "process nginx"),
     (Block::Process, "", "param_match initial"),

@@ -7,12 +7,10 @@ use std::time::Duration;
 use super::Reader;
 use super::statement::{Include, Statement};
 use crate::import::{Place, Remarks, program};
-use crate::services::{CheckMode, CheckSettings, OnNodes, Probe};
+use crate::services::{CheckMode, CheckSettings, OnNodes, Probe, Thresholds};
 use crate::value::is_of_name;
 
 const INTERVAL: Duration = Duration::from_secs(1);
-/// xbeat counts this many failures in a row.
-const FALL: u32 = 2;
 /// With a longer interval, the second failure comes too late for clients.
 const LONG: Duration = Duration::from_secs(5);
 
@@ -111,17 +109,30 @@ pub(super) fn checks(
     checks
 }
 
-/// Remarks where keepalived needs other numbers of results in a row than xbeat.
+/// Returns `rise` and `fall` of a script. Where it has none, xbeat's default applies.
+fn thresholds(script: &Statement) -> Thresholds {
+    let count = |key| Some(script.find(key)?.value().parse::<u32>().ok()?.clamp(1, Thresholds::MAX));
+    Thresholds {
+        rise: count("rise").unwrap_or(Thresholds::DEFAULT.rise),
+        fall: count("fall").unwrap_or(Thresholds::DEFAULT.fall),
+    }
+}
+
+/// Remarks where xbeat would count results in a row differently, and clients could notice that.
 fn remark_counts(script: &Statement, remarks: &mut Remarks) {
-    let count = |key| Some((script.find(key)?, script.find(key)?.value().parse::<u32>().ok()?));
-    if let Some((fall, _)) = count("fall").filter(|(_, count)| *count > FALL) {
-        let text = "two failures in a row count, not more; write a longer `interval` if a check may fail for a moment";
-        remarks.note_at(&fall.place, text);
+    for line in ["rise", "fall"].into_iter().filter_map(|key| script.find(key)) {
+        if line.value().parse::<u32>().is_ok_and(|count| count > Thresholds::MAX) {
+            remarks.note_at(
+                &line.place,
+                format!("`{}` is {} at most: write a longer `interval`", line.key(), Thresholds::MAX),
+            );
+        }
     }
     let interval = script.find("interval").and_then(|line| Some((line, seconds(line.value())?)));
-    let acts_at_once = count("fall").is_none_or(|(_, count)| count < FALL);
-    if let Some((line, _)) = interval.filter(|(_, interval)| acts_at_once && *interval > LONG) {
-        let text = "keepalived acts on the first failure, and xbeat on the second in a row: write a shorter `interval`";
+    if let Some((line, _)) =
+        interval.filter(|(_, interval)| script.find("fall").is_none() && *interval > LONG)
+    {
+        let text = "keepalived acts on the first failure, and xbeat on the second in a row: write a shorter `interval`, or fall = 1";
         remarks.note_at(&line.place, text);
     }
 }
@@ -214,6 +225,7 @@ impl Watch {
             interval,
             timeout: span("timeout").unwrap_or(interval),
             mode: weight.mode,
+            thresholds: thresholds(block),
             nodes: OnNodes::All,
         };
         let command = block.find("script").or_else(|| block.find("process"));
@@ -234,7 +246,11 @@ impl Watch {
         }
         let Weight { mode, is_reversed } = self.weight.of(tracked);
         let probe = if is_reversed { &self.opposite } else { &self.check.probe };
-        Some(CheckSettings { mode, probe: probe.clone(), ..self.check.clone() })
+        let Thresholds { rise, fall } = self.check.thresholds;
+        // The opposite probe fails when the script rises.
+        let thresholds =
+            if is_reversed { Thresholds { rise: fall, fall: rise } } else { self.check.thresholds };
+        Some(CheckSettings { mode, probe: probe.clone(), thresholds, ..self.check.clone() })
     }
 }
 
@@ -406,5 +422,13 @@ fn carrier(interface: &str, Weight { mode, is_reversed }: Weight) -> CheckSettin
     let command = format!("/bin/grep -q 1 /sys/class/net/{interface}/carrier");
     let probe = if is_reversed { opposite(&command, None) } else { probe(&command, None) };
     let name = Some(format!("carrier of {interface}"));
-    CheckSettings { name, probe, interval: INTERVAL, timeout: INTERVAL, mode, nodes: OnNodes::All }
+    CheckSettings {
+        name,
+        probe,
+        interval: INTERVAL,
+        timeout: INTERVAL,
+        mode,
+        thresholds: Thresholds::DEFAULT,
+        nodes: OnNodes::All,
+    }
 }

@@ -11,7 +11,7 @@ use crate::import::{FILL_IN, Remarks};
 use crate::reader;
 use crate::services::{
     CheckMode, CheckSettings, Filesystem, Mariadb, OcfAgent, Postgresql, Probe, Redis, ServiceKind,
-    is_database,
+    Thresholds, is_database,
 };
 use crate::value::{key, quoted, show_duration};
 
@@ -161,7 +161,7 @@ fn service(kind: &ServiceKind, text: &mut String) {
 
 /// Only the probes that an import makes.
 fn check(settings: &CheckSettings, text: &mut String) {
-    let CheckSettings { name, probe, interval, timeout, mode, .. } = settings;
+    let CheckSettings { name, probe, interval, timeout, mode, thresholds, .. } = settings;
     text.push_str("[[group.check]]\n");
     let _ = match probe {
         Probe::Tcp { address } => writeln!(text, "type = \"tcp\"\naddress = \"{address}\""),
@@ -177,6 +177,14 @@ fn check(settings: &CheckSettings, text: &mut String) {
     let _ = writeln!(text, "interval = \"{}\"", show_duration(*interval));
     if timeout != interval {
         let _ = writeln!(text, "timeout = \"{}\"", show_duration(*timeout));
+    }
+    for (key, count, default) in [
+        ("rise", thresholds.rise, Thresholds::DEFAULT.rise),
+        ("fall", thresholds.fall, Thresholds::DEFAULT.fall),
+    ] {
+        if count != default {
+            let _ = writeln!(text, "{key} = {count}");
+        }
     }
     if *mode == CheckMode::Require {
         text.push_str("mode = \"require\"\n");

@@ -4,7 +4,8 @@
 //! keep its interval asks less often, and reports that: see `pace.rs`. `verdict.rs` says what the answers mean. What follows depends
 //! on the check's mode:
 //! - `prefer`: while it fails, this node serves the group only if no other can.
-//! - `require`: a good answer allows this node to serve until `2 x (interval + timeout)` after its request was sent. A check that
+//! - `require`: a good answer allows this node to serve until `fall x (interval + timeout)` after its request was sent, with a `fall` of at least 2.
+//!   A check that
 //!   fails ends that permission at once.
 //! - `monitor`: runs while the group's services run. Their start is complete only once the check passes, and they count as failed
 //!   when it fails. A check that was added while they ran may be wrong itself: see `standing.rs`.
@@ -239,7 +240,7 @@ impl Checks {
 
 impl Check {
     async fn run(self: Rc<Self>, changed: Rc<dyn Fn()>) {
-        let CheckSettings { interval, timeout, mode, .. } = self.settings;
+        let CheckSettings { interval, timeout, mode, thresholds, .. } = self.settings;
         let mut prober = Prober::new(&self.settings.probe, &self.cgroup);
         // When the last request was sent, if its answer was good. A failed check may have used all its time.
         let mut last_asked = None;
@@ -256,7 +257,7 @@ impl Check {
             let warning = prober.warning().or_else(|| self.pace.get().warning()).map(Sentence::from);
             let is_new = *self.warning.borrow() != warning;
             self.warning.replace(warning);
-            let has_changed = self.verdict.borrow_mut().hear(&answer, clock::now());
+            let has_changed = self.verdict.borrow_mut().hear(&answer, thresholds, clock::now());
             self.standing.set(self.standing.get().after(self.verdict.borrow().passes));
             if has_changed || is_new || (answer.is_ok() && mode == CheckMode::Require) {
                 changed();
@@ -279,7 +280,9 @@ impl Check {
     fn passes_until(&self) -> Instant {
         let (interval, timeout) = (self.pace.get().interval(), self.settings.timeout);
         match self.verdict.borrow().passes {
-            Some(true) => self.passed_at.get().after(2 * (interval + timeout)),
+            Some(true) => {
+                self.passed_at.get().after(self.settings.thresholds.fall.max(2) * (interval + timeout))
+            }
             Some(false) | None => Instant::ZERO,
         }
     }

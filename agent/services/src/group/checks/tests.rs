@@ -17,7 +17,15 @@ const SLOWNESS: Duration = Duration::from_millis(20);
 fn check(file: &Path, mode: CheckMode) -> CheckSettings {
     let text = format!("sleep {}; ls {}", SLOWNESS.as_secs_f64(), file.display());
     let probe = Probe::Exec { run: "/bin/sh".into(), arguments: vec!["-c".to_owned(), text], user: None };
-    CheckSettings { name: None, probe, interval: INTERVAL, timeout: PATIENCE, mode, nodes: OnNodes::All }
+    CheckSettings {
+        name: None,
+        probe,
+        thresholds: Default::default(),
+        interval: INTERVAL,
+        timeout: PATIENCE,
+        mode,
+        nodes: OnNodes::All,
+    }
 }
 
 fn passes(checks: &Checks) -> Vec<Option<bool>> {
@@ -103,6 +111,7 @@ async fn a_check_never_runs_twice_at_once() {
     let text = format!("echo begin >>{0}; sleep 0.1; echo end >>{0}", log.display());
     let probe = Probe::Exec { run: "/bin/sh".into(), arguments: vec!["-c".to_owned(), text], user: None };
     let settings = [CheckSettings {
+        thresholds: Default::default(),
         name: None,
         probe,
         interval: INTERVAL,

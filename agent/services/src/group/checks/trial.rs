@@ -68,6 +68,7 @@ mod tests {
         let open = Probe::Tcp { address: listening.local_addr().unwrap() };
         let timeout = Duration::from_secs(1);
         let check = |probe| CheckSettings {
+            thresholds: Default::default(),
             name: None,
             probe,
             interval: timeout,

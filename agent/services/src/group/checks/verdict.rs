@@ -1,9 +1,10 @@
 //! What the answers of a check mean.
 //!
-//! A single answer proves nothing: a busy machine may answer late, and a broken server may answer well in between. A check fails after two bad
-//! answers in a row, and passes again after two good ones in a row. A missing answer counts as a bad one. Until the check has passed or failed once,
-//! one good answer is enough.
+//! A single answer proves nothing: a busy machine may answer late, and a broken server may answer well in between. A check fails after
+//! `fall` bad answers in a row, and passes again after `rise` good ones. A missing answer counts as a bad one. Until the check has passed
+//! or failed once, one good answer is enough.
 
+use agent_config::services::Thresholds;
 use agent_core::Instant;
 
 use agent_api::executor::protocol::Failure;
@@ -12,19 +13,27 @@ use agent_api::executor::protocol::Failure;
 pub(super) struct Verdict {
     /// Whether the check passes. `None` until it has passed or failed once.
     pub(super) passes: Option<bool>,
-    last_was_good: Option<bool>,
+    last_was_good: bool,
+    /// How many answers in a row were like the last one.
+    streak: u32,
     /// The newest failure. It is kept when the check passes again.
     pub(super) failure: Option<Failure>,
 }
 
 impl Verdict {
     /// Takes an answer; `Err` says what was wrong. Returns whether there is something new to report.
-    pub(super) fn hear(&mut self, answer: &Result<(), String>, now: Instant) -> bool {
+    pub(super) fn hear(&mut self, answer: &Result<(), String>, thresholds: Thresholds, now: Instant) -> bool {
         let (is_good, before) = (answer.is_ok(), self.passes);
-        if self.last_was_good == Some(is_good) || (is_good && before.is_none()) {
+        self.streak = if self.last_was_good == is_good { self.streak.saturating_add(1) } else { 1 };
+        self.last_was_good = is_good;
+        let needed = match (is_good, before) {
+            (true, None) => 1,
+            (true, Some(_)) => thresholds.rise,
+            (false, _) => thresholds.fall,
+        };
+        if self.streak >= needed {
             self.passes = Some(is_good);
         }
-        self.last_was_good = Some(is_good);
         let has_changed = before != self.passes;
         if let (Err(reason), Some(false)) = (answer, self.passes) {
             if has_changed {
@@ -58,10 +67,14 @@ mod tests {
 
     /// The verdict after these answers, one each nanosecond: `+` is good, everything else is a reason.
     fn after(answers: &str) -> Verdict {
+        after_with(Thresholds::DEFAULT, answers)
+    }
+
+    fn after_with(thresholds: Thresholds, answers: &str) -> Verdict {
         let mut verdict = Verdict::default();
         for (at, word) in answers.chars().enumerate() {
             let answer = if word == '+' { Ok(()) } else { Err(word.to_string()) };
-            verdict.hear(&answer, Instant(at as u64));
+            verdict.hear(&answer, thresholds, Instant(at as u64));
         }
         verdict
     }
@@ -81,6 +94,25 @@ mod tests {
             let failure = after(answers).failure;
             let found = failure.as_ref().map(|failure| (failure.reason.as_str(), failure.at.0));
             assert_eq!(found, expected, "{answers}");
+        }
+    }
+
+    #[test]
+    fn rise_and_fall_count_answers_in_a_row() {
+        for (rise, fall, answers, passes) in [
+            (1, 3, "+aa+aa", true),
+            (1, 3, "+aaa", false),
+            (1, 3, "+aaa+", true),
+            (3, 1, "+", true),
+            (3, 1, "+a", false),
+            (3, 1, "+a++a++", false),
+            (3, 1, "+a+++", true),
+        ] {
+            assert_eq!(
+                after_with(Thresholds { rise, fall }, answers).passes,
+                Some(passes),
+                "{rise} {fall} {answers}"
+            );
         }
     }
 
