@@ -1,9 +1,18 @@
 # Prometheus alerts for xbeat. Severity "page" wakes somebody, "ticket" can wait until the morning.
 # The paging rules ask about the cluster, not about each node, so one fault pages once.
+# XbeatProblem covers every problem of `xbeat status`, and keeps its severity: "critical" or "warning". Route either on those two or
+# on "page" and "ticket", whose rules name the group or the node, and add what only Prometheus can see.
 # alerts_test.yaml tests them: `promtool test rules alerts_test.yaml`.
 groups:
   - name: xbeat
     rules:
+      - alert: XbeatProblem
+        expr: max by (cluster, code, severity) (xbeat_problem{severity!="info"}) > 0
+        for: 30s
+        annotations:
+          summary: "Cluster {{ $labels.cluster }} has the problem {{ $labels.code }}"
+          action: "Run `xbeat status` on any node, and `xbeat explain {{ $labels.code }}`."
+
       # If Prometheus cannot reach the node that serves, the other nodes still name it as the owner.
       - alert: XbeatGroupNotServed
         expr: |
@@ -210,8 +219,9 @@ groups:
           summary: "Node {{ $labels.peer }} of cluster {{ $labels.cluster }} is late again and again: it may soon be taken for dead"
           action: "`xbeat why` on another node says why, and `xbeat tune` which deadtime allows for it."
 
+      # Only for groups with `alert_missing_clients = true`.
       - alert: XbeatClientsMissing
-        expr: xbeat_clients_missing > 0
+        expr: xbeat_clients_missing > 0 unless on (cluster, node) xbeat_problem{code="clients_lost"} == 0
         labels: { severity: ticket }
         annotations:
           summary: "Clients of the group {{ $labels.group }} have not connected again since {{ $labels.node }} serves it"

@@ -281,3 +281,21 @@ tests:
             exp_annotations:
               summary: Clients of the group db have not connected again since beta serves it
               action: "`xbeat clients db` there names them."
+
+  - name: a problem alerts once for the cluster, and information does not
+    interval: 10s
+    input_series:
+      - { series: 'xbeat_problem{cluster="west",node="alpha",code="etcd_down",severity="warning"}', values: 1x30 }
+      - { series: 'xbeat_problem{cluster="west",node="beta",code="etcd_down",severity="warning"}', values: 1x30 }
+      - { series: 'xbeat_problem{cluster="west",node="alpha",code="clients_missing",severity="info"}', values: 1x30 }
+      - { series: 'xbeat_problem{cluster="west",node="alpha",code="clients_lost",severity="warning"}', values: 0x30 }
+      - { series: 'xbeat_clients_missing{cluster="west",node="alpha",group="web"}', values: 1x30 }
+    alert_rule_test:
+      - { alertname: XbeatClientsMissing, eval_time: 2m }
+      - alertname: XbeatProblem
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: { cluster: west, code: etcd_down, severity: warning }
+            exp_annotations:
+              summary: "Cluster west has the problem etcd_down"
+              action: "Run `xbeat status` on any node, and `xbeat explain etcd_down`."
