@@ -51,6 +51,9 @@ pub(super) struct CheckArgs {
     /// Fail also if this machine lacks something that the file names, as a unit or a disk
     #[arg(long)]
     complete: bool,
+    /// Check only the file, as this node would read it: for a workstation or CI
+    #[arg(long, value_name = "NAME", conflicts_with = "complete")]
+    node: Option<String>,
     /// Print only whether the file may contain a password, and should be for root alone: yes or no
     #[arg(long, conflicts_with_all = ["complete", "loss"])]
     has_secrets: bool,
@@ -90,6 +93,17 @@ struct Source {
 }
 
 impl Source {
+    /// Reads the file as `node` would, without a look at this machine.
+    fn read_as(node: &str, file: &Path) -> Result<Self, Failure> {
+        let piped = read_pipe(file).map_err(|error| Failure::of(&error))?;
+        let text = piped.map_or_else(|| reader::read_file(file), Ok);
+        let text =
+            text.map_err(|source| reader::ConfigErrors::Unreadable { path: file.to_owned(), source })?;
+        let name = file.display().to_string();
+        let (settings, warnings) = reader::parse(&name, &text, node)?;
+        Ok(Self { name, text, settings, warnings })
+    }
+
     fn read(config: &Path, file: &Path) -> Result<Self, Failure> {
         let Some(text) = read_pipe(file).map_err(|error| Failure::of(&error))? else {
             let (settings, warnings) = agent_config::load(file)?;
@@ -126,19 +140,25 @@ fn read_pipe(file: &Path) -> io::Result<Option<String>> {
 
 fn check_file(config: &Path, args: &CheckArgs) -> Result<Exit, Failure> {
     let file = args.file.as_deref().unwrap_or(config);
-    let Source { name, text, settings, warnings } = Source::read(config, file)?;
+    let Source { name, text, settings, warnings } = match &args.node {
+        Some(node) => Source::read_as(node, file)?,
+        None => Source::read(config, file)?,
+    };
     if args.has_secrets {
         print::out(if passwords::may_be_among(&settings) { "yes\n" } else { "no\n" })?;
         return Ok(Exit::Done);
     }
-    let is_elsewhere = !args.complete && is_elsewhere(file, &settings);
     let mut lines = describe(&settings);
-    lines.extend(units::starters(&settings));
-    lines.extend(units::page());
-    let start = Start::look(&settings, is_elsewhere);
-    lines.extend(start.lines);
-    lines.extend(services::answers(&settings));
-    let found = findings(&text, &settings, warnings);
+    let (found, start) = if args.node.is_some() {
+        (Findings { warnings, ..Findings::default() }, None)
+    } else {
+        lines.extend(units::starters(&settings));
+        lines.extend(units::page());
+        let start = Start::look(&settings, !args.complete && is_elsewhere(file, &settings));
+        lines.extend(start.lines);
+        lines.extend(services::answers(&settings));
+        (findings(&text, &settings, warnings), start.ends_with)
+    };
     lines.extend(found.notes.iter().map(|note| ("database", note.clone())));
     let mut said: String = lines.iter().map(|(topic, line)| format!("{topic:<10}{line}\n")).collect();
     said += &match (args.loss, args.burst) {
@@ -151,7 +171,7 @@ fn check_file(config: &Path, args: &CheckArgs) -> Result<Exit, Failure> {
     said.extend(found.mistakes.iter().map(|mistake| mistake.one_line(&name, "error") + "\n"));
     said.extend(found.warnings.iter().map(|warning| warning.one_line(&name, severity(warning)) + "\n"));
     let lacks = found.warnings.iter().filter(fails).count();
-    let (verdict, exit) = verdict(&found, start.ends_with, lacks);
+    let (verdict, exit) = verdict(&found, start, lacks);
     print::out(&format!("{said}{name}: {verdict}\n"))?;
     Ok(exit)
 }

@@ -53,8 +53,9 @@ pub(super) fn checks(group: &Section<'_>, checked: &Checked<'_>) -> Vec<CheckSet
 }
 
 fn check(section: &Section<'_>, checked: &Checked<'_>) -> Option<CheckSettings> {
-    let interval = section.duration("interval", TIME_BOUNDS).map_or(INTERVAL, |at| at.value);
-    let timeout = section.duration("timeout", TIME_BOUNDS).map_or(INTERVAL.max(interval), |at| at.value);
+    let interval = section.short_duration("interval", TIME_BOUNDS).map_or(INTERVAL, |at| at.value);
+    let timeout =
+        section.short_duration("timeout", TIME_BOUNDS).map_or(INTERVAL.max(interval), |at| at.value);
     let mode = mode(section, !checked.services.is_empty());
     let thresholds = Thresholds {
         rise: threshold(section, "rise").unwrap_or(Thresholds::DEFAULT.rise),

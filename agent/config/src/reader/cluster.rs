@@ -392,7 +392,7 @@ fn me(
         section.findings.absent(
             nodes.span.clone(),
             format!("this host is called `{hostname}`, and no [[node]] has its name or its address"),
-            format!("rename a [[node]] to the host name, or say in [cluster] which one this is: node = \"{example}\""),
+            format!("rename a [[node]] to the host name, or say in [cluster] which one this is: node = \"{example}\". On a workstation, run `xbeat check --node {example}`"),
         );
     }
     id

@@ -246,6 +246,26 @@ impl<'t> Section<'t> {
         }
     }
 
+    /// Reads a duration that is usually below a second. A bare number is seconds, so a large one gets a warning.
+    pub(crate) fn short_duration(&self, key: &str, bounds: RangeInclusive<Duration>) -> Option<At<Duration>> {
+        const SUSPECT: Duration = Duration::from_secs(100);
+        let found = self.duration(key, bounds)?;
+        let is_bare = self.get(key).is_some_and(|written| match written.get_ref() {
+            DeValue::String(text) => text.trim().parse::<f64>().is_ok(),
+            _ => true,
+        });
+        if is_bare && found.value >= SUSPECT {
+            let number = found.value.as_secs();
+            let message = format!("`{key}` in {} has no unit, so it is {number} seconds", self.title);
+            self.warn(
+                found.span.clone(),
+                message,
+                format!("write {key} = \"{number}ms\", or \"{number}s\" if you mean that"),
+            );
+        }
+        Some(found)
+    }
+
     pub(crate) fn duration(&self, key: &str, bounds: RangeInclusive<Duration>) -> Option<At<Duration>> {
         let found = self.get(key)?;
         let text = match found.get_ref() {

@@ -27,9 +27,10 @@ pub(super) fn timing(root: &Section<'_>) -> (Timing, Option<At<Duration>>) {
         return (defaults(KEEPALIVE), None);
     };
     let reachtime = section.duration("reachtime", REACHTIME_BOUNDS);
-    let keepalive = section.duration("keepalive", KEEPALIVE_BOUNDS);
-    let deadtime = section.duration("deadtime", DEADTIME_BOUNDS);
-    let warntime = section.duration("warntime", KEEPALIVE_BOUNDS.start().to_owned()..=*DEADTIME_BOUNDS.end());
+    let keepalive = section.short_duration("keepalive", KEEPALIVE_BOUNDS);
+    let deadtime = section.short_duration("deadtime", DEADTIME_BOUNDS);
+    let warntime =
+        section.short_duration("warntime", KEEPALIVE_BOUNDS.start().to_owned()..=*DEADTIME_BOUNDS.end());
     let initdead = section.duration("initdead", INITDEAD_BOUNDS);
 
     let mut timing = defaults(keepalive.as_ref().map_or(KEEPALIVE, |at| at.value));
