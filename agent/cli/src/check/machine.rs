@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use agent_api::problem::Problem;
+use agent_api::problem::{Details, Problem};
 use agent_config::import::program_for;
 use agent_config::reader::place::{self, Step};
 use agent_config::reader::{Finding, advice};
@@ -265,8 +265,12 @@ fn of_agent(agent: &OcfAgent, times: ServiceTimes, metadata: &Metadata) -> Vec<R
 fn of_init_script(script: &Path) -> Vec<Remark> {
     let name = script.file_name().unwrap_or_default().to_string_lossy();
     // systemd makes units of all init scripts that have none.
-    let has_unit = unit_state(&format!("{name}.service"))
-        .is_ok_and(|[_, loaded, enabled]| loaded == "loaded" && enabled != "generated");
+    let unit = format!("{name}.service");
+    let [_, loaded, enabled] = unit_state(&unit).unwrap_or_default();
+    if script.starts_with("/etc/init.d") && loaded == "masked" {
+        return vec![Remark::new(Kind::Missing, "service", &Details::UnitMasked { unit }.into())];
+    }
+    let has_unit = loaded == "loaded" && enabled != "generated";
     if script.starts_with("/etc/init.d") && has_unit {
         let message = format!("{name} is a unit of systemd here, which hides its processes from xbeat");
         return vec![doubt("service", message, format!("write type = \"systemd\" and unit = \"{name}\""))];

@@ -28,7 +28,7 @@ use crate::sequence::{Action, Limits, Outcome, Task};
 use crate::tools::blocking::Turn;
 use crate::tools::program;
 use crate::tools::runnable;
-use agent_api::problem::Problem;
+use agent_api::problem::{Code, Problem};
 
 /// How long killed processes may take to end. Only those that wait for a dead disk take longer.
 const KILL_LIMIT: Duration = Duration::from_secs(5);
@@ -202,6 +202,9 @@ impl Worker {
                 Mounting { settings, cgroup, limit, look_ups: &self.look_ups }.obstacle().await
             }
             ServiceKind::Ocf(_) | ServiceKind::Lsb { .. } | ServiceKind::Heartbeat { .. } => {
+                if let Some(masked) = self.masked_init_script().await {
+                    return Some(masked);
+                }
                 let calls = agents::calls(&self.instance, &self.settings, Action::Monitor, self.limits.get());
                 let programs: Vec<PathBuf> =
                     calls.iter().map(|call| call.command.get_program().into()).collect();
@@ -215,6 +218,13 @@ impl Worker {
             | ServiceKind::Redis(_)
             | ServiceKind::Mariadb(_) => None,
         }
+    }
+
+    /// Debian's init functions make a script succeed and do nothing while the unit of its name is masked.
+    async fn masked_init_script(&self) -> Option<Problem> {
+        let ServiceKind::Lsb { script } = &self.settings.kind else { return None };
+        let unit = format!("{}.service", script.strip_prefix("/etc/init.d").ok()?.display());
+        self.systemd.obstacle(&unit, false).await.filter(|problem| problem.code() == Code::UnitMasked)
     }
 
     /// Asks an OCF agent which times it advises, if the configuration has none. Returns whether there was an agent to ask.
@@ -258,6 +268,11 @@ impl Worker {
             // A mount command that was killed ends only once the kernel has mounted the disk.
             let may_mount =
                 matches!(self.settings.kind, ServiceKind::Filesystem(_)) && self.service.is_populated()?;
+            if matches!(task.action, Action::Start | Action::Monitor)
+                && let Some(masked) = self.masked_init_script().await
+            {
+                return Ok(Outcome::Impossible(masked.to_string()));
+            }
             if task.action == Action::Stop {
                 self.resume();
             }
