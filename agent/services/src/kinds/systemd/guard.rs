@@ -21,6 +21,9 @@ const KEPT: &str = "/etc/xbeat/at-boot";
 /// The name of the drop-in in the directory `UNIT.d`. It sorts after those that `systemctl edit` writes.
 const DROP_IN: &str = "zz-xbeat.conf";
 
+/// No target wants the units of a group, so `systemctl isolate multi-user.target` would stop them.
+pub(super) const SURVIVES_ISOLATE: &str = "IgnoreOnIsolate=yes\n";
+
 /// The texts of drop-ins, by unit.
 pub(super) type DropIns = BTreeMap<String, String>;
 

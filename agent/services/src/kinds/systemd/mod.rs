@@ -395,7 +395,9 @@ async fn guarded(known: &Units, units: &BTreeSet<String>) -> zbus::Result<DropIn
         let family = known.family(unit).await?;
         let members = family.members.iter().map(|member| &member.name);
         for name in members.chain(family.triggers.iter().map(|trigger| &trigger.name)) {
-            guarded.entry(name.clone()).or_insert_with(|| HEADING.to_owned() + &guard::condition(unit));
+            guarded
+                .entry(name.clone())
+                .or_insert_with(|| HEADING.to_owned() + &guard::condition(unit) + guard::SURVIVES_ISOLATE);
         }
     }
     Ok(guarded)
