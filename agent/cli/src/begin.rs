@@ -7,6 +7,7 @@ use std::process;
 use std::thread::park_timeout;
 use std::time::Duration;
 
+use agent_api::problem::Code;
 use agent_api::request::Request;
 use agent_api::sentence::{Command, Sentence};
 use agent_api::status::{GroupStatus, NodeStatus, Status};
@@ -235,7 +236,11 @@ fn obstacle(status: &Status, alone: bool) -> Option<String> {
 
 fn who_is_silent(status: &Status) -> Option<String> {
     let is_there = |node: &NodeStatus| matches!(node.state, Known(PeerState::Up | PeerState::Late));
-    let silent = status.nodes.iter().filter(|node| !node.joined && !is_there(node));
+    // After `init --alone`, the nodes get their votes one by one.
+    let has_vote = status.voters.names.contains(&status.node);
+    let is_awaited =
+        |node: &NodeStatus| !node.joined && (!has_vote || status.voters.names.contains(&node.name));
+    let silent = status.nodes.iter().filter(|node| is_awaited(node) && !is_there(node));
     let silent: Vec<&str> = silent.map(|node| node.name.as_str()).collect();
     (!silent.is_empty()).then(|| {
         let names = silent.join(" and ");
@@ -266,5 +271,6 @@ fn served(status: &Status) -> String {
         let what = if group.addresses.is_empty() { group.name.clone() } else { group.addresses.join(", ") };
         format!("{} serves {what}\n", group.owner.as_deref().unwrap_or_default())
     };
-    status.groups.iter().map(line).collect()
+    let fragile = status.problem_details.iter().filter(|problem| problem.is(Code::NoRedundancy));
+    status.groups.iter().map(line).chain(fragile.map(|problem| problem.text() + "\n")).collect()
 }
