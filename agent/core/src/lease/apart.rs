@@ -1,5 +1,5 @@
 //! Two nodes without a third vote can both serve a group while they do not hear each other. When they hear each other again, each
-//! finds out whether that happened.
+//! finds out whether that happened, and whether it keeps the group.
 
 use core::time::Duration;
 
@@ -9,6 +9,7 @@ use crate::base::{Actions, BothServed, Change, Instant};
 use crate::votes::Cluster;
 
 use super::GroupContext;
+use super::candidacy::epoch_ms;
 
 /// How long a node says that it served the group, too. The other node may hear it only after this one has released the group.
 const SAYS_SO: Duration = Duration::from_secs(10);
@@ -17,6 +18,8 @@ const SAYS_SO: Duration = Duration::from_secs(10);
 pub(crate) struct Apart {
     /// Since when this node has served the group without hearing the other. Kept until the other's table is known again.
     since: Option<Instant>,
+    /// The other node's incarnation at that time, 0 if it was never heard.
+    other_incarnation: u64,
     says_so_until: Instant,
     /// The last time that both nodes served.
     pub(crate) both_served: Option<BothServed>,
@@ -37,6 +40,9 @@ impl Apart {
         }
         let has_met = serves && is_outbid;
         if cluster.is_alone() && !has_met {
+            if self.since.is_none() {
+                self.other_incarnation = cluster.other_voter().map_or(0, |other| other.known.incarnation);
+            }
             self.since = if serves {
                 self.since.or(Some(cluster.now))
             } else {
@@ -65,6 +71,21 @@ impl Apart {
             };
             out.tell(cluster.now, change);
         }
+    }
+
+    /// Returns whether this node keeps the group although the other holds it at a higher epoch: the other has started while this
+    /// node served, so it took the group without knowing of a holder. That is no failover, and the clients are connected here.
+    ///
+    /// The keeper raises its epoch by the least step. The other node, which has not heard it before either, recognizes that.
+    pub(super) fn is_incumbent(&self, own_epoch: u64, rival_epoch: u64, context: &GroupContext<'_>) -> bool {
+        let (group, cluster) = (context.group, context.cluster);
+        let has_data = group.is_exclusive() || group.replicates();
+        let is_newcomer = cluster
+            .other_voter()
+            .is_some_and(|other| other.known.incarnation > self.other_incarnation);
+        // An epoch from the future says that this node's clock is behind, and not that the other came later.
+        let came_later = (epoch_ms(own_epoch) + 2..=cluster.wall_ms()).contains(&epoch_ms(rival_epoch));
+        self.since.is_some() && !has_data && is_newcomer && came_later
     }
 
     /// The flag with which this node's claim says that it served, too.

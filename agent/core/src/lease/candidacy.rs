@@ -130,5 +130,10 @@ impl Candidacy {
 /// *Epochs*: (milliseconds since 1970 or the highest seen + 1, whichever is more) << 8 | node id, so no two nodes ever use the same.
 pub(super) fn epoch_above(seen: u64, wall_ms: u64, me: NodeId) -> u64 {
     const TIME_MAX: u64 = u64::MAX >> 8;
-    wall_ms.max((seen >> 8).saturating_add(1)).min(TIME_MAX) << 8 | u64::from(me.raw())
+    wall_ms.max(epoch_ms(seen).saturating_add(1)).min(TIME_MAX) << 8 | u64::from(me.raw())
+}
+
+/// Returns the time in an epoch, in milliseconds since 1970.
+pub(super) const fn epoch_ms(epoch: u64) -> u64 {
+    epoch >> 8
 }

@@ -284,8 +284,22 @@ impl Lease {
         self.wake = Instant::NEVER;
         // This must come before any change: it asks whether clients were served until now.
         let serves = self.gate.is_open() && self.until > context.cluster.now;
+        let rival_epoch = context
+            .facts
+            .holder
+            .map_or(0, |holder| holder.epoch)
+            .max(self.min_epoch);
+        let is_incumbent = serves
+            && self
+                .apart
+                .is_incumbent(self.candidacy.epoch, rival_epoch, context);
         self.apart.watch(serves, self.is_outbid(), context, out);
         self.note_news(context);
+        if is_incumbent {
+            self.highest_epoch = candidacy::epoch_above(rival_epoch, 0, context.cluster.rules.me);
+            self.candidacy
+                .raise_epoch(self.highest_epoch, context.cluster.now);
+        }
         self.move_on(context, out);
         self.exclusive.might_run = self.others_that_might_run(context);
         self.note_claimed(context);

@@ -287,3 +287,30 @@ fn both_learn_that_both_served_while_they_did_not_hear_each_other() {
         assert!(!lab.row().has_served_too(), "the other knows it by now");
     }
 }
+
+/// Node 0 served alone for 900 ms. Then it hears that the other holds the group, at an epoch that is `later_ms` above its own.
+#[test]
+fn the_holder_keeps_the_group_against_a_node_that_has_booted_unheard() {
+    // The columns: whether the other has restarted, the age of its epoch, whether node 0 keeps the group.
+    for (has_restarted, later_ms, keeps) in [
+        (true, 500, true),
+        (false, 500, false),
+        // The other has kept the group against this node.
+        (true, 1, false),
+        // This node's clock is behind.
+        (true, 60_000, false),
+    ] {
+        let mut lab = holding(Always);
+        lab.run(1_050, &[]);
+        let rival = lab.row().epoch + (later_ms << 8) + 1;
+        lab.beat(1).incarnation += u64::from(has_restarted);
+        lab.claim(1, rival, 1, HELD);
+        lab.votes = false;
+        lab.pass(20, &[1]);
+        assert_eq!(lab.row().held(), keeps, "{has_restarted} {later_ms}");
+        if keeps {
+            assert_eq!(lab.gate().unwrap().0 >> 8, (rival >> 8) + 1);
+            assert!(lab.view().groups[0].both_served.is_some());
+        }
+    }
+}
