@@ -46,7 +46,8 @@ pub struct Grounds {
     /// As in [`agent_common::Explanation`]. Of a node that fell silent: after how many milliseconds it was heard again, 0 for never. Of one that was
     /// switched off: [`SWITCHED_OFF_BY_DRILL`], or 0. Of an interface: [`SET_DOWN`], or 0.
     pub number: u32,
-    /// As there. Of a node that fell silent: when. Of one that was alive and unheard: who ran the drill, if it was one.
+    /// As there. Of a node that fell silent: when. Of one that was alive and unheard: who ran the drill, if it was one. Of one
+    /// that lost quorum: in which order the others went silent, unless they did so together.
     pub what: String,
 }
 
@@ -94,8 +95,9 @@ impl Grounds {
             (Cause::Link, Some(next)) if is_pair => {
                 format!("the link between {from} and {next} was cut: both were alive")
             }
+            (Cause::Link, _) if !what.is_empty() => format!("{from} lost quorum: {what}"),
             (Cause::Link, _) => {
-                format!("{from} was alive, but heard nothing from the others")
+                format!("{from} lost quorum: it was cut off, or the other nodes went down together")
             }
             // Older releases say what follows, and that is true of a drill, too.
             (Cause::Unheard, _) if !what.is_empty() => format!("{who} ran `xbeat drill` on {from}"),

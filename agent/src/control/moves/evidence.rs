@@ -301,7 +301,10 @@ impl Evidence {
         }
         let heard = around.snapshot.nodes.iter().filter_map(|node| node.counts_at).max();
         let hears_others = heard.is_some_and(|heard| at.since(heard) < deadtime / 2);
-        Grounds::of(if hears_others { Cause::Unheard } else { Cause::Link })
+        if hears_others {
+            return Grounds::of(Cause::Unheard);
+        }
+        Grounds { what: silent_in_turn(around).unwrap_or_default(), ..Grounds::of(Cause::Link) }
     }
 
     /// An interface of a link or an address that has no carrier, or had none a moment ago.
@@ -370,6 +373,25 @@ impl Evidence {
         let since = self.peers.get(&node).map_or(at, |peer| peer.silent_since);
         u32::try_from(at.since(since).as_millis()).unwrap_or(u32::MAX).max(1)
     }
+}
+
+/// Names the other nodes in the order in which they went silent. `None` if they did so together, as when this node is cut off.
+fn silent_in_turn(around: &Around<'_>) -> Option<String> {
+    let settings = around.settings;
+    let others = settings.known_nodes().filter(|(id, _)| *id != settings.me);
+    let mut last_heard: Vec<(Instant, &str)> = others
+        .map(|(id, node)| {
+            let heard = around.snapshot.nodes.get(id.index()).and_then(|view| view.counts_at);
+            (heard.unwrap_or_default(), node.name.as_str())
+        })
+        .collect();
+    last_heard.sort_unstable();
+    let (newest, _) = *last_heard.last()?;
+    let (earlier, last): (Vec<_>, Vec<_>) =
+        last_heard.into_iter().partition(|(heard, _)| newest.since(*heard) > settings.timing.deadtime);
+    let names =
+        |nodes: Vec<(Instant, &str)>| nodes.iter().map(|(_, name)| *name).collect::<Vec<_>>().join(", ");
+    (!earlier.is_empty()).then(|| format!("{} went silent, then {}", names(earlier), names(last)))
 }
 
 /// Whether a command for `of`, or for all groups, is about this one.

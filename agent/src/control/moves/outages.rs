@@ -90,9 +90,11 @@ impl Moves {
         let record = self.groups.get(group)?.moves.back().filter(|record| record.shown.from == from)?;
         let statement = self.statements.get(&(group.to_owned(), from.to_owned()))?;
         let mut until = statement.until?;
-        if is_cut_off(&statement.grounds, group, settings)
-            && self.evidence.reachable_until(from, settings).is_none()
-        {
+        let is_stalled = statement.grounds.cause == Cause::Stalled;
+        let lost_network = (is_stalled || is_cut_off(&statement.grounds, group, settings))
+            && self.evidence.reachable_until(from, settings).is_none();
+        // What stalls a realtime thread stalls the services, too, even if the kernel still answers.
+        if lost_network || is_stalled && has_processes(group, settings) {
             until = until.before(settings.timing.deadtime);
         }
         (record.held_since < until && until <= now).then_some(until)
@@ -289,6 +291,14 @@ impl Moves {
             self.count_outage(group, way, outage, ended);
         }
     }
+}
+
+/// Whether clients of a group need more than the holder's kernel, as far as the configuration shows.
+fn has_processes(group: &str, settings: &Settings) -> bool {
+    let mut groups = settings.listed_groups();
+    groups.any(|(_, listed)| {
+        listed.name == group && !(listed.services.services.is_empty() && listed.services.checks.is_empty())
+    })
 }
 
 /// Whether a node was cut off from the clients of a group: where heartbeats are lost, answers are, too. Its lease went on for a deadtime since the last

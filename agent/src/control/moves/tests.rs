@@ -294,9 +294,10 @@ fn a_node_whose_agent_stood_still_knows_best_until_when_it_answered() {
     beta.wait(Duration::from_secs(60));
     beta.peer(ALPHA, PeerState::Late, PeerState::Dead);
     beta.held(Some(BETA), SECOND);
+    beta.moves.machine_answers(id(ALPHA), beta.now, &beta.settings);
     beta.served_again(ALPHA, BETA, 430);
-    assert_eq!((beta.outages(), beta.told().len()), (vec![("alpha", "beta", 430)], 1));
-    // Its kernel had served clients for 400 ms more.
+    assert_eq!((beta.outages(), beta.told().len()), (vec![("alpha", "beta", 100)], 1));
+    // Its kernel had served clients for 70 ms more.
     let until_ns = beta.now.before(Duration::from_millis(30)).0;
     beta.wait(Duration::from_secs(60));
     beta.peer(ALPHA, PeerState::Dead, PeerState::Up);
@@ -314,6 +315,32 @@ fn a_node_whose_agent_stood_still_knows_best_until_when_it_answered() {
     alpha.held(Some(BETA), SECOND);
     alpha.hear_text(BETA, &beta);
     assert_eq!(alpha.moves.last("web").unwrap().outage, told.outage);
+}
+
+#[test]
+fn the_clients_of_a_frozen_machine_have_waited_since_its_last_heartbeat() {
+    let mut beta = Lab::on("beta");
+    beta.settings.timing.deadtime = Duration::from_millis(400);
+    beta.wait(Duration::from_secs(60));
+    beta.peer(ALPHA, PeerState::Late, PeerState::Dead);
+    beta.held(Some(BETA), SECOND);
+    beta.served_again(ALPHA, BETA, 420);
+    beta.outages();
+    let (epoch, what, until_ns) = (FIRST, Name::NONE, beta.now.before(Duration::from_millis(30)).0);
+    let explanation = Explanation { group: web(), epoch, cause: Cause::Stalled, number: 0, what, until_ns };
+    beta.note(&Note::Explained { at: beta.now, node: id(ALPHA), explanation });
+    assert_eq!(beta.moves.last("web").unwrap().outage, Some(Duration::from_millis(430)));
+}
+
+#[test]
+fn the_survivor_names_the_nodes_whose_loss_has_cost_the_quorum() {
+    let mut alpha = Lab::on("alpha");
+    alpha.wait(Duration::from_secs(60));
+    alpha.snapshot.nodes[usize::from(BETA)].counts_at = Some(alpha.now);
+    alpha.wait(Duration::from_secs(9));
+    alpha.lost(LeaseReason::Expired);
+    alpha.held(None, 0);
+    assert_eq!(alpha.moves.last("web").unwrap().why, "alpha lost quorum: gamma went silent, then beta");
 }
 
 /// Only its agent was killed: its kernel serves clients until the lease ends, 300 ms after the last heartbeat.
@@ -378,7 +405,7 @@ fn an_old_claim_does_not_shorten_an_outage() {
     beta.held(Some(ALPHA), FIRST);
     beta.held(Some(BETA), SECOND);
     let (epoch, what) = (FIRST, Name::NONE);
-    let explanation = Explanation { group: web(), epoch, cause: Cause::Stalled, number: 0, what, until_ns };
+    let explanation = Explanation { group: web(), epoch, cause: Cause::Crashed, number: 0, what, until_ns };
     beta.note(&Note::Explained { at: beta.now, node: id(ALPHA), explanation });
     beta.served_again(ALPHA, BETA, 200);
     assert_eq!(beta.outages(), [("alpha", "beta", 5000)]);
