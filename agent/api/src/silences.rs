@@ -66,6 +66,8 @@ pub struct Tally {
     pub longest: Silence,
     /// Pairs of a length in microseconds and a count, the shortest first. Lengths are rounded up to two digits.
     pub classes: Vec<(u64, u64)>,
+    /// Those of `classes` that coincided with a longer silence of another node, as when the receiver's cable is cut.
+    pub coincident: Vec<(u64, u64)>,
     /// For how long heartbeats were sent and did not arrive.
     pub lost_us: u64,
     /// The sum of [`Silence::receiver_late_us`].
@@ -75,7 +77,16 @@ pub struct Tally {
 impl Tally {
     /// How many silences were longer than `time`. That is exact for a time with two digits; otherwise it may count some that were a little shorter.
     pub fn longer_than(&self, time: Duration) -> u64 {
-        let longer = self.classes.iter().filter(|(us, _)| Duration::from_micros(*us) > time);
+        self.count(&self.classes, time)
+    }
+
+    /// Returns how many incidents a `deadtime` would have turned into failovers. One that silenced several nodes counts for one of them.
+    pub fn false_alarms(&self, deadtime: Duration) -> u64 {
+        self.longer_than(deadtime).saturating_sub(self.count(&self.coincident, deadtime))
+    }
+
+    fn count(&self, classes: &[(u64, u64)], time: Duration) -> u64 {
+        let longer = classes.iter().filter(|(us, _)| Duration::from_micros(*us) > time);
         let counts = longer.map(|(_, count)| *count);
         if self.longest.lasted() > time { counts.fold(0, u64::saturating_add) } else { 0 }
     }

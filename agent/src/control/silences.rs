@@ -41,6 +41,8 @@ pub struct Silences {
     pub(super) away: Option<NodeId>,
     /// When this node's realtime thread should have run and did not, the oldest first.
     standstills: VecDeque<Range<Instant>>,
+    /// The longest silence of the last incident.
+    incident: Option<Silence>,
     /// How often each node was late since this agent started.
     late: BTreeMap<(NodeId, SilenceCause), u64>,
 }
@@ -61,12 +63,30 @@ impl Silences {
             return None;
         }
         self.ledger.add(&silence, Duration::ZERO, &settings.timing);
+        if silence.lasted() <= ledger::outage(&settings.timing) {
+            self.join_incident(silence.clone());
+        }
         if silence.lasted() <= settings.timing.warntime {
             return None;
         }
         *self.late.entry((node, cause)).or_default() += 1;
         self.ledger.add_late(&silence);
         Some(silence)
+    }
+
+    /// Counts overlapping silences of different nodes as one incident, which lasts as long as the longest.
+    fn join_incident(&mut self, mut silence: Silence) {
+        let overlaps = |other: &Silence| {
+            let (first, second) = if other.at <= silence.at { (other, &silence) } else { (&silence, other) };
+            other.node != silence.node && second.at.duration_since(first.at).unsigned_abs() < first.lasted()
+        };
+        if let Some(mut other) = self.incident.take().filter(overlaps) {
+            if other.lasted_us > silence.lasted_us {
+                std::mem::swap(&mut other, &mut silence);
+            }
+            self.ledger.add_coincident(&other);
+        }
+        self.incident = Some(silence);
     }
 
     pub(super) fn times_late(&self, node: NodeId, cause: SilenceCause) -> u64 {

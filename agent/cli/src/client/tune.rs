@@ -127,12 +127,13 @@ fn advice(tuning: &Tuning) -> String {
     if let Some(us) = outages.max().filter(|us| *us > proposal.deadtime_us) {
         let _ = writeln!(
             out,
-            "A silence of {} is left out, and would be a death. If it comes regularly, as with snapshots, mend it or choose a longer deadtime.",
+            "A gap of {} was ignored; it would cause a failover. If it is regular, as with snapshots, fix it or choose a longer deadtime.",
             time(us)
         );
     }
     if proposal.deadtime_us < tuning.deadtime_us && Duration::from_millis(tuning.watched_ms) < ENOUGH {
-        out += "Better wait for a week before you shorten the deadtime: backups and snapshots may not have run yet.\n";
+        return out
+            + "Keep the deadtime until this node has listened for a week: backups and snapshots may not have run yet.\n";
     }
     out += match (proposal.lines.is_empty(), proposal.needs_stop) {
         (true, _) => "Leave the deadtime as it is.\n",
@@ -186,6 +187,7 @@ mod tests {
                 Tally {
                     longest: lossy,
                     classes: vec![(20_000, 587_520)],
+                    coincident: Vec::new(),
                     lost_us: 5_875_200_000,
                     receiver_late_us: 18_000,
                 },
@@ -210,10 +212,10 @@ mod tests {
     }
 
     #[test]
-    fn a_shorter_deadtime_comes_with_a_warning_in_the_first_week() {
+    fn a_shorter_deadtime_is_not_advised_in_the_first_week() {
         let warns = |days: u64, deadtime_us| {
-            text(&Tuning { watched_ms: days * 24 * 3_600_000, deadtime_us, ..tuning() })
-                .contains("Better wait")
+            !text(&Tuning { watched_ms: days * 24 * 3_600_000, deadtime_us, ..tuning() })
+                .contains("xbeat push")
         };
         assert_eq!([warns(6, 500_000), warns(7, 500_000), warns(6, 50_000)], [true, false, false]);
     }

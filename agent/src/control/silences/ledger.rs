@@ -62,11 +62,19 @@ impl Ledger {
             one.tallies.push(Tally {
                 longest: silence.clone(),
                 classes: vec![(class(silence.lasted_us), 1)],
+                coincident: Vec::new(),
                 lost_us: whole(lost.as_micros()),
                 receiver_late_us: silence.receiver_late_us,
             });
         }
         self.add_to_day(silence.at, &one);
+    }
+
+    /// Marks a silence that was added before as part of another node's longer one.
+    pub(super) fn add_coincident(&mut self, silence: &Silence) {
+        let coincident = vec![(class(silence.lasted_us), 1)];
+        let tally = Tally { longest: silence.clone(), coincident, ..Tally::default() };
+        self.add_to_day(silence.at, &Day { tallies: vec![tally], ..Day::default() });
     }
 
     /// A link that flaps must not push the earlier minutes out, so beyond [`LISTED`] times of a node in a minute, the newest replaces the one before.
@@ -129,7 +137,11 @@ impl Ledger {
     }
 
     fn classes(&self) -> usize {
-        self.days.iter().flat_map(|day| &day.tallies).map(|tally| tally.classes.len()).sum()
+        self.days
+            .iter()
+            .flat_map(|day| &day.tallies)
+            .map(|tally| tally.classes.len() + tally.coincident.len())
+            .sum()
     }
 }
 
@@ -162,11 +174,16 @@ fn add(tally: &mut Tally, more: &Tally) {
     }
     tally.lost_us = tally.lost_us.saturating_add(more.lost_us);
     tally.receiver_late_us = tally.receiver_late_us.saturating_add(more.receiver_late_us);
-    for (class, count) in &more.classes {
-        let place = tally.classes.partition_point(|(known, _)| known < class);
-        match tally.classes.get_mut(place) {
+    add_classes(&mut tally.classes, &more.classes);
+    add_classes(&mut tally.coincident, &more.coincident);
+}
+
+fn add_classes(classes: &mut Vec<(u64, u64)>, more: &[(u64, u64)]) {
+    for (class, count) in more {
+        let index = classes.partition_point(|(known, _)| known < class);
+        match classes.get_mut(index) {
             Some((known, sum)) if known == class => *sum = sum.saturating_add(*count),
-            Some(_) | None => tally.classes.insert(place, (*class, *count)),
+            Some(_) | None => classes.insert(index, (*class, *count)),
         }
     }
 }

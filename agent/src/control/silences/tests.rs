@@ -215,3 +215,22 @@ proptest! {
         prop_assert_eq!(after.initdead != before.timing.initdead, proposal.needs_stop);
     }
 }
+
+#[test]
+fn a_cut_that_silences_all_peers_is_one_false_alarm() {
+    let nodes = "[[node]]\nname = \"gamma\"\n";
+    let text = file("deadtime = \"500ms\"")
+        .replace("[quorum]\npolicy = \"two-node\"\ntie_break = \"always\"\n", nodes);
+    let settings = agent_config::parse("xbeat.toml", &text, "alpha").unwrap().0;
+    let of_gamma = |ms| Gap { node: 2, ..loss(ms) };
+    let later = |gap: Gap| Gap {
+        ended_ns: gap.ended_ns + 1_000 * MS,
+        link_heard_ns: gap.link_heard_ns + 1_000 * MS,
+        node_heard_ns: gap.node_heard_ns + 1_000 * MS,
+        ..gap
+    };
+    let tuning = tune(&replay([loss(90), of_gamma(110), later(loss(70))], &settings), &settings);
+    let alarms =
+        |ms: u64| tuning.deadtimes.iter().find(|row| row.deadtime_us == ms * 1_000).unwrap().false_alarms;
+    assert_eq!([60, 80, 100, 150].map(alarms), [2, 1, 1, 0]);
+}

@@ -60,7 +60,7 @@ fn table(of_nodes: &[&Tally], proposed: Duration, settings: &Settings) -> Vec<De
     let listed: BTreeSet<Duration> = shorter.chain([proposed, settings.timing.deadtime]).collect();
     let row = |deadtime: Duration| Deadtime {
         deadtime_us: whole(deadtime.as_micros()),
-        false_alarms: of_nodes.iter().map(|tally| tally.longer_than(deadtime)).fold(0, u64::saturating_add),
+        false_alarms: of_nodes.iter().map(|tally| tally.false_alarms(deadtime)).fold(0, u64::saturating_add),
         exclusive_wait_us: exclusive_wait(deadtime, settings).map(|wait| whole(wait.as_micros())),
     };
     listed.into_iter().map(row).collect()
