@@ -111,7 +111,7 @@ fn plain(bytes: &[u8]) -> Zeroizing<String> {
     Zeroizing::new(text::decode(bytes, text::NO_TEXT))
 }
 
-fn failure(what: &str, path: &Path, error: &io::Error) -> Failure {
+pub(super) fn failure(what: &str, path: &Path, error: &io::Error) -> Failure {
     let Failure { exit, text } = Failure::of(error);
     Failure::new(exit, format!("cannot {what} {}: {}", path.display(), &*text))
 }
@@ -158,7 +158,12 @@ fn check_port(own: IpAddr, port: u16) -> Result<(), Failure> {
             );
             Err(Failure::new(Exit::No, text))
         }
-        Err(ErrorKind::PermissionDenied) => Err(Failure::new(Exit::NotPermitted, "run this as root")),
+        Err(ErrorKind::PermissionDenied) => {
+            let text = format!(
+                "only root may open UDP port {port}: run this as root, or give each [[link]] a port above 1023 on all nodes"
+            );
+            Err(Failure::new(Exit::NotPermitted, text))
+        }
         // The agent says what else is wrong.
         Ok(_) | Err(_) => Ok(()),
     }

@@ -74,7 +74,7 @@ enum Command {
     /// Begin a cluster: write its files, start the agent, and print the token for the other nodes
     Init(init::InitArgs),
     /// Make this machine a node of a cluster; reads the token that `xbeat init` has printed
-    Join(begin::BeginArgs),
+    Join(join::JoinArgs),
     /// Run the agent in the foreground
     Run {
         /// Log each heartbeat that the kernel's programs refuse, with its sender and the reason

@@ -74,3 +74,26 @@ fn only_keys_are_written_and_only_over_keys() {
     join_with(WEB_HOOK, elsewhere.path(), &new, KEYS).unwrap();
     assert_eq!(mode(&elsewhere.path().join("xbeat.toml")), 0o600, "it has a secret");
 }
+
+#[test]
+fn a_directory_has_all_files_and_the_configuration_of_the_other_nodes() {
+    let home = tempfile::tempdir().unwrap();
+    let directory = home.path().canonicalize().unwrap().join("100% xbeat");
+    let is_common = |line: &&str| !line.starts_with("key_file") && !line.starts_with("socket");
+    let config = CONFIG.lines().filter(is_common).collect::<Vec<_>>().join("\n");
+    let token = pack(&Files { config: config.clone(), keys: KEYS.to_owned().into() });
+    let mut command = Command::new(env!("CARGO_BIN_EXE_xbeat"));
+    let mut child = command.args(["join", "--dir"]).arg(&directory).stdin(Stdio::piped()).spawn().unwrap();
+    child.stdin.take().unwrap().write_all(token.as_bytes()).unwrap();
+    assert!(child.wait().unwrap().success());
+
+    let path = directory.join("xbeat.toml");
+    assert_eq!(fs::read_to_string(&path).unwrap(), config);
+    let (settings, _) = agent_config::reader::load(&path).unwrap();
+    for own in [&settings.key_file, &settings.control_socket, &settings.runtime.state_dir] {
+        assert_eq!(own.parent(), Some(directory.as_path()));
+    }
+    assert_eq!(mode(&settings.key_file), 0o600);
+    let unit = fs::read_to_string(directory.join("xbeat.service")).unwrap();
+    assert!(unit.contains("/100%% xbeat/xbeat.toml\"\n"), "{unit}");
+}

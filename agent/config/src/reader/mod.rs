@@ -3,6 +3,7 @@
 
 mod checks;
 mod cluster;
+mod directory;
 mod fences;
 mod groups;
 mod joining;
@@ -49,6 +50,7 @@ use crate::voters::{self, Voters};
 use crate::{files, text};
 
 pub use crate::reader::cluster::KEY_FILE;
+pub use crate::reader::directory::SELF_CONTAINED;
 pub use crate::reader::report::{ConfigErrors, FINDINGS_MAX, Finding, Invalid, Look, Warning, remedy};
 pub(crate) use crate::reader::runtime::FACILITIES;
 pub use crate::reader::runtime::SOCKET;
@@ -158,11 +160,13 @@ fn read(name: &str, root: &Section<'_>, machine: &ThisMachine, memory: Memory<'_
     let around = ping::Around { links: &links, groups: &groups, timing };
     let pings = ping::pings(root, &around, rule);
     let reachtime = ping::reachtime(reachtime, &pings.settings, root.findings);
-    let ((control_socket, access), metrics_listen) = (runtime::control(root, base), runtime::metrics(root));
+    let ((mut control_socket, access), metrics_listen) =
+        (runtime::control(root, base), runtime::metrics(root));
     let (watchdog, watchdog_fences) = runtime::watchdog(root, has_voters, base);
-    let (runtime, fences) = (runtime::runtime(root, base), fences::fences(root, &nodes, base));
+    let (mut runtime, fences) = (runtime::runtime(root, base), fences::fences(root, &nodes, base));
     let (hooks, programs) = (programs::hooks(root, &nodes), programs::programs(root, &nodes));
-    let cluster = cluster?;
+    let mut cluster = cluster?;
+    directory::relocate([&mut cluster.key_file, &mut control_socket, &mut runtime.state_dir], base);
     let (joined, voters) = memory(&runtime.state_dir);
     let joining =
         joining::joining(cluster.me, &cluster.autojoin, &nodes.names_by_id(), &links, joined, root.findings)?;

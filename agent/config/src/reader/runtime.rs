@@ -19,7 +19,7 @@ const WATCHDOG: &str = "/dev/watchdog";
 /// Of a watchdog on which other nodes count.
 const WATCHDOG_TIMEOUT: Duration = Duration::from_secs(5);
 const WATCHDOG_BOUNDS: RangeInclusive<Duration> = Duration::from_secs(2)..=Duration::from_secs(600);
-const STATE_DIR: &str = "/var/lib/xbeat";
+pub(super) const STATE_DIR: &str = "/var/lib/xbeat";
 const BPFFS: &str = "/sys/fs/bpf/xbeat";
 /// Above the kernel's threaded interrupts, which run at [`IRQ_PRIORITY`].
 const PRIORITY: u8 = 60;
