@@ -225,6 +225,11 @@ synchronous = {synchronous}
         clock::wait_every(LOOK, &what, TIMEOUT, is_told).with_context(|| self.describe())
     }
 
+    /// Waits until a node reports a problem with this code. Returns the problem.
+    pub fn wait_for_problem(&self, node: usize, code: &str) -> Result<Value> {
+        installation::wait_for_problem(self.machines.get(node)?, code).with_context(|| self.describe())
+    }
+
     /// Waits until a node's server gives this answer.
     pub fn wait_answer(&self, node: usize, sql: &str, answer: &str) -> Result<()> {
         let is_given = || Ok(self.query(node, sql).is_ok_and(|said| said == answer).then_some(()));

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use agent_tests::lab::clock;
 use agent_tests::lab::executor::{Executor, service};
-use agent_tests::lab::installation::{ALONE, install, wait_for_group};
+use agent_tests::lab::installation::{ALONE, install, wait_for_group, wait_for_problem};
 use agent_tests::lab::network::Network;
 use agent_tests::lab::systemd::Systemd;
 use agent_tests::privileged;
@@ -316,4 +316,20 @@ fn a_standby_with_another_disk_of_that_name_keeps_it_and_its_power() -> Result<(
     }
     shell(alpha, "mountpoint /srv/db")?;
     served.map(drop)
+}
+
+#[test]
+fn a_node_that_lacks_the_disk_says_so_before_a_failover() -> Result<()> {
+    if privileged::skip() {
+        return Ok(());
+    }
+    let network = Network::new(&["alpha", "beta"], 1)?;
+    let beta = Systemd::boot_bare_on(network.host(1)?)?;
+    beta.write("/usr/local/sbin/off", OFF)?;
+    shell(&beta, "chmod +x /usr/local/sbin/off")?;
+    let config = PAIR.replace("/dev/sdb1", "LABEL=absent").replace("[cluster]", "[cluster]\nnode = \"beta\"");
+    install(&beta, &config)?;
+    beta.ask(&["systemctl", "start", "xbeat"])?;
+    assert_eq!(wait_for_problem(&beta, "disk_missing")?["details"]["device"], "LABEL=absent");
+    Ok(())
 }

@@ -40,7 +40,7 @@ fn take_over_from_users(server: Server) -> Result<()> {
     cluster.query_behind(0, "open", "BEGIN; INSERT INTO shop.written VALUES (-1); DO SLEEP(600); COMMIT")?;
     cluster.query_behind(1, "backup", "LOCK TABLES shop.written READ; DO SLEEP(600)")?;
     cluster.wait_told(0, "behind in applying it")?;
-    cluster.wait_told(2, "beta receives rows and applies none")?;
+    cluster.wait_for_problem(2, "mysql_apply_stalled")?;
     ensure!(cluster.group(0)?["reserved"].is_null(), "a report loses no row: {}", cluster.describe());
     if server == Server::Mariadb {
         // A planned move can wait, and so can the backup.
@@ -102,13 +102,14 @@ fn go_back_to_a_snapshot(server: Server) -> Result<()> {
 
 /// What `check` advises is done word for word.
 #[test]
-fn check_names_what_would_lose_rows_and_how_to_mend_it() -> Result<()> {
+fn check_names_what_would_lose_rows_and_how_to_fix_it() -> Result<()> {
     if privileged::skip() {
         return Ok(());
     }
     let cluster = Cluster::start(Server::Mariadb, true)?;
     let check = || cluster.ask(0, "xbeat check 2>&1 || true");
     let flaws = "CREATE TABLE shop.`a b` (number INT) ENGINE = MEMORY; CREATE TABLE shop.old (number INT) ENGINE = Aria; \
+         CREATE TABLE shop.heap AS SELECT seq FROM shop.seq_1_to_5000; ANALYZE TABLE shop.heap; \
          CREATE USER admin; GRANT ALL ON *.* TO admin";
     cluster.query(0, flaws)?;
     cluster.ask(
@@ -116,15 +117,24 @@ fn check_names_what_would_lose_rows_and_how_to_mend_it() -> Result<()> {
         "printf '[mysqld]\\nbinlog_do_db = shop\\nsync_binlog = 0\\n' >/etc/mysql/mariadb.conf.d/zzz.cnf",
     )?;
     let said = check()?.split_whitespace().collect::<Vec<_>>().join(" ");
-    for words in ["`binlog_do_db` keeps rows", "does not go by what xbeat has written", "(sync_binlog)"] {
+    for words in ["`binlog_do_db` keeps rows", "override sync_binlog"] {
         ensure!(said.contains(words), "`{words}` is missing: {said}");
     }
-    let advised: Vec<&str> =
-        said.split("tell the server ").skip(1).filter_map(|it| it.split(';').next()).collect();
-    ensure!(advised.len() == 3, "{said}");
-    advised.iter().try_for_each(|statement| cluster.query(0, statement).map(drop))?;
+    // A new executor inspects the server at once.
+    cluster.ask(0, "systemctl restart xbeat-executor")?;
+    let codes = [
+        "mysql_memory_tables",
+        "mysql_non_transactional_tables",
+        "mysql_tables_without_key",
+        "mysql_replica_writers",
+    ];
+    for code in codes {
+        let remedy = cluster.wait_for_problem(2, code)?["remedy"].as_str().unwrap_or_default().to_owned();
+        ensure!(said.contains(remedy.trim_start_matches("Run: ")), "{remedy} is missing: {said}");
+        cluster.query(0, remedy.trim_start_matches("Run: "))?;
+    }
     cluster.ask(0, "rm /etc/mysql/mariadb.conf.d/zzz.cnf")?;
-    ensure!(!check()?.contains("tell the server"), "{}", check()?);
+    ensure!(!check()?.contains("run: "), "{}", check()?);
 
     // What the promise of a commit rests on is set back. What somebody wants of the clients is not.
     cluster.query(0, "SET GLOBAL rpl_semi_sync_master_timeout = 1, GLOBAL read_only = 1")?;
@@ -138,7 +148,7 @@ fn check_names_what_would_lose_rows_and_how_to_mend_it() -> Result<()> {
         0,
         "systemd-run --unit crowd sh -c 'for _ in 0 1 2 3 4 5 6 7 8 9; do sleep 600 | mysql & done; wait'",
     )?;
-    cluster.wait_told(2, "no connection left")?;
+    cluster.wait_for_problem(2, "mysql_connections_exhausted")?;
     cluster.ask(0, "systemctl stop crowd")?;
     cluster.wait_answer(0, "SET GLOBAL max_connections = 100; SELECT 1", "1")?;
 
@@ -271,5 +281,18 @@ mod mysql {
     #[test]
     fn a_replica_of_mysql_keeps_what_its_primary_has_lost() -> Result<()> {
         go_back_to_a_snapshot(Server::Mysql("8.4"))
+    }
+
+    #[test]
+    fn a_persisted_variable_that_overrides_xbeat_is_reported() -> Result<()> {
+        if privileged::skip() {
+            return Ok(());
+        }
+        let cluster = Cluster::prepared(Server::Mysql("8.4"))?;
+        cluster.query(0, "SET PERSIST sync_binlog = 0")?;
+        cluster.join()?;
+        let problem = cluster.wait_for_problem(2, "mysql_persisted_variables")?;
+        ensure!(problem["remedy"].to_string().contains("RESET PERSIST sync_binlog"), "{problem}");
+        Ok(())
     }
 }

@@ -4,7 +4,7 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use agent_tests::lab::echo::Echo;
-use agent_tests::lab::installation::{ALONE, WEB, install, wait_for_group};
+use agent_tests::lab::installation::{ALONE, WEB, install, wait_for_group, wait_for_problem};
 use agent_tests::lab::network::Network;
 use agent_tests::lab::systemd::Systemd;
 use agent_tests::lab::{Cluster, GROUP, Spec, TIMEOUT, clock, scenario};
@@ -109,7 +109,7 @@ mod machines {
     use super::*;
 
     #[test]
-    fn a_node_whose_unit_is_masked_is_not_called_ready_anywhere() -> Result<()> {
+    fn a_node_whose_unit_cannot_run_is_not_called_ready_anywhere() -> Result<()> {
         if privileged::skip() {
             return Ok(());
         }
@@ -138,11 +138,22 @@ mod machines {
         };
         wait_for_group(alpha, "what beta lacks", |group| says(group, "no unit web.service"))?;
         let status = String::from_utf8(alpha.run(&["xbeat", "status"])?.stdout)?;
-        ensure!(status.contains("this machine has no unit web.service"), "{status}");
+        ensure!(status.contains("systemd has no unit web.service"), "{status}");
+        wait_for_problem(alpha, "unit_missing")?;
         ensure!(
             !status.contains("`xbeat status` on beta"),
             "it sends people to beta for what it knows: {status}"
         );
+
+        for (unit, code) in [
+            ("", "unit_masked"),
+            ("[Service]\nType=oneshot\nExecStart=true\n", "unit_oneshot"),
+            ("[Unit]\nConditionPathExists=/srv/key\n[Service]\nExecStart=true\n", "unit_condition_unmet"),
+        ] {
+            beta.write("/etc/systemd/system/web.service", unit)?;
+            beta.ask(&["systemctl", "daemon-reload"])?;
+            assert_eq!(wait_for_problem(alpha, code)?["subject"]["node"], "beta");
+        }
 
         beta.write("/etc/systemd/system/web.service", "[Service]\nExecStart=sleep infinity\n")?;
         beta.ask(&["systemctl", "daemon-reload"])?;

@@ -197,13 +197,13 @@ fn an_upgrade_of_its_package_ends_with_the_new_version_and_is_no_failure() -> Re
     // `check` says before what would not run.
     machine.write(drop_in, "[Service]\nType=oneshot\nExecStart=\nExecStart=true\n")?;
     shell(&machine, "systemctl daemon-reload; xbeat cleanup web")?;
-    wait_failure(&machine, "web.service counts as stopped as soon as its program has ended")?;
+    wait_failure(&machine, "web.service has Type=oneshot")?;
     let checked = machine.ask(&["xbeat", "check"])?;
-    ensure!(checked.contains("write RemainAfterExit=yes below [Service]"), "{checked}");
+    ensure!(checked.contains("add RemainAfterExit=yes"), "{checked}");
     machine.write(drop_in, "[Unit]\nConditionPathExists=/srv/key\n")?;
     shell(&machine, "systemctl daemon-reload")?;
     let checked = machine.ask(&["xbeat", "check"])?;
-    ensure!(checked.contains("its ConditionPathExists=/srv/key is not met"), "{checked}");
+    ensure!(checked.contains("ConditionPathExists=/srv/key is not met"), "{checked}");
     shell(&machine, "touch /srv/key")?;
     let checked = machine.ask(&["xbeat", "check"])?;
     ensure!(checked.contains("web.service") && !checked.contains("is not met"), "{checked}");

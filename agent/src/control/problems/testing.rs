@@ -122,7 +122,8 @@ fn read_tests(directory: &Path, tests: &mut String) {
     }
 }
 
-/// A test counts if it stands beside the detectors, and expects the code by its name in `Code`. To construct a problem takes `Details`.
+/// A test counts if it stands beside the detectors and expects the code by its name in `Code`, or if it waits for the code on real
+/// machines. Constructing a problem takes `Details`, and does not count.
 #[test]
 fn each_code_has_a_test_that_raises_it() {
     let mut tests = String::new();
@@ -131,7 +132,12 @@ fn each_code_has_a_test_that_raises_it() {
     }
     let words: Vec<&str> =
         tests.split(|character: char| !character.is_alphanumeric() && character != ':').collect();
-    let untested: Vec<&Code> =
-        Code::ALL.iter().filter(|code| !words.contains(&format!("Code::{code:?}").as_str())).collect();
+    let mut on_machines = String::new();
+    read_tests(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/tests/integration"), &mut on_machines);
+    let is_raised = |code: &Code| {
+        words.contains(&format!("Code::{code:?}").as_str())
+            || on_machines.contains(&format!("\"{}\"", code.word()))
+    };
+    let untested: Vec<&Code> = Code::ALL.iter().filter(|code| !is_raised(code)).collect();
     assert!(untested.is_empty(), "no test raises {untested:?}");
 }

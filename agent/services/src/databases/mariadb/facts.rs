@@ -205,8 +205,12 @@ impl Facts {
 
     /// Whether the server is of the series of this version: alike but for the last number.
     pub(super) fn is_of_series(&self, version: &str) -> bool {
-        self.version.split('.').take(2).eq(version.split('.').take(2))
+        is_same_series(&self.version, version)
     }
+}
+
+pub(super) fn is_same_series(one: &str, other: &str) -> bool {
+    one.split('.').take(2).eq(other.split('.').take(2))
 }
 
 /// The settings by which commits wait. `None` if the server cannot have them wait.

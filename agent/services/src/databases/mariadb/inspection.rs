@@ -277,7 +277,62 @@ fn full_name(row: &Row) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::path::Path;
+
+    use agent_api::problem::Code;
+
+    use super::super::options::ServerOptions;
     use super::*;
+    use crate::databases::owner::Owner;
+
+    /// `listed`: the options of the users, which the server reads after xbeat's.
+    fn place(listed: &str, login: &Path) -> Place {
+        Place {
+            dialect: Dialect::Mariadb,
+            directory: "/var/lib/mysql".into(),
+            socket: "/run/mysqld/mysqld.sock".into(),
+            port: 3306,
+            unit: "mariadb.service".to_owned(),
+            owner: Owner::me(),
+            settings: "/etc/mysql/mariadb.conf.d/zz-xbeat.cnf".into(),
+            login: login.into(),
+            options: ServerOptions::of(
+                &format!("--sync_binlog=1\n{listed}"),
+                "[mariadbd]\nsync_binlog = 1\n",
+            ),
+        }
+    }
+
+    #[tokio::test]
+    async fn options_that_break_a_pair_are_reported() {
+        const LOGIN: &str = "[client]\nuser = xbeat\npassword = secret\n";
+        let file = tempfile::NamedTempFile::new().unwrap();
+        for (listed, login, expected) in [
+            ("--bind-address=*", LOGIN, None),
+            ("--binlog-do-db=shop", LOGIN, Some(Code::MysqlOptionHarmful)),
+            ("--sync_binlog=0", LOGIN, Some(Code::MysqlOptionsOverridden)),
+            ("--bind-address=127.0.0.1", LOGIN, Some(Code::MysqlBindAddress)),
+            ("--require-secure-transport=ON", LOGIN, Some(Code::MysqlCaMissing)),
+            ("", "[client]\nuser = xbeat\n", Some(Code::MysqlLoginUnusable)),
+        ] {
+            std::fs::write(file.path(), login).unwrap();
+            let place = place(listed, file.path());
+            let found =
+                of_options(&place).into_iter().chain(of_address(&place)).chain(of_login(&place).await);
+            assert_eq!(
+                found.map(|problem| problem.code()).collect::<Vec<_>>(),
+                Vec::from_iter(expected),
+                "{listed}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_refusal_names_the_account_that_xbeat_needs() {
+        let problem = place("", Path::new("/")).access_denied(&"error 1045");
+        assert_eq!(problem.code(), Code::MysqlAccessDenied);
+        assert!(problem.remedy().contains("@localhost IDENTIFIED VIA unix_socket"), "{problem}");
+    }
 
     #[test]
     fn old_versions_are_told_apart() {
@@ -295,7 +350,7 @@ mod tests {
             (Dialect::Mysql, "9.6.0", true),
             (Dialect::Mysql, "10.11.19-MariaDB", false),
         ] {
-            let expected = (!will_do).then_some(agent_api::problem::Code::MysqlVersionUnsupported);
+            let expected = (!will_do).then_some(Code::MysqlVersionUnsupported);
             assert_eq!(of_version(dialect, version).map(|problem| problem.code()), expected, "{version}");
         }
     }

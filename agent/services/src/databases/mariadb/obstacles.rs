@@ -1,10 +1,11 @@
 //! What keeps a server from its role, what may do harm later, and what people can do about it.
 
 use agent_api::problem::{Details, Problem};
+use agent_config::services::Dialect;
 use agent_core::copies::{Role, Seen, Server};
 use agent_kernel::clock;
 
-use super::facts::Facts;
+use super::facts::{Feeds, is_same_series};
 use super::neighbour::Answer;
 use super::pace::Slowness;
 use super::wire::WireError;
@@ -81,19 +82,17 @@ impl Keeper {
         let mut found = self.examination.problems();
         let Some(facts) = &here.facts else { return found };
         if facts.gets_data() {
-            found.extend(self.pace.slowness().map(|slowness| match slowness {
-                Slowness::Behind => Details::MysqlApplySlow {}.into(),
-                Slowness::Stalled => Problem::from(Details::MysqlApplyStalled {}),
-            }));
-            found.extend(here.neighbour.facts().and_then(|primary| other_series(facts, primary)));
+            found.extend(self.pace.slowness().map(of_pace));
+            found.extend(
+                here.neighbour.facts().and_then(|primary| of_versions(&facts.version, &primary.version)),
+            );
         }
-        if here.feeds.connections >= facts.max_connections {
-            found.push(Details::MysqlConnectionsExhausted {}.into());
-        }
-        if here.feeds.others > 0 && here.wishes.is_synchronous() {
-            let variable = format!("rpl_semi_sync_{}_enabled", words::of(here.place.dialect).replica);
-            found.push(Details::MysqlForeignSemisync { variable }.into());
-        }
+        found.extend(of_feeds(
+            &here.feeds,
+            facts.max_connections,
+            here.wishes.is_synchronous(),
+            here.place.dialect,
+        ));
         found
     }
 }
@@ -128,9 +127,51 @@ impl Here {
     }
 }
 
+fn of_pace(slowness: Slowness) -> Problem {
+    match slowness {
+        Slowness::Behind => Details::MysqlApplySlow {}.into(),
+        Slowness::Stalled => Details::MysqlApplyStalled {}.into(),
+    }
+}
+
+fn of_feeds(feeds: &Feeds, max_connections: u64, is_synchronous: bool, dialect: Dialect) -> Vec<Problem> {
+    let mut found = Vec::new();
+    if feeds.connections >= max_connections {
+        found.push(Details::MysqlConnectionsExhausted {}.into());
+    }
+    if feeds.others > 0 && is_synchronous {
+        let variable = format!("rpl_semi_sync_{}_enabled", words::of(dialect).replica);
+        found.push(Details::MysqlForeignSemisync { variable }.into());
+    }
+    found
+}
+
 /// A replica may be newer than its primary for a while, but the old primary could not follow it.
-fn other_series(own: &Facts, primary: &Facts) -> Option<Problem> {
-    let details =
-        Details::MysqlVersionsDiffer { replica: own.version.clone(), primary: primary.version.clone() };
-    (!own.is_of_series(&primary.version)).then(|| details.into())
+fn of_versions(replica: &str, primary: &str) -> Option<Problem> {
+    let details = Details::MysqlVersionsDiffer { replica: replica.to_owned(), primary: primary.to_owned() };
+    (!is_same_series(replica, primary)).then(|| details.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use agent_api::problem::Code;
+
+    use super::*;
+
+    #[test]
+    fn risks_of_a_running_pair_are_reported() {
+        let feeds = |others, is_synchronous| {
+            let found =
+                of_feeds(&Feeds { others, ..Feeds::default() }, 151, is_synchronous, Dialect::Mariadb);
+            found.iter().map(Problem::code).collect::<Vec<_>>()
+        };
+        assert_eq!(feeds(1, true), [Code::MysqlForeignSemisync]);
+        assert_eq!([feeds(0, true), feeds(1, false)], [[], []]);
+        let versions = |replica| of_versions(replica, "10.11.9-MariaDB").map(|problem| problem.code());
+        assert_eq!(
+            [versions("11.4.3-MariaDB"), versions("10.11.19-MariaDB")],
+            [Some(Code::MysqlVersionsDiffer), None]
+        );
+        assert_eq!(of_pace(Slowness::Behind).code(), Code::MysqlApplySlow);
+    }
 }

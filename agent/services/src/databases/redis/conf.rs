@@ -360,6 +360,14 @@ mod tests {
     #[test]
     fn what_keeps_other_nodes_out_is_said() {
         let obstacle = |text| read(text).issue("10.0.0.1").map(|(what, _)| what).unwrap_or_default();
+        let database = Redis {
+            config: "/etc/redis/redis.conf".into(),
+            addresses: std::iter::empty().collect(),
+            unit: "redis-server.service".to_owned(),
+            user: None,
+        };
+        let code = read("port 0").problem(&database, "10.0.0.1").map(|problem| problem.code());
+        assert_eq!(code, Some(agent_api::problem::Code::RedisMisconfigured));
         assert!(obstacle("bind 127.0.0.1 -::1").contains("does not listen at 10.0.0.1"));
         assert!(obstacle("bind 127.0.0.1 10.0.0.1").contains("not at that of the group"));
         assert!(obstacle("bind * -::*").contains("no password"));
