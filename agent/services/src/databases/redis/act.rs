@@ -318,18 +318,7 @@ impl Keeper {
     async fn follow(&mut self, here: &Here, info: &Info) -> Result<Duration, String> {
         let Some(session) = self.session.as_mut().filter(|_| !info.is_loading) else { return Ok(SOON) };
         let address = here.primary().and_then(|node| here.settings.addresses.get(node));
-        let (host, port) = address.map_or(NOBODY, |address| (address, here.conf.port));
-        if !info.is_replica || (info.source.0.as_str(), info.source.1) != (host, port) {
-            info!(
-                "the server of {} follows {}",
-                here.settings.config.display(),
-                address.map_or("nobody", |it| it)
-            );
-            session.follow(host, port).await.map_err(|error| error.to_string())?;
-            if !info.is_replica {
-                session.dismiss_clients().await.map_err(|error| error.to_string())?;
-            }
-        }
+        set_upstream(session, here, info, address).await.map_err(|error| error.to_string())?;
         let has_all = info.follows && info.copied.is_none();
         let mut kept = self.kept.clone().unwrap_or_default();
         if has_all {
@@ -340,6 +329,23 @@ impl Keeper {
         self.note(here, kept).await?;
         Ok(if has_all { PAUSE } else { SOON })
     }
+}
+
+/// Sends `REPLICAOF` unless the server already replicates from `upstream`. A former primary also disconnects its clients.
+async fn set_upstream(
+    session: &mut Session,
+    here: &Here,
+    info: &Info,
+    upstream: Option<&String>,
+) -> RedisResult<()> {
+    let (host, port) = upstream.map_or(NOBODY, |address| (address, here.conf.port));
+    if info.is_replica && (info.source.0.as_str(), info.source.1) == (host, port) {
+        return Ok(());
+    }
+    let config = here.settings.config.display();
+    info!("the server of {config} follows {}", upstream.map_or("nobody", String::as_str));
+    session.follow(host, port).await?;
+    if info.is_replica { Ok(()) } else { session.dismiss_clients().await }
 }
 
 /// What the server of another node says about itself.
