@@ -15,7 +15,7 @@ use crate::{
     progress,
     setup::Need,
     shell, skips,
-    suites::{self, SUITES, Share, Suite},
+    suites::{self, SUITES, Share, Suite, Tier},
     test::{self, Plan, Strictness},
     workspace::Workspace,
 };
@@ -37,14 +37,14 @@ pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
         .context("run: cargo fmt --all")?;
     layers::run(workspace)?;
     build_ebpf::require_current(workspace)?;
-    let share = choose_share(workspace);
+    let mut share = choose_share(workspace);
     phases.end("format and layers");
 
     let lints = "clippy --workspace --all-targets --keep-going -- -D warnings";
     progress::step("lints", workspace.cargo().args(lints.split(' ')))?;
     phases.end("clippy");
 
-    let prepared = test::prepare(
+    let mut prepared = test::prepare(
         workspace,
         Plan::for_ci(&share.chosen),
         &TOOLS,
@@ -56,7 +56,17 @@ pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
     bench::guard(workspace)?;
     phases.end("bench guard");
 
+    let minutes_left = Tier::Ci.budget().unwrap_or(f64::INFINITY) - phases.minutes();
+    let dropped = share.shrink_to(SUITES, minutes_left * 60.0);
+    prepared.leave_out(&dropped);
+
     let report = prepared.run(workspace, &mut phases)?;
+    if !dropped.is_empty() {
+        progress::warn(
+            "no time for them after this build",
+            &format!("run: cargo xtask test --suite {}", dropped.join(",")),
+        );
+    }
     if !share.postponed.is_empty() {
         progress::warn(
             "changed, and no time for them",

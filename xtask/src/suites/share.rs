@@ -9,11 +9,33 @@ use super::{INTEGRATION, Suite, Tier};
 /// What is left of CI's 30 minutes for suites beyond the default tier, with a reserve for a slow machine.
 const BUDGET_SECONDS: u32 = 540;
 
+/// Ratio of the tests' duration to the table's, on the slowest machine that CI should still finish on in time.
+const SLOWDOWN: f64 = 1.3;
+
 /// The slow suites of one run.
 pub(crate) struct Share<'s> {
     pub(crate) chosen: Vec<&'s Suite>,
     /// Those whose paths have changed, and for which the time was too short.
     pub(crate) postponed: Vec<&'s Suite>,
+}
+
+impl Share<'_> {
+    /// Drops the least urgent suites until the rest and the default tier fit into `seconds`, and returns their names.
+    pub(crate) fn shrink_to(&mut self, suites: &[Suite], seconds: f64) -> Vec<&'static str> {
+        let default_tier = suites.iter().filter(|suite| suite.tier == Tier::Default);
+        let mut left = seconds / SLOWDOWN - f64::from(default_tier.map(|suite| suite.seconds).sum::<u32>());
+        let mut dropped = Vec::new();
+        self.chosen.retain(|suite| {
+            let fits = f64::from(suite.seconds) <= left;
+            if fits {
+                left -= f64::from(suite.seconds);
+            } else {
+                dropped.push(suite.name);
+            }
+            fits
+        });
+        dropped
+    }
 }
 
 /// Chooses the suites for a commit: first those whose paths have changed, the newest change first, then others in an order that the
@@ -97,6 +119,26 @@ mod tests {
         assert_eq!(names(&suites, &[&[web], &["src/lib.rs"], &[redis]], "c"), ["own", "broad"]);
         let changes = [web, "src/lib.rs", redis].map(|path| vec![path.to_owned()]);
         assert_eq!(ci_share(&suites, &changes, "c").postponed, [&suites[1]]);
+    }
+
+    #[test]
+    fn after_a_slow_build_the_most_urgent_suites_that_fit_remain() {
+        let suites = [
+            Suite { seconds: 400, tier: Tier::Default, ..suite("default", &[]) },
+            Suite { seconds: 300, ..suite("first", &[]) },
+            Suite { seconds: 200, ..suite("second", &[]) },
+            Suite { seconds: 40, ..suite("third", &[]) },
+        ];
+        for (seconds, expected) in [
+            (950.0, &[][..]),
+            (750.0, &["second"]),
+            (650.0, &["first"]),
+            (-10.0, &["first", "second", "third"]),
+        ] {
+            let mut share = Share { chosen: suites[1..].iter().collect(), postponed: Vec::new() };
+            assert_eq!(share.shrink_to(&suites, seconds * SLOWDOWN), expected, "{seconds} s");
+            assert_eq!(share.chosen.len(), 3 - expected.len());
+        }
     }
 
     #[test]

@@ -188,6 +188,11 @@ fn seed(tier: Tier) -> Result<u64> {
 }
 
 impl Prepared {
+    pub(crate) fn leave_out(&mut self, names: &[&str]) {
+        self.plan.suites.retain(|suite| !names.contains(&suite.name));
+        self.ready.retain(|suite| !names.contains(&suite.name));
+    }
+
     /// Runs the suites that are verbs, then all others in one run of nextest.
     pub(crate) fn run(self, workspace: &Workspace, phases: &mut Phases) -> Result<Report> {
         let needs_dist = self.ready.iter().any(|suite| suite.needs.contains(&Prerequisite::Dist));
