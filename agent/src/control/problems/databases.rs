@@ -18,7 +18,7 @@ pub(super) fn detect(status: &Status) -> Vec<Problem> {
         for database in &group.databases {
             let replicas = database
                 .replicas()
-                .filter_map(|replica| Some(of_replica(replica, database, status)?.on(&replica.node)));
+                .filter_map(|replica| Some(check_replica(replica, database, status)?.on(&replica.node)));
             let problems = replicas.chain(commits_blocked(database)).chain(blocked(database, &status.node));
             found.extend(problems.map(|problem| problem.in_group(&group.name)));
         }
@@ -39,7 +39,11 @@ fn commits_blocked(database: &DatabaseStatus) -> Option<Problem> {
     Some(Details::CommitsBlocked { database: database.name.clone() }.on(primary))
 }
 
-fn of_replica(replica: &DataStatus, status_of_database: &DatabaseStatus, status: &Status) -> Option<Details> {
+fn check_replica(
+    replica: &DataStatus,
+    status_of_database: &DatabaseStatus,
+    status: &Status,
+) -> Option<Details> {
     let primary = status_of_database.primary()?;
     let database = status_of_database.name.clone();
     let is_asynchronous = status_of_database.commits == Some(Known(Commits::Local));

@@ -27,7 +27,7 @@ pub(super) fn detect(status: &Status) -> Vec<Problem> {
         of_group.extend(last_resorts(group, status));
         of_group.extend(no_redundancy(group, status));
         of_group.extend(incidents(group));
-        of_group.extend(of_this_node(group).into_iter().map(|details| details.on(&status.node)));
+        of_group.extend(check_this_node(group).into_iter().map(|details| details.on(&status.node)));
         let others = group.foreign.iter().filter(|node| **node != status.node);
         of_group.extend(others.map(|node| Details::ResourceInUse {}.on(node)));
         found.extend(of_group.into_iter().map(|problem| problem.in_group(&group.name)));
@@ -187,7 +187,7 @@ fn incidents(group: &GroupStatus) -> Vec<Problem> {
     found
 }
 
-fn of_this_node(group: &GroupStatus) -> Vec<Details> {
+fn check_this_node(group: &GroupStatus) -> Vec<Details> {
     let mut by_reason: BTreeMap<&String, Vec<String>> = BTreeMap::new();
     for MissingAddress { address, reason } in &group.missing {
         by_reason.entry(reason).or_default().push(address.clone());

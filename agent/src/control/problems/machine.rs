@@ -11,9 +11,9 @@ use crate::channels::clients::CONNECTIONS_MAX;
 const BACKGROUND_MAX: usize = 20;
 
 pub(super) fn detect(status: &Status) -> Vec<Problem> {
-    let mut found = of_process(&status.process);
-    found.extend(of_executor(status));
-    found.extend(of_programs(status));
+    let mut found = check_process(&status.process);
+    found.extend(check_executor(status));
+    found.extend(check_programs(status));
     let fence = status.find_node(&status.node).and_then(|me| me.fence.as_ref());
     for device in fence.iter().flat_map(|fence| &fence.devices) {
         found.extend(
@@ -33,7 +33,7 @@ pub(super) fn detect(status: &Status) -> Vec<Problem> {
     found.into_iter().map(|details| details.on(&status.node)).collect()
 }
 
-fn of_process(process: &ProcessStatus) -> Vec<Details> {
+fn check_process(process: &ProcessStatus) -> Vec<Details> {
     let mut found =
         Vec::from_iter(process.cannot_save.clone().map(|reason| Details::StateDirUnwritable { reason }));
     found.extend(process.shares_state.then_some(Details::StateDirShared {}));
@@ -45,7 +45,7 @@ fn of_process(process: &ProcessStatus) -> Vec<Details> {
     found
 }
 
-fn of_executor(status: &Status) -> Option<Details> {
+fn check_executor(status: &Status) -> Option<Details> {
     let executor = status.executor.as_ref()?;
     if let Some(reason) = executor.obstacle.clone() {
         return Some(Details::ExecutorDown { reason });
@@ -54,7 +54,7 @@ fn of_executor(status: &Status) -> Option<Details> {
     Some(Details::ExecutorOutdated { executor: version, agent: status.version.clone() })
 }
 
-fn of_programs(status: &Status) -> Vec<Details> {
+fn check_programs(status: &Status) -> Vec<Details> {
     let ended = status.programs.iter().filter(|program| program.state == Known(ProgramState::Ended));
     let failed = ended.filter_map(|program| {
         Some(Details::ProgramFailed { program: program.run.clone(), reason: program.last.failure.clone()? })

@@ -36,13 +36,13 @@ impl SendFault {
 }
 
 pub(super) fn detect(status: &Status) -> Vec<Problem> {
-    let mut found: Vec<Problem> = status.interfaces.iter().flat_map(of_interface).collect();
+    let mut found: Vec<Problem> = status.interfaces.iter().flat_map(check_interface).collect();
     let lost = status.lines.iter().filter(|line| line.state == Known(LineState::Lost));
     found.extend(lost.map(|line| Details::SerialLineLost { device: line.device.clone() }.into()));
     found.into_iter().map(|problem| problem.on(&status.node)).collect()
 }
 
-fn of_interface(status: &InterfaceStatus) -> Vec<Problem> {
+fn check_interface(status: &InterfaceStatus) -> Vec<Problem> {
     let interface = status.name.clone();
     let mut found = Vec::new();
     let is_gone = status.state == Known(InterfaceState::Gone);

@@ -29,9 +29,12 @@ pub(super) fn detect(status: &Status) -> Vec<Problem> {
         let is_expected = !node.joined || is_up(node);
         if node.name != status.node && is_expected && !rejected::is_incompatible(node, status) {
             found.extend(unreachable(node, status));
-            found.extend(of_links(node, status));
+            found.extend(check_links(node, status));
             found.extend(
-                of_fencing(node).into_iter().chain(of_timing(node)).map(|details| details.on(&node.name)),
+                check_fencing(node)
+                    .into_iter()
+                    .chain(check_timing(node))
+                    .map(|details| details.on(&node.name)),
             );
             found.extend(config_differs(node, status));
         }
@@ -103,7 +106,7 @@ fn ports(node: &NodeStatus) -> Vec<String> {
     ports.iter().map(u16::to_string).collect()
 }
 
-fn of_links(node: &NodeStatus, status: &Status) -> Vec<Problem> {
+fn check_links(node: &NodeStatus, status: &Status) -> Vec<Problem> {
     let down = node
         .links
         .iter()
@@ -116,7 +119,7 @@ fn of_links(node: &NodeStatus, status: &Status) -> Vec<Problem> {
     problems.collect()
 }
 
-fn of_fencing(node: &NodeStatus) -> Vec<Details> {
+fn check_fencing(node: &NodeStatus) -> Vec<Details> {
     let down = (node.state == Known(Dead)).then(|| node.name.clone());
     let devices = node.fence.iter().flat_map(|fence| &fence.devices);
     let failed = devices.filter_map(|device| {
@@ -131,7 +134,7 @@ fn of_fencing(node: &NodeStatus) -> Vec<Details> {
         .collect()
 }
 
-fn of_timing(node: &NodeStatus) -> Vec<Details> {
+fn check_timing(node: &NodeStatus) -> Vec<Details> {
     let often_late = node.late.as_ref().filter(|late| late.minutes >= LATE_MINUTES && !is_silent(node));
     let often_late = often_late.map(|late| Details::NodeOftenLate {
         minutes: late.minutes as u64,

@@ -24,7 +24,7 @@ pub(super) fn detect(status: &Status) -> Vec<Problem> {
         let details = Details::IncompatibleRelease { sender: sender.clone() };
         if is_node { details.on(&sender) } else { details.into() }
     });
-    incompatible.chain(of_unknown_senders(status)).collect()
+    incompatible.chain(check_unknown_senders(status)).collect()
 }
 
 pub(super) fn is_incompatible(node: &NodeStatus, status: &Status) -> bool {
@@ -73,7 +73,7 @@ fn still_sends(node: &NodeStatus, last: &RefusedStatus) -> bool {
     node.last_heard.is_none_or(|heard| heard > ago + IN_FLIGHT_MAX)
 }
 
-fn of_unknown_senders(status: &Status) -> Vec<Problem> {
+fn check_unknown_senders(status: &Status) -> Vec<Problem> {
     if !status.nodes.iter().any(is_absent) {
         return Vec::new();
     }

@@ -23,7 +23,7 @@ pub(in crate::control) fn detect(
     if report.warnings.is_empty() {
         found.extend(report.caveats.iter().map(|text| Details::ServiceWarning { text: text.into() }.into()));
     }
-    let mut details = of_checks(report);
+    let mut details = check_checks(report);
     for service in &settings.services {
         let reported = report.services.iter().find(|reported| reported.name == service.name);
         details.extend(reported.and_then(|reported| anomaly(reported, service, settings.can_move_at_once())));
@@ -56,7 +56,7 @@ pub(in crate::control) fn blocker(report: &GroupReport, me: &str) -> Option<Prob
     }
 }
 
-fn of_checks(report: &GroupReport) -> Vec<Details> {
+fn check_checks(report: &GroupReport) -> Vec<Details> {
     let mut found = Vec::new();
     let mut suspect = BTreeMap::new();
     for reported in &report.checks {

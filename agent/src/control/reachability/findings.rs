@@ -155,7 +155,7 @@ mod tests {
     }
 
     impl Outside {
-        fn of(&self, id: GroupId) -> Vec<Problem> {
+        fn problems_of(&self, id: GroupId) -> Vec<Problem> {
             self.problems(id, "web", "beta")
         }
     }
@@ -177,13 +177,20 @@ mod tests {
             }
             for _ in 1..IN_A_ROW {
                 look(&mut outside, true);
-                assert_eq!((outside.of(WEB).len(), outside.is_in_doubt()), (0, is_told), "{subject:?}");
+                assert_eq!(
+                    (outside.problems_of(WEB).len(), outside.is_in_doubt()),
+                    (0, is_told),
+                    "{subject:?}"
+                );
             }
             look(&mut outside, true);
-            assert_eq!((outside.of(WEB).len(), outside.is_in_doubt()), (usize::from(is_told), false));
-            assert!(outside.of(GroupId::new(1).unwrap()).is_empty());
+            assert_eq!(
+                (outside.problems_of(WEB).len(), outside.is_in_doubt()),
+                (usize::from(is_told), false)
+            );
+            assert!(outside.problems_of(GroupId::new(1).unwrap()).is_empty());
             look(&mut outside, false);
-            assert!(outside.of(WEB).is_empty() && !outside.is_in_doubt());
+            assert!(outside.problems_of(WEB).is_empty() && !outside.is_in_doubt());
         }
     }
 
@@ -204,7 +211,7 @@ mod tests {
         outside.note(faults.iter().map(|(subject, _)| Sight { subject: *subject, wrong: None }).collect());
         let sights = faults.map(|(subject, wrong)| Sight { subject, wrong: Some(wrong) });
         (0..IN_A_ROW).for_each(|_| outside.note(sights.to_vec()));
-        let problems = outside.of(WEB);
+        let problems = outside.problems_of(WEB);
         let codes: Vec<Code> = problems.iter().map(Problem::code).collect();
         assert_eq!(codes, [Code::DuplicateAddress, Code::VipUnreachable, Code::PortUnreachable]);
         assert_eq!(
@@ -221,12 +228,12 @@ mod tests {
         let wrong = || vec![Sight { subject, wrong: Some(closed()) }];
         outside.note(vec![Sight { subject, wrong: None }]);
         (0..IN_A_ROW).for_each(|_| outside.note(wrong()));
-        assert_eq!(outside.of(WEB).len(), 1);
+        assert_eq!(outside.problems_of(WEB).len(), 1);
         outside.note(Vec::new());
-        assert!(outside.of(WEB).is_empty());
+        assert!(outside.problems_of(WEB).is_empty());
         (1..IN_A_ROW).for_each(|_| outside.note(wrong()));
-        assert!(outside.of(WEB).is_empty() && outside.is_in_doubt());
+        assert!(outside.problems_of(WEB).is_empty() && outside.is_in_doubt());
         outside.note(wrong());
-        assert_eq!(outside.of(WEB).len(), 1);
+        assert_eq!(outside.problems_of(WEB).len(), 1);
     }
 }

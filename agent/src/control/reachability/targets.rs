@@ -26,15 +26,15 @@ pub(super) fn questions(snapshot: &Snapshot, settings: &Settings) -> Vec<Questio
     // A node that is cut off does not know who serves. But a clone of it may be the reason.
     let groups = settings.listed_groups().filter(|_| snapshot.quorum);
     let groups = groups.filter_map(|(id, group)| Some((id, group, snapshot.groups.get(id.index())?)));
-    let of_groups = groups.flat_map(|(id, group, view)| of_group(id, group, view, settings));
-    of_this_node(settings).into_iter().chain(of_groups).take(ADDRESSES_MAX).collect()
+    let of_groups = groups.flat_map(|(id, group, view)| group_targets(id, group, view, settings));
+    local_targets(settings).into_iter().chain(of_groups).take(ADDRESSES_MAX).collect()
 }
 
 pub(super) fn is_settled(view: &GroupView) -> bool {
     clock::now().since(view.progress_since) >= scaled(SETTLED)
 }
 
-fn of_group(id: GroupId, group: &GroupSettings, view: &GroupView, settings: &Settings) -> Vec<Question> {
+fn group_targets(id: GroupId, group: &GroupSettings, view: &GroupView, settings: &Settings) -> Vec<Question> {
     let Some(owner) = view.owner.filter(|_| is_settled(view) && view.progress == Progress::Serving) else {
         return Vec::new();
     };
@@ -61,7 +61,7 @@ fn of_group(id: GroupId, group: &GroupSettings, view: &GroupView, settings: &Set
 }
 
 /// The addresses that this node has on the links: a clone of its machine has them, too. The first group tells of them.
-fn of_this_node(settings: &Settings) -> Vec<Question> {
+fn local_targets(settings: &Settings) -> Vec<Question> {
     let Some((group, _)) = settings.listed_groups().next() else { return Vec::new() };
     let question = |(address, interface): (IpAddr, &str)| Question {
         group,

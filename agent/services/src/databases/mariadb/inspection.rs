@@ -101,14 +101,14 @@ impl Examination {
 /// Of a server that does not run, only what its files say.
 async fn look(database: &Mariadb) -> Result<Vec<Problem>, String> {
     let place = Place::find(database).await?;
-    let mut problems = of_options(&place);
-    problems.extend(of_address(&place));
-    problems.extend(of_login(&place).await);
+    let mut problems = check_options(&place);
+    problems.extend(check_address(&place));
+    problems.extend(check_login(&place).await);
     let version = place.version().await?;
-    problems.extend(of_version(place.dialect, &version));
+    problems.extend(check_version(place.dialect, &version));
     match login::open(&place).await {
         Ok((_, mut session)) => {
-            problems.extend(of_server(&mut session, &place).await?);
+            problems.extend(check_server(&mut session, &place).await?);
             session.close().await;
         }
         Err(error) if error.is_refusal() && is_unknown(&place).await => {
@@ -125,7 +125,7 @@ async fn is_unknown(place: &Place) -> bool {
     blocking::run(move || Files::read(&place)).await.is_ok_and(|files| files.kept.is_none() && !files.is_new)
 }
 
-fn of_options(place: &Place) -> Vec<Problem> {
+fn check_options(place: &Place) -> Vec<Problem> {
     let options = &place.options;
     let mut problems = Vec::new();
     let mut add = |option: &str, harm: &str| {
@@ -170,7 +170,7 @@ fn of_options(place: &Place) -> Vec<Problem> {
 }
 
 /// Whether the other node and the clients get in. A server that names its addresses lacks that of the group whenever it starts as a replica.
-fn of_address(place: &Place) -> Option<Problem> {
+fn check_address(place: &Place) -> Option<Problem> {
     let listens = place.options.get("bind-address").filter(|it| !it.is_empty())?;
     let is_any =
         |address: &str| address == "*" || address.parse::<IpAddr>().is_ok_and(|it| it.is_unspecified());
@@ -186,7 +186,7 @@ fn of_address(place: &Place) -> Option<Problem> {
     Some(details.into())
 }
 
-async fn of_login(place: &Place) -> Option<Problem> {
+async fn check_login(place: &Place) -> Option<Problem> {
     let file = place.login.display().to_string();
     let login =
         match Login::read(place, "").await.and_then(|login| login.check_password_length().map(|()| login)) {
@@ -198,7 +198,7 @@ async fn of_login(place: &Place) -> Option<Problem> {
     (needs_tls && login.authority.is_none()).then(|| Details::MysqlCaMissing { file }.into())
 }
 
-fn of_version(dialect: Dialect, version: &str) -> Option<Problem> {
+fn check_version(dialect: Dialect, version: &str) -> Option<Problem> {
     let (oldest, required) = match dialect {
         Dialect::Mariadb => (OF_MARIADB, "MariaDB 10.6.19, 10.11.9, 11.4.3 or later in these series"),
         Dialect::Mysql => (OF_MYSQL, "MySQL 8.4 or 9"),
@@ -213,7 +213,7 @@ fn of_version(dialect: Dialect, version: &str) -> Option<Problem> {
 }
 
 /// What the server says about its tables and users. A replica has the same as its primary.
-async fn of_server(session: &mut Session, place: &Place) -> Result<Vec<Problem>, WireError> {
+async fn check_server(session: &mut Session, place: &Place) -> Result<Vec<Problem>, WireError> {
     let mut problems = Vec::new();
     if place.dialect == Dialect::Mysql {
         let persisted = fixes(&session.rows(PERSISTED).await?, |name| format!("RESET PERSIST {name}"));
@@ -317,8 +317,10 @@ mod tests {
         ] {
             std::fs::write(file.path(), login).unwrap();
             let place = place(listed, file.path());
-            let found =
-                of_options(&place).into_iter().chain(of_address(&place)).chain(of_login(&place).await);
+            let found = check_options(&place)
+                .into_iter()
+                .chain(check_address(&place))
+                .chain(check_login(&place).await);
             assert_eq!(
                 found.map(|problem| problem.code()).collect::<Vec<_>>(),
                 Vec::from_iter(expected),
@@ -351,7 +353,7 @@ mod tests {
             (Dialect::Mysql, "10.11.19-MariaDB", false),
         ] {
             let expected = (!will_do).then_some(Code::MysqlVersionUnsupported);
-            assert_eq!(of_version(dialect, version).map(|problem| problem.code()), expected, "{version}");
+            assert_eq!(check_version(dialect, version).map(|problem| problem.code()), expected, "{version}");
         }
     }
 }

@@ -82,12 +82,12 @@ impl Keeper {
         let mut found = self.examination.problems();
         let Some(facts) = &here.facts else { return found };
         if facts.gets_data() {
-            found.extend(self.pace.slowness().map(of_pace));
+            found.extend(self.pace.slowness().map(slow_apply));
             found.extend(
-                here.neighbour.facts().and_then(|primary| of_versions(&facts.version, &primary.version)),
+                here.neighbour.facts().and_then(|primary| check_versions(&facts.version, &primary.version)),
             );
         }
-        found.extend(of_feeds(
+        found.extend(check_feeds(
             &here.feeds,
             facts.max_connections,
             here.wishes.is_synchronous(),
@@ -127,14 +127,14 @@ impl Here {
     }
 }
 
-fn of_pace(slowness: Slowness) -> Problem {
+fn slow_apply(slowness: Slowness) -> Problem {
     match slowness {
         Slowness::Behind => Details::MysqlApplySlow {}.into(),
         Slowness::Stalled => Details::MysqlApplyStalled {}.into(),
     }
 }
 
-fn of_feeds(feeds: &Feeds, max_connections: u64, is_synchronous: bool, dialect: Dialect) -> Vec<Problem> {
+fn check_feeds(feeds: &Feeds, max_connections: u64, is_synchronous: bool, dialect: Dialect) -> Vec<Problem> {
     let mut found = Vec::new();
     if feeds.connections >= max_connections {
         found.push(Details::MysqlConnectionsExhausted {}.into());
@@ -147,7 +147,7 @@ fn of_feeds(feeds: &Feeds, max_connections: u64, is_synchronous: bool, dialect: 
 }
 
 /// A replica may be newer than its primary for a while, but the old primary could not follow it.
-fn of_versions(replica: &str, primary: &str) -> Option<Problem> {
+fn check_versions(replica: &str, primary: &str) -> Option<Problem> {
     let details = Details::MysqlVersionsDiffer { replica: replica.to_owned(), primary: primary.to_owned() };
     (!is_same_series(replica, primary)).then(|| details.into())
 }
@@ -162,16 +162,16 @@ mod tests {
     fn risks_of_a_running_pair_are_reported() {
         let feeds = |others, is_synchronous| {
             let found =
-                of_feeds(&Feeds { others, ..Feeds::default() }, 151, is_synchronous, Dialect::Mariadb);
+                check_feeds(&Feeds { others, ..Feeds::default() }, 151, is_synchronous, Dialect::Mariadb);
             found.iter().map(Problem::code).collect::<Vec<_>>()
         };
         assert_eq!(feeds(1, true), [Code::MysqlForeignSemisync]);
         assert_eq!([feeds(0, true), feeds(1, false)], [[], []]);
-        let versions = |replica| of_versions(replica, "10.11.9-MariaDB").map(|problem| problem.code());
+        let versions = |replica| check_versions(replica, "10.11.9-MariaDB").map(|problem| problem.code());
         assert_eq!(
             [versions("11.4.3-MariaDB"), versions("10.11.19-MariaDB")],
             [Some(Code::MysqlVersionsDiffer), None]
         );
-        assert_eq!(of_pace(Slowness::Behind).code(), Code::MysqlApplySlow);
+        assert_eq!(slow_apply(Slowness::Behind).code(), Code::MysqlApplySlow);
     }
 }
