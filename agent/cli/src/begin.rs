@@ -279,3 +279,34 @@ fn served(status: &Status) -> String {
     let fragile = status.problem_details.iter().filter(|problem| problem.is(Code::NoRedundancy));
     status.groups.iter().map(line).chain(fragile.map(|problem| problem.text() + "\n")).collect()
 }
+
+#[cfg(test)]
+mod tests {
+    use agent_api::voters::Voters;
+
+    use super::*;
+
+    #[test]
+    fn a_node_with_a_vote_waits_only_for_other_voters() {
+        for (voters, is_waiting) in
+            [(&["alpha", "beta"][..], false), (&["alpha"], true), (&["alpha", "beta", "gamma"], true)]
+        {
+            let states = [("alpha", PeerState::Up), ("beta", PeerState::Up), ("gamma", PeerState::Dead)];
+            let nodes = states.map(|(name, state)| NodeStatus {
+                name: name.to_owned(),
+                state: Known(state),
+                ..NodeStatus::default()
+            });
+            let status = Status {
+                node: "beta".to_owned(),
+                nodes: nodes.to_vec(),
+                voters: Voters {
+                    names: voters.iter().map(|name| (*name).to_owned()).collect(),
+                    ..Voters::default()
+                },
+                ..Status::default()
+            };
+            assert_eq!(who_is_silent(&status).is_some(), is_waiting, "{voters:?}");
+        }
+    }
+}

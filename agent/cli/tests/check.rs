@@ -358,6 +358,30 @@ fn a_configuration_may_be_checked_on_another_machine() {
     }
 }
 
+#[test]
+fn a_workstation_checks_the_file_as_a_node_would_read_it() {
+    let directory = tempfile::tempdir().unwrap();
+    let file = written(directory.path(), &GOOD.replace("node = \"alpha\"\n", ""));
+    let output = xbeat(&["check", "--config", &file]);
+    assert_eq!(output.status.code(), Some(6));
+    assert!(text(&output.stderr).contains("xbeat check --node alpha"), "{}", text(&output.stderr));
+    for (node, code) in [("beta", 0), ("delta", 6)] {
+        let output = xbeat(&["check", "--node", node, "--config", &file]);
+        assert_eq!(output.status.code(), Some(code), "{node}: {output:?}");
+    }
+}
+
+#[test]
+fn a_large_time_without_a_unit_is_valid_with_a_warning() {
+    let directory = tempfile::tempdir().unwrap();
+    for (deadtime, is_suspect) in [("500", true), ("\"500\"", true), ("\"500s\"", false), ("3", false)] {
+        let file = written(directory.path(), &format!("{GOOD}[timing]\ndeadtime = {deadtime}\n"));
+        let output = xbeat(&["check", "--node", "alpha", "--config", &file]);
+        assert_eq!(output.status.code(), Some(0), "{deadtime}: {output:?}");
+        assert_eq!(text(&output.stdout).contains("write deadtime = \"500ms\""), is_suspect, "{output:?}");
+    }
+}
+
 /// The name of the node says that this is its machine.
 #[test]
 fn check_fails_where_the_node_itself_lacks_its_link() {

@@ -107,6 +107,20 @@ fn a_disk_that_only_seems_to_take_files_is_named() -> Result<()> {
     })
 }
 
+/// As ext4 does with `errors=remount-ro`. Files that are open for writing would prevent a plain remount.
+#[test]
+fn a_state_directory_that_turns_read_only_under_a_running_agent_is_named_on_both_nodes() -> Result<()> {
+    scenario(spec(), |cluster| {
+        let disk = cluster.agent(0)?.directory().join("state");
+        cluster.start()?;
+        mount(Some(&disk), &disk, None::<&str>, MsFlags::MS_BIND, None::<&str>)?;
+        let read_only = MsFlags::MS_REMOUNT | MsFlags::MS_BIND | MsFlags::MS_RDONLY;
+        mount(None::<&str>, &disk, None::<&str>, read_only, None::<&str>)?;
+        wait_problem(cluster, 0, &disk, Some("read-only file system"))?;
+        wait_problem(cluster, 1, &disk, Some("read-only file system"))
+    })
+}
+
 #[test]
 fn a_disk_that_turned_read_only_stops_only_a_start_that_cannot_end_an_old_state() -> Result<()> {
     scenario(spec(), |cluster| {

@@ -240,6 +240,34 @@ fn a_new_node_works_with_old_ones() -> Result<()> {
     })
 }
 
+/// Each node in turn lacks the script of a service, which only it can observe.
+#[test]
+fn old_and_new_nodes_show_each_other_s_problems() -> Result<()> {
+    const NEW: usize = 1;
+    const OLD: usize = 0;
+    for (broken, observer) in [(NEW, OLD), (OLD, NEW)] {
+        released(Spec::default(), |cluster, releases| {
+            install(cluster, NEW, &releases.this)?;
+            let _executors = [Background::of(cluster.agent(OLD)?)?, Background::of(cluster.agent(NEW)?)?];
+            sleeper::add(cluster, OLD)?;
+            sleeper::add(cluster, NEW)?;
+            let script = sleeper::script(cluster, broken)?;
+            fs::remove_file(&script)?;
+            cluster.start_agent(OLD)?;
+            cluster.start_agent(NEW)?;
+            let cause = format!("{} does not exist", script.display());
+            let mut problems = String::new();
+            let found = clock::wait_for("the other node's problem", TIMEOUT, || {
+                problems = cluster.agent(observer)?.status()?["problems"].to_string();
+                Ok((problems.contains(&cause) && problems.contains(cluster.name(broken))).then_some(()))
+            });
+            println!("{}: {problems}", cluster.name(observer));
+            found.with_context(|| problems.clone())
+        })?;
+    }
+    Ok(())
+}
+
 /// Clients hear that their node is gone, and people why the group has moved, as far as the nodes of this release know it.
 #[test]
 fn clients_and_people_are_told_beside_an_old_node() -> Result<()> {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use agent_tests::lab::TIMEOUT;
 use agent_tests::lab::clock;
-use agent_tests::lab::installation::{ALONE, WEB, install, wait_for_group};
+use agent_tests::lab::installation::{ALONE, WEB, install, wait_for_group, wait_for_problem};
 use agent_tests::lab::network::Network;
 use agent_tests::lab::systemd::Systemd;
 use agent_tests::privileged;
@@ -208,6 +208,45 @@ fn an_upgrade_of_its_package_ends_with_the_new_version_and_is_no_failure() -> Re
     let checked = machine.ask(&["xbeat", "check"])?;
     ensure!(checked.contains("web.service") && !checked.contains("is not met"), "{checked}");
     Ok(())
+}
+
+#[test]
+fn an_isolate_leaves_the_units_of_a_group_running() -> Result<()> {
+    if privileged::skip() {
+        return Ok(());
+    }
+    let machine = Systemd::boot()?;
+    machine.write("/etc/systemd/system/web.service", "[Service]\nExecStart=sleep infinity\n")?;
+    machine.write(
+        "/etc/systemd/system/only.target",
+        "[Unit]\nAllowIsolate=yes\nWants=xbeat.service dbus.service\n",
+    )?;
+    install(&machine, &[ALONE, WEB, RESOURCE].concat())?;
+    machine.ask(&["systemctl", "start", "xbeat"])?;
+    wait_running(&machine)?;
+    let process = "systemctl show --value -p MainPID web";
+    let before = shell(&machine, process)?;
+    shell(&machine, "systemctl isolate only.target")?;
+    ensure!(shell(&machine, process)? == before, "the service was stopped");
+    Ok(())
+}
+
+/// Debian's init functions make such a script succeed, and do nothing.
+#[test]
+fn an_init_script_whose_unit_is_masked_does_not_count_as_running() -> Result<()> {
+    if privileged::skip() {
+        return Ok(());
+    }
+    let machine = Systemd::boot()?;
+    machine.write("/etc/init.d/legacy", "#!/bin/sh\nexit 0\n")?;
+    shell(&machine, "chmod +x /etc/init.d/legacy; systemctl mask legacy")?;
+    let resource = "[[group.resource]]\ntype = \"lsb\"\nservice = \"legacy\"\nexclusive = false\n";
+    install(&machine, &[ALONE, WEB, resource].concat())?;
+    let checked = machine.ask(&["xbeat", "check"])?;
+    ensure!(checked.contains("legacy.service is masked"), "{checked}");
+    machine.ask(&["systemctl", "start", "xbeat"])?;
+    wait_for_problem(&machine, "unit_masked")?;
+    wait_for_group(&machine, "a group that fails", |group| group["progress"] == "failed").map(drop)
 }
 
 /// In place of a line in a crontab.

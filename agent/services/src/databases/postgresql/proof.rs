@@ -107,11 +107,13 @@ pub(super) fn withdrawn(error: &str, node: &str, settings: &Postgresql, place: &
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use agent_api::problem::Code;
 
-    #[test]
-    fn a_server_that_has_once_given_the_proof_must_always_give_it() {
-        let settings = |channel_binding| Postgresql {
+    use super::*;
+    use crate::databases::postgresql::tests::place;
+
+    fn settings(channel_binding: Option<ChannelBinding>) -> Postgresql {
+        Postgresql {
             directory: "/srv/pg".into(),
             synchronous: false,
             role: "xbeat".to_owned(),
@@ -120,7 +122,22 @@ mod tests {
             user: None,
             port: None,
             channel_binding,
-        };
+        }
+    }
+
+    #[test]
+    fn a_server_that_would_expose_the_password_is_a_problem() {
+        let (settings, place) = (settings(None), place("/srv/pg".as_ref()));
+        assert_eq!(lack(Reason::NoPassword, "beta", &settings, &place), None);
+        for (reason, cause) in [(Reason::NoTls, "has no TLS"), (Reason::OldPassword, "scram-sha-256")] {
+            let problem = lack(reason, "beta", &settings, &place).unwrap();
+            assert_eq!(problem.code(), Code::PostgresqlNoChannelBinding);
+            assert!(problem.message().contains(cause), "{problem}");
+        }
+    }
+
+    #[test]
+    fn a_server_that_has_once_given_the_proof_must_always_give_it() {
         let (require, disable) = (Some(ChannelBinding::Require), Some(ChannelBinding::Disable));
         for (configured, has_proven, expected) in [
             (None, false, Demand::Hoped),
