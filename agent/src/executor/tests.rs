@@ -159,9 +159,9 @@ fn orders_go_one_way_and_reports_the_other() {
     let run = Request::Order { group: "web".to_owned(), number: 4, order: ServicesOrder::Run };
     assert_eq!(executor.read(), run);
     executor.report(&Report::Version("9.9".to_owned()));
-    executor.report(&Report::Group(report(Phase::Starting, None)));
-    executor.report(&Report::Group(report(Phase::Running, None)));
-    executor.report(&Report::Group(report(Phase::Stopping, Some(("it\nended\u{1b}[2J ", 7)))));
+    executor.report(&Report::Group(Box::new(report(Phase::Starting, None))));
+    executor.report(&Report::Group(Box::new(report(Phase::Running, None))));
+    executor.report(&Report::Group(Box::new(report(Phase::Stopping, Some(("it\nended\u{1b}[2J ", 7))))));
     work(&mut services, 1);
     let seen = others.board.reported(web());
     assert_eq!((seen.number, seen.state, seen.passes_until), (4, ServicesState::Starting, Instant::NEVER));
@@ -314,7 +314,7 @@ fn checks_programs_and_hooks_are_told_when_they_change() {
         [(None, None), (Some(true), None), (Some(false), failure("refused")), (Some(true), None)]
     {
         let checks = vec![CheckReport { name: "tcp".to_owned(), passes, failure, warning: None }];
-        executor.report(&Report::Group(GroupReport { checks, ..report(Phase::Running, None) }));
+        executor.report(&Report::Group(Box::new(GroupReport { checks, ..report(Phase::Running, None) })));
     }
     let program =
         |runs, restarts, failure| ProgramReport { run: "watch".to_owned(), runs, restarts, failure };
@@ -366,11 +366,11 @@ fn who_follows_a_database_is_told_when_it_changes() {
         Primary { followers: beta(), commits: Commits::Replicated },
         Primary { followers: Vec::new(), commits: Commits::Replicated },
     ] {
-        executor.report(&Report::Group(database_report(Replication {
+        executor.report(&Report::Group(Box::new(database_report(Replication {
             role,
             obstacle: None,
             newest_age: None,
-        })));
+        }))));
     }
     work(&mut services, 1);
     let expected = [
@@ -399,7 +399,8 @@ fn an_executor_that_restarts_ends_nothing_and_one_that_stays_away_is_unknown() {
     let mut executor = Executor::accept(&listener);
     let passes_until = Some(Instant(60_000_000_000));
     let running = GroupReport { passes_until, ..report(Phase::Running, None) };
-    executor.report(&Report::Group(GroupReport { passes_until: Some(Instant(5)), ..running.clone() }));
+    executor
+        .report(&Report::Group(Box::new(GroupReport { passes_until: Some(Instant(5)), ..running.clone() })));
     executor.report(&Report::Passes { group: "web".to_owned(), until: Instant(60_000_000_000) });
     work(&mut services, 1);
     let told = others.board.reported(web());
@@ -413,7 +414,7 @@ fn an_executor_that_restarts_ends_nothing_and_one_that_stays_away_is_unknown() {
     let mut executor = Executor::accept(&listener);
     assert!(matches!(executor.read(), Request::Configure(_)));
     assert!(matches!(executor.read(), Request::Order { number: 4, .. }), "the next one is told again");
-    executor.report(&Report::Group(running));
+    executor.report(&Report::Group(Box::new(running)));
     work(&mut services, 14);
     assert_eq!(others.board.reported(web()), told, "it is back");
     assert_eq!(services.view.obstacle, None);
@@ -459,7 +460,7 @@ fn a_silent_executor_costs_only_dead_services_their_group() {
         work(&mut services, 1);
         let mut executor = Executor::accept(&listener);
         executor.report(&Report::Version(version.to_owned()));
-        executor.report(&Report::Group(running.clone()));
+        executor.report(&Report::Group(Box::new(running.clone())));
         work(&mut services, 2);
         let told = others.board.reported(web());
         work(&mut services, 5);
@@ -495,8 +496,8 @@ fn what_is_no_report_is_left_out_and_an_endless_or_silent_executor_is_left() {
     let elsewhere = GroupReport { group: "mail".to_owned(), ..report(Phase::Running, None) };
     executor.write("\n{}\nHTTP/1.1 400 Bad Request\r\n{\"later\":{\"x\":1}}\n\u{0}\n");
     executor.write([0xff, 0xfe, b'\n']);
-    executor.report(&Report::Group(elsewhere));
-    executor.report(&Report::Group(report(Phase::Running, None)));
+    executor.report(&Report::Group(Box::new(elsewhere)));
+    executor.report(&Report::Group(Box::new(report(Phase::Running, None))));
     work(&mut services, 1);
     assert_eq!(others.board.reported(web()).state, ServicesState::Running);
     assert_eq!(services.view.groups.keys().collect::<Vec<_>>(), ["web"]);
@@ -576,7 +577,7 @@ fn services_and_programs_stop_with_the_agent_unless_another_process_goes_on() {
             failure: None,
             warning: None,
         }];
-        executor.report(&Report::Group(GroupReport { checks, ..report(Phase::Running, None) }));
+        executor.report(&Report::Group(Box::new(GroupReport { checks, ..report(Phase::Running, None) })));
         while others.board.reported(web()).state != ServicesState::Running {
             std::thread::yield_now();
         }

@@ -44,32 +44,30 @@ pub(super) struct Queues {
 }
 
 pub(super) fn make(settings: &Settings) -> Result<Queues, Errno> {
-    let (rt, takeover, control) = (Bell::new()?, Bell::new()?, Bell::new()?);
+    let [rt, takeover, control, services] = [Bell::new()?, Bell::new()?, Bell::new()?, Bell::new()?];
     let (links, monitor) = links::ends(&rt)?;
     let (wanted, store) = store::ends(settings.groups.len(), &rt)?;
     let (jobs, jobs_out) = queue(addresses::room(settings), &takeover);
     let (outcomes, outcomes_out) = queue(addresses::room(settings), &rt);
     let (commands, commands_out) = queue(COMMANDS, &rt);
     let (measurements, measurements_out) = queue(MEASUREMENTS, &control);
-    let mut all_notes = Vec::new();
-    let mut notes = |room| add_queue(&mut all_notes, room, &control);
+    let mut notes = NoteQueues { receivers: Vec::new(), bell: &control };
     let (snapshots, snapshots_out) = triple_buffer::triple_buffer(&empty_snapshot(settings));
     let (pings, pings_out) = triple_buffer::triple_buffer(&PingView::default());
     let (view, view_out) = triple_buffer::triple_buffer(&ExecutorView::default());
-    let services = Bell::new()?;
     let (requests, requests_out) = queue(REQUESTS, &services);
     let board = Arc::new(ExecutorBoard::new(rt.clone(), services.clone()));
     let readiness = Arc::new(InterfaceReadiness::new(settings, takeover.clone()));
     let gates = Arc::new(OpenGates::new(takeover.clone()));
     let handed_over = Arc::new(OnceLock::new());
-    let (clients, news) = connections::ends(notes(FEW_NOTES), Arc::clone(&handed_over))?;
+    let (clients, news) = connections::ends(notes.add(FEW_NOTES), Arc::clone(&handed_over))?;
     Ok(Queues {
         rt: RtQueues {
             bell: rt,
             jobs,
             outcomes: outcomes_out,
             commands: commands_out,
-            notes: notes(NOTES),
+            notes: notes.add(NOTES),
             measurements,
             snapshots,
             links,
@@ -83,21 +81,21 @@ pub(super) fn make(settings: &Settings) -> Result<Queues, Errno> {
             bell: takeover,
             jobs: jobs_out,
             outcomes,
-            notes: notes(NOTES.min(NOTES_EACH_JOB * addresses::room(settings))),
+            notes: notes.add(NOTES.min(NOTES_EACH_JOB * addresses::room(settings))),
             interfaces: Arc::clone(&readiness),
             gates,
             holdings: Arc::clone(&clients.holdings),
             handed_over: Arc::clone(&handed_over),
         },
-        monitor: MonitorQueues { rt: monitor, readiness, notes: notes(FEW_NOTES) },
-        serial: notes(FEW_NOTES),
-        ping: notes(FEW_NOTES),
+        monitor: MonitorQueues { rt: monitor, readiness, notes: notes.add(FEW_NOTES) },
+        serial: notes.add(FEW_NOTES),
+        ping: notes.add(FEW_NOTES),
         pings,
         services: executor::Queues {
             bell: services,
             board,
             requests: requests_out,
-            notes: notes(if settings.needs_executor() { NOTES } else { FEW_NOTES }),
+            notes: notes.add(if settings.needs_executor() { NOTES } else { FEW_NOTES }),
             view,
             handed_over,
         },
@@ -107,7 +105,7 @@ pub(super) fn make(settings: &Settings) -> Result<Queues, Errno> {
         control: ControlQueues {
             snapshots: snapshots_out,
             pings: pings_out,
-            notes: all_notes,
+            notes: notes.receivers,
             notes_ready: control,
             measurements: measurements_out,
             commands,
@@ -118,11 +116,18 @@ pub(super) fn make(settings: &Settings) -> Result<Queues, Errno> {
     })
 }
 
-/// One more queue of notes for the control thread, which reads them `all`.
-fn add_queue(all: &mut Vec<Receiver<Note>>, room: usize, control: &Bell) -> Sender<Note> {
-    let (notes, notes_out) = queue(room, control);
-    all.push(notes_out);
-    notes
+/// The queues from which the control thread reads notes, one for each other thread.
+struct NoteQueues<'a> {
+    receivers: Vec<Receiver<Note>>,
+    bell: &'a Bell,
+}
+
+impl NoteQueues<'_> {
+    fn add(&mut self, capacity: usize) -> Sender<Note> {
+        let (sender, receiver) = queue(capacity, self.bell);
+        self.receivers.push(receiver);
+        sender
+    }
 }
 
 fn empty_snapshot(settings: &Settings) -> Snapshot {

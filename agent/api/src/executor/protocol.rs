@@ -103,7 +103,7 @@ pub enum Report {
     Version(String),
     /// The executor works, and looks after everything. Sent every [`ALIVE_EVERY`].
     Alive,
-    Group(GroupReport),
+    Group(Box<GroupReport>),
     /// Only this has changed about a group: until when this node may serve it.
     Passes {
         group: String,

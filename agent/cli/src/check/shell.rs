@@ -88,7 +88,7 @@ mod tests {
             let mut words = words.split(' ').map(str::to_owned);
             let run = words.next().unwrap_or_default();
             let found = of_command(Path::new(&run), &words.collect::<Vec<_>>());
-            let found = found.map(|it| (String::from(it.what), String::from(it.remedy)));
+            let found = found.map(|found| (found.what, found.remedy));
             let (what, remedy) = found.unwrap_or_default();
             let expected = if sign.is_empty() { String::new() } else { format!("`{sign}` reaches") };
             assert!(what.starts_with(&expected) && what.is_empty() == sign.is_empty(), "{run}: {what}");

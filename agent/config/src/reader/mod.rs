@@ -157,8 +157,7 @@ fn read(name: &str, root: &Section<'_>, machine: &ThisMachine, memory: Memory<'_
         Some(Decided { quorum, etcd, ping }) => (Some(quorum), etcd, ping),
         None => (None, None, None),
     };
-    let around = ping::Around { links: &links, groups: &groups, timing };
-    let pings = ping::pings(root, &around, rule);
+    let pings = ping::pings(root, &ping::Around { links: &links, groups: &groups, timing }, rule);
     let reachtime = ping::reachtime(reachtime, &pings.settings, root.findings);
     let ((mut control_socket, access), metrics_listen) =
         (runtime::control(root, base), runtime::metrics(root));

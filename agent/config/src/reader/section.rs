@@ -250,9 +250,8 @@ impl<'t> Section<'t> {
     pub(crate) fn short_duration(&self, key: &str, bounds: RangeInclusive<Duration>) -> Option<At<Duration>> {
         const SUSPECT: Duration = Duration::from_secs(100);
         let found = self.duration(key, bounds)?;
-        let is_bare = self.get(key).is_some_and(|written| match written.get_ref() {
-            DeValue::String(text) => text.trim().parse::<f64>().is_ok(),
-            _ => true,
+        let is_bare = self.get(key).is_some_and(|written| {
+            written.get_ref().as_str().is_none_or(|text| text.trim().parse::<f64>().is_ok())
         });
         if is_bare && found.value >= SUSPECT {
             let number = found.value.as_secs();

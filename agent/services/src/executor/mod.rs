@@ -454,7 +454,7 @@ impl Executor {
         if !std::mem::take(&mut self.has_other_news) {
             return;
         }
-        let foreign = self.foreign.values().map(|it| Report::Group(*it.report.clone()));
+        let foreign = self.foreign.values().map(|group| Report::Group(group.report.clone()));
         let programs = self.programs.reports().into_iter().map(Report::Program);
         let fences = self.fences.reports().into_iter().chain(self.disks.report()).map(Report::Fence);
         let register = self.registers.report().map(Report::Register);

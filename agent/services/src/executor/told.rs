@@ -29,7 +29,7 @@ impl Told {
             Some(News::Passes { until, .. }) if knows_signs_of_life => {
                 Report::Passes { group: report.group.clone(), until }
             }
-            Some(News::Passes { .. } | News::More) | None => Report::Group(report.clone()),
+            Some(News::Passes { .. } | News::More) | None => Report::Group(Box::new(report.clone())),
         };
         self.groups.insert(report.group.clone(), report);
         Some(news)
@@ -75,7 +75,7 @@ mod tests {
             passes_until: Some(Instant(until)),
             ..GroupReport::default()
         };
-        let whole = |restarts_left, until| Some(Report::Group(report(restarts_left, until)));
+        let whole = |restarts_left, until| Some(Report::Group(Box::new(report(restarts_left, until))));
         let passes = |until| Some(Report::Passes { group: "web".to_owned(), until: Instant(until) });
         let mut told = Told::default();
         for (news, knows_signs_of_life, expected) in [

@@ -135,14 +135,13 @@ mod tests {
     use super::*;
     use crate::control::problems::testing::{assert_first, diagnose, healthy, names};
 
-    fn nginx(more: Value) -> Value {
+    fn nginx(more: &Value) -> Value {
         let mut service = json!({ "name": "nginx", "phase": "running" });
         service.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
         json!([service])
     }
 
-    #[test]
-    fn each_fault_is_the_first_line() {
+    fn settings() -> GroupServices {
         let kind = ServiceKind::Systemd { unit: "nginx.service".to_owned() };
         let service = ServiceSettings {
             name: "nginx".to_owned(),
@@ -151,9 +150,13 @@ mod tests {
             exclusive: false,
             nodes: OnNodes::All,
         };
-        let settings = GroupServices { services: vec![service], ..GroupServices::default() };
+        GroupServices { services: vec![service], ..GroupServices::default() }
+    }
+
+    #[test]
+    fn each_fault_is_the_first_line() {
         let failure = json!({ "reason": "exit 1", "at": 5 });
-        let failed = nginx(json!({ "failure": failure }));
+        let failed = nginx(&json!({ "failure": failure }));
         let [has_failed, is_stuck, is_starting] =
             [ServicesState::Failed, ServicesState::Stuck, ServicesState::Starting];
         for (mut report, code, text) in [
@@ -190,29 +193,29 @@ mod tests {
                 "it is slow",
             ),
             (
-                json!({ "services": nginx(json!({ "interference": "started" })) }),
+                json!({ "services": nginx(&json!({ "interference": "started" })) }),
                 Code::ServiceStartedExternally,
                 "stop nginx.service",
             ),
             (
-                json!({ "services": nginx(json!({ "interference": { "stopped": "return" } })) }),
+                json!({ "services": nginx(&json!({ "interference": { "stopped": "return" } })) }),
                 Code::ServiceStoppedExternally,
                 "xbeat starts it within 15 s. A ready node takes over after 6 s.",
             ),
             (
-                json!({ "services": nginx(json!({ "ignored_at": "0.0.0.0:80" })) }),
+                json!({ "services": nginx(&json!({ "ignored_at": "0.0.0.0:80" })) }),
                 Code::ServiceNotAccepting,
                 "0.0.0.0:80 for 30 s",
             ),
             (
-                json!({ "services": nginx(json!({ "shares": "/srv" })) }),
+                json!({ "services": nginx(&json!({ "shares": "/srv" })) }),
                 Code::ExclusiveUndecided,
                 "(/srv is shared)",
             ),
         ] {
             report["group"] = "web".into();
             let report: GroupReport = serde_json::from_value(report).unwrap();
-            let observed = detect(&report, &settings, &names(["nginx.service"]), "alpha");
+            let observed = detect(&report, &settings(), &names(["nginx.service"]), "alpha");
             assert_first(&diagnose(healthy(), observed), code, text);
         }
     }
