@@ -187,7 +187,10 @@ fn what_is_ordered_is_no_news_and_what_fails_is_sent_again() -> Result<()> {
         };
         let status = notices(1, "it answers 500 Internal Server Error: no disk")?;
         let problems = status["problems"].to_string();
-        ensure!(problems.contains("have not been delivered") && !problems.contains("/hook"), "{problems}");
+        ensure!(
+            problems.contains("cannot deliver notifications") && !problems.contains("/hook"),
+            "{problems}"
+        );
         notices(2, "no answer within ")?;
         let waiting = ["to=\"http://10.77.0.5:8082\""];
         ensure!(cluster.count(ALPHA, "xbeat_notices_waiting", &waiting)? == 1.0, "no metric");

@@ -64,11 +64,11 @@ fn another_machine_with_an_address_of_the_cluster_is_named_on_every_node() -> Re
         ensure!(!alarms(cluster, 0)?.contains("web"), "{}", alarms(cluster, 0)?);
         for address in [ADDRESS, own.into()] {
             host.ip(&format!("addr add {address}/32 dev eth0"))?;
-            wait_told(cluster, &format!("another machine has {address}"), true)?;
+            wait_told(cluster, &format!("Another machine also has {address}"), true)?;
             let told = cluster.agent(0)?.status()?["problems"].to_string();
             ensure!(told.contains(&mac) && alarms(cluster, 0)?.contains("web"), "{told}");
             host.ip(&format!("addr del {address}/32 dev eth0"))?;
-            wait_told(cluster, "another machine has", false)?;
+            wait_told(cluster, "Another machine also has", false)?;
         }
         Ok(())
     })
@@ -83,7 +83,7 @@ fn a_firewall_before_the_port_of_the_service_is_seen_by_the_others() -> Result<(
         // A node that has never reached the port reports nothing.
         wait_probed(cluster, holder)?;
         cluster.host(holder)?.nft(DROP)?;
-        let wanted = format!("no other machine gets through to {ADDRESS}:7080 of web");
+        let wanted = format!("can no longer connect to {ADDRESS}:7080");
         wait_told(cluster, &wanted, true)?;
         cluster.host(holder)?.nft("delete table inet lab")?;
         wait_told(cluster, &wanted, false)
@@ -100,7 +100,7 @@ fn a_firewall_that_was_there_before_the_agent_is_told() -> Result<()> {
             (0..3).map(|node| Background::of(cluster.agent(node)?)).collect::<Result<Vec<_>>>()?;
         cluster.host(0)?.nft(DROP)?;
         cluster.start_on(0)?;
-        let wanted = "(nft table inet lab) drops what clients send to TCP port 7080";
+        let wanted = "drops connections to TCP port 7080 (nft table inet lab)";
         wait_told(cluster, wanted, true)?;
         cluster.host(0)?.nft("delete table inet lab")?;
         wait_told(cluster, wanted, false)

@@ -54,9 +54,9 @@ fn an_address_that_a_node_cannot_add_is_told_in_peace_and_takes_no_other_away() 
         ensure!(cluster.count(standby, metric.0, &metric.1)? > 0.5);
 
         cluster.host(standby)?.sysctl("ipv6/conf/eth0/disable_ipv6", "1")?;
-        let why = "only in part: fd77::100 cannot be added: eth0 has no IPv6";
+        let why = "cannot add fd77::100 of web: eth0 has no IPv6";
         for node in [holder, standby, GAMMA] {
-            wait_told(cluster, node, &format!("{name} could serve web {why}"))?;
+            wait_told(cluster, node, &format!("{name} {why}"))?;
             ensure!(!is_ready(cluster, node, name)?, "{} calls it ready", cluster.name(node));
         }
         ensure!(cluster.count(standby, metric.0, &metric.1)? < 0.5);

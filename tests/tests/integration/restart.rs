@@ -376,7 +376,10 @@ fn a_binary_that_cannot_read_the_state_does_not_get_it() -> Result<()> {
             let now = calm.process()?;
             ensure!(now["failures"] == failures && now["started_ns"] == started, "another process: {now}");
             let status = calm.cluster.agent(holder)?.ask(&["status"])?;
-            ensure!(status.contains("The last restart was given up") && status.contains(reason), "{status}");
+            ensure!(
+                status.contains("The last restart of the agent on") && status.contains(reason),
+                "{status}"
+            );
         }
         calm.expect()?;
         // The first release does not know the question, and is judged by what it said before.

@@ -63,7 +63,7 @@ fn a_service_lives_with_its_address() -> Result<()> {
         ensure!(refused.contains("it stays here and goes on") && refused.contains("it is busy"), "{refused}");
         cluster.wait_service_from(holder, TIMEOUT)?;
         let said = cluster.agent(holder)?.ask(&["status"])?;
-        ensure!(said.contains("did not stop when it was to move (sleeper: it is busy"), "{said}");
+        ensure!(said.contains("did not stop for a switchover (sleeper: it is busy"), "{said}");
         let refused = self::refused(cluster, other, "takeover")?;
         ensure!(refused.contains("it stays there"), "{refused}");
         replace_binary(&script(cluster, holder)?, SCRIPT.as_bytes())?;
