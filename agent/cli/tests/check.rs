@@ -170,7 +170,7 @@ fn a_machine_that_cannot_send_mail_is_warned_of() {
     let (code, said) = check_with_services("[[notice]]\nmail = \"root\"\n");
     assert!(code == Some(0) && said.contains("notice    to root"), "{said}");
     let lacks_sendmail = agent_services::beside::delivery::sendmail().is_err();
-    assert_eq!(said.contains("this machine has no sendmail"), lacks_sendmail, "{said}");
+    assert_eq!(said.contains("sendmail is not installed"), lacks_sendmail, "{said}");
 }
 
 #[test]
@@ -216,7 +216,7 @@ fn what_this_machine_lacks_for_a_service_is_told_with_its_line() {
         (
             resource("type = \"lsb\"\nexclusive = false\nservice = \"/none/x\""),
             "service",
-            "there is no /none/x",
+            "/none/x does not exist",
         ),
         (
             resource("type = \"heartbeat\"\nexclusive = false\nscript = \"/etc/fstab\""),
@@ -226,7 +226,7 @@ fn what_this_machine_lacks_for_a_service_is_told_with_its_line() {
         (
             resource("type = \"ocf\"\nexclusive = false\nagent = \"none:x\""),
             "agent",
-            "there is no /usr/lib/ocf/resource.d/none/x",
+            "/usr/lib/ocf/resource.d/none/x does not exist",
         ),
         (
             resource("type = \"drbd\"\nresource = \"r1\""),
@@ -236,7 +236,7 @@ fn what_this_machine_lacks_for_a_service_is_told_with_its_line() {
         (
             resource("type = \"filesystem\"\ndirectory = \"/tmp\"\ndevice = \"/dev/none\""),
             "device",
-            "this machine has no /dev/none",
+            "the disk /dev/none is not visible",
         ),
         (
             resource("type = \"filesystem\"\ndevice = \"/dev/null\"\ndirectory = \"/none/x\""),
@@ -594,7 +594,7 @@ fn a_script_that_keepalived_leaves_out_is_left_out() {
     };
     let (is_there, said) = import(&[]);
     let words = format!(
-        "keepalived.conf:2: error: `chk` was left out, as keepalived does: there is no {}",
+        "keepalived.conf:2: error: `chk` was left out, as keepalived does: {} does not exist",
         script.display()
     );
     assert!(!is_there && said.contains(&words), "{said}");

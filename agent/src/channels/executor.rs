@@ -326,18 +326,18 @@ pub enum ExecutorRequest {
     Cleanup { groups: Vec<String>, done: Box<dyn FnOnce(Result<(), String>) + Send> },
 }
 
-/// What to do about the services of a group, if anything.
+/// Returns the problem of a group whose services are in this state, with its remedy.
 pub fn advice(state: ServicesState, group: &str) -> Option<Sentence> {
-    let remedy = |details: Details| Some(details.on("this node").in_group(group).remedy());
-    match state {
-        ServicesState::Failed => remedy(Details::ServiceFailed { service: None, reason: None }),
-        ServicesState::Stuck => remedy(Details::ServiceStuck { service: None, reason: None }),
+    let details = match state {
+        ServicesState::Failed => Details::ServiceFailed { service: None, reason: None },
+        ServicesState::Stuck => Details::ServiceStuck { service: None, reason: None },
         ServicesState::Unknown
         | ServicesState::AtRest
         | ServicesState::Starting
         | ServicesState::Running
-        | ServicesState::Stopping => None,
-    }
+        | ServicesState::Stopping => return None,
+    };
+    Some(details.on("this node").in_group(group).text())
 }
 
 #[cfg(test)]

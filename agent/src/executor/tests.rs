@@ -169,7 +169,7 @@ fn orders_go_one_way_and_reports_the_other() {
         "services of web are starting",
         "nginx of web is running",
         "services of web are running",
-        "nginx of web has failed: it ended [2J",
+        "nginx of web has failed: it ended?[2J",
         "services of web are starting",
     ];
     assert_eq!(others.events(), expected);

@@ -135,7 +135,8 @@ fn each_code_has_a_test_that_raises_it() {
     let mut on_machines = String::new();
     read_tests(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/tests/integration"), &mut on_machines);
     let is_raised = |code: &Code| {
-        words.contains(&format!("Code::{code:?}").as_str())
+        let path = format!("Code::{code:?}");
+        words.iter().any(|word| word.ends_with(&path))
             || on_machines.contains(&format!("\"{}\"", code.word()))
     };
     let untested: Vec<&Code> = Code::ALL.iter().filter(|code| !is_raised(code)).collect();

@@ -110,7 +110,8 @@ fn an_obstacle_is_told_in_place_of_its_effect() {
         Some(Replication { role: Replica { follows: None, lag: None }, obstacle, newest_age: None }),
         false,
     );
-    let expected = "Database postgresql of db on beta: the role xbeat may not log in on alpha: run `xbeat check`. No redundancy left.";
+    let expected =
+        "Database postgresql of db on beta: the role xbeat may not log in on alpha: run `xbeat check`.";
     assert_eq!(status.problems, [expected]);
 }
 

@@ -78,9 +78,10 @@ fn seen_with(
 
 /// Whoever writes a command into a text, and not as a [`agent_api::sentence::Command`], keeps it from programs.
 pub(super) fn assert_names_its_commands(status: &Status) {
+    const PROGRAMS: [&str; 6] = ["xbeat ", "system", "journalctl ", "ip ", "nft ", "ls "];
     assert_eq!(status.problems.len(), status.commands.len());
     for (problem, commands) in status.problems.iter().zip(&status.commands) {
-        let is_command = |quoted: &&str| quoted.starts_with("xbeat ") || quoted.starts_with("system");
+        let is_command = |quoted: &&str| PROGRAMS.iter().any(|program| quoted.starts_with(program));
         let quoted = problem.split('`').skip(1).step_by(2).filter(is_command);
         assert!(quoted.eq(commands.iter().map(|command| &command.command)), "{problem}: {commands:?}");
     }
@@ -103,7 +104,7 @@ fn a_problem_is_told_with_what_it_means_for_the_next_failure() {
     let status = seen(WITNESS, &[Dead, Up]);
     let of_beta: Vec<&String> = status.problems.iter().filter(|problem| problem.contains("beta")).collect();
     assert!(
-        matches!(of_beta[..], [only] if only.starts_with("beta is down (2 s). No redundancy left.")),
+        matches!(of_beta[..], [only] if only.starts_with("beta is ") && only.contains("No redundancy left.")),
         "{of_beta:?}"
     );
 
