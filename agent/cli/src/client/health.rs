@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use agent_api::problem::{Code, Impact};
 use agent_api::problem_status::ProblemStatus;
-use agent_api::status::Status;
+use agent_api::status::{GroupStatus, Status};
+use agent_api::words::Word::Known;
 use agent_config::settings::Settings;
 use agent_kernel::clock;
 
@@ -67,7 +68,8 @@ pub fn worse(before: &Status, now: &Status, new: &Settings) -> Option<Worse> {
         let impact = problem.entry()?.impact?;
         // Another release may know better than the last one what a node lacks.
         let is_comparable = impact != Impact::Standby || before.version == now.version && !now.maintenance;
-        (is_comparable && was_intact(before, problem, impact, new)).then_some((impact, problem, cause))
+        let is_regression = is_comparable && was_intact(before, problem, impact, new);
+        (is_regression && !awaits_other_nodes(problem, before, now)).then_some((impact, problem, cause))
     });
     let (impact, problem, cause) = regressions.min_by_key(|(impact, ..)| *impact)?;
     let is_failure = cause
@@ -81,6 +83,17 @@ pub fn worse(before: &Status, now: &Status, new: &Settings) -> Option<Worse> {
     let effect = if problem.caused_by.is_some() { format!(" {}", problem.message) } else { String::new() };
     let what = format!("{} reports: {}{}", now.node, cause.message, effect).trim_end_matches('.').to_owned();
     Some(Worse { what, patience, is_of_spare: impact == Impact::Standby })
+}
+
+/// Returns whether `problem` is about a new address or a new database, which works once all nodes have the new configuration.
+fn awaits_other_nodes(problem: &ProblemStatus, before: &Status, now: &Status) -> bool {
+    let is_subject = |group: &&GroupStatus| problem.subject.group.as_ref() == Some(&group.name);
+    if let Some(database) = problem.details["database"].as_str() {
+        let mut known = before.groups.iter().filter(is_subject).flat_map(|group| &group.databases);
+        return !known.any(|known| known.name == database);
+    }
+    problem.code == Known(Code::NoRedundancy)
+        && now.groups.iter().filter(is_subject).any(|group| !group.unlisted.is_empty())
 }
 
 /// Returns whether `before` had what `problem` costs.
@@ -119,9 +132,9 @@ fn was_intact(before: &Status, problem: &ProblemStatus, impact: Impact, new: &Se
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
 
+    use agent_api::databases::DatabaseStatus;
     use agent_api::problem::{Details, Problem};
-    use agent_api::status::{GroupStatus, NodeStatus};
-    use agent_api::words::Word::Known;
+    use agent_api::status::{NodeStatus, UnlistedAddress};
     use agent_config::reader;
     use agent_core::PeerState;
 
@@ -194,6 +207,29 @@ mod tests {
             );
             assert_eq!(worse(&now, &now, &new), None, "it was no better before");
         }
+    }
+
+    #[test]
+    fn a_new_database_or_address_is_no_regression_while_other_nodes_lack_it() {
+        let (new, _) = reader::parse("xbeat.toml", CONFIG, "beta").unwrap();
+        let stopped = status(&[on_beta(Details::ReplicaStopped { database: "pg".to_owned() })]);
+        let mut before = status(&[]);
+        assert_eq!(worse(&before, &stopped, &new), None);
+        before.groups[0].databases.push(DatabaseStatus {
+            name: "pg".to_owned(),
+            commits: None,
+            nodes: Vec::new(),
+        });
+        assert!(worse(&before, &stopped, &new).is_some());
+
+        let details =
+            Details::NoRedundancy { critical_nodes: vec!["alpha".to_owned()], reason: String::new() };
+        let mut now = status(&[Problem::from(details).in_group("web")]);
+        assert!(worse(&before, &now, &new).is_some());
+        now.groups[0]
+            .unlisted
+            .push(UnlistedAddress { node: "alpha".to_owned(), address: "10.0.0.9".to_owned() });
+        assert_eq!(worse(&before, &now, &new), None);
     }
 
     #[test]
