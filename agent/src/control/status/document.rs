@@ -25,6 +25,7 @@ use agent_config::settings::{
 use agent_config::{alike, files};
 use agent_core::config::{Policy, TieBreak};
 use agent_core::{GroupView, Instant, LinkView, NodeView, PeerState};
+use agent_kernel::net::interface::own_addresses;
 
 use crate::channels::stats::Stats;
 use crate::control::problems::network::SendFault;
@@ -157,11 +158,14 @@ impl StatusInputs<'_> {
         let errno = stats.send_error.get(link.id.index())?.load(Ordering::Relaxed);
         let refused = (errno != 0).then(|| SendFault::Refused(io::Error::from_raw_os_error(errno)));
         let port = link.network().map(|network| network.port);
-        let details = self.lacks_address(link).or(refused)?.to_details(settings.link_name(link.id), port);
+        let details = self
+            .lacks_address(link, refused.is_some())
+            .or(refused)?
+            .to_details(settings.link_name(link.id), port);
         Some(details.on(settings.node_name(settings.me)))
     }
 
-    fn lacks_address(&self, link: &LinkSettings) -> Option<SendFault> {
+    fn lacks_address(&self, link: &LinkSettings, sends_fail: bool) -> Option<SendFault> {
         let settings = &self.agent.settings;
         let Medium::Network(NetworkLink { interface, cast: Cast::Unicast { addresses }, .. }) = &link.medium
         else {
@@ -170,7 +174,9 @@ impl StatusInputs<'_> {
         let address = (*addresses.get(settings.me.index())?)?;
         let index = followed(settings).iter().position(|name| name == interface)?;
         let view = self.agent.interfaces.get(index)?;
-        (view.carries && !view.usable.contains(link.id))
+        // A socket outlives the address that it is bound to, so the link still counts as usable.
+        let was_removed = sends_fail && !own_addresses().contains(&address);
+        (view.carries && (was_removed || !view.usable.contains(link.id)))
             .then(|| SendFault::NoAddress { interface: interface.clone(), address })
     }
 
