@@ -211,7 +211,7 @@ fn two_agents_with_one_state_directory_are_a_problem_until_one_ends() {
     let config = nodes[1].path().join("xbeat.toml");
     fs::write(&config, fs::read_to_string(&config).unwrap().replace(&second, &first)).unwrap();
     let [one, other] = nodes.each_ref().map(|node| node.run(Stdio::inherit()));
-    let is_told = |node: &Node| node.ask(&["status"]).unwrap().contains("has the same `state_dir`");
+    let is_told = |node: &Node| node.ask(&["status"]).unwrap().contains("uses the same state directory");
     assert_eq!(nodes.each_ref().map(is_told), [false, true]);
     one.stop();
     wait_for("the second one to be alone", || (!is_told(&nodes[1])).then_some(()));

@@ -261,7 +261,7 @@ fn what_a_node_lacks_stops_the_push_unless_somebody_allows_it() {
     cluster.write("alpha", "xbeat.toml", &lacking("alpha"), 0o644);
     let (said, code) = cluster.ask("push --yes");
     assert!(code == 1 && said.contains("gamma: the configuration does not work there:"), "{said}");
-    assert!(said.contains("there is no /none/hook") && said.contains("--allow-missing"), "{said}");
+    assert!(said.contains("/none/hook does not exist") && said.contains("--allow-missing"), "{said}");
     for node in ["beta", "gamma"] {
         cluster.expect(node, &old(node));
         assert_eq!(cluster.read(&format!("{node}/taken")), "");

@@ -280,7 +280,7 @@ fn start_without_tcx(cluster: &mut Cluster, commands: &[&str]) -> Result<()> {
     cluster.start_on(0)?;
     let (status, other) = (cluster.agent(0)?.status()?, cluster.agent(1)?.status()?);
     assert_eq!([&status["gate"], &other["gate"]], ["userspace", "kernel"]);
-    ensure!(status["problems"].to_string().contains("eth0 has an ingress qdisc"), "{}", status["problems"]);
+    ensure!(status["problems"].to_string().contains("An ingress qdisc on eth0"), "{}", status["problems"]);
     Ok(())
 }
 

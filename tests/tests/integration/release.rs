@@ -258,7 +258,9 @@ fn old_and_new_nodes_show_each_other_s_problems() -> Result<()> {
             let cause = format!("{} does not exist", script.display());
             let mut problems = String::new();
             let found = clock::wait_for("the other node's problem", TIMEOUT, || {
-                problems = cluster.agent(observer)?.status()?["problems"].to_string();
+                // The agent may not answer yet.
+                let Ok(status) = cluster.agent(observer)?.status() else { return Ok(None) };
+                problems = status["problems"].to_string();
                 Ok((problems.contains(&cause) && problems.contains(cluster.name(broken))).then_some(()))
             });
             println!("{}: {problems}", cluster.name(observer));

@@ -92,7 +92,7 @@ fn a_file_that_was_changed_and_not_reloaded_is_named() -> Result<()> {
         cluster.edit_config(0, |text| text + "[[hook]]\nrun = \"/bin/true\"\n")?;
         let status = cluster.agent(0)?.status()?;
         ensure!(status["process"]["unread"][0]["parts"] == json!(["hooks"]), "{status}");
-        ensure!(status["problems"].to_string().contains("run `xbeat reload`"), "{status}");
+        ensure!(status["problems"].to_string().contains("Run `xbeat reload`"), "{status}");
         let said = cluster.agent(0)?.ask(&["reload", "--wait"])?;
         ensure!(said.contains("serves and votes as well as before"), "{said}");
         ensure!(unread(cluster)? == json!([]), "it was read");
@@ -125,7 +125,7 @@ fn a_reload_that_waits_says_what_is_worse() -> Result<()> {
         replace_binary(&sleeper::script(cluster, holder)?, broken.as_bytes())?;
         let refused = cluster.agent(holder)?.ask(&["reload", "--wait"]);
         let refused = refused.err().context("nothing is worse")?.to_string();
-        let expected = format!("{} could not serve {GROUP} any more", cluster.name(holder));
+        let expected = format!("{GROUP} fails on {}", cluster.name(holder));
         ensure!(refused.contains(&expected) && refused.contains("no such file"), "{refused}");
         cluster.wait_service_from(cluster.other(holder), TIMEOUT)
     })

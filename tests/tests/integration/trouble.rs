@@ -24,7 +24,9 @@ fn expect_cause(cluster: &Cluster, node: usize, code: &str, command: &str) -> Re
     let agent = cluster.agent(node)?;
     let mut last = json!(null);
     let found = clock::wait_for(code, TIMEOUT, || {
-        last = agent.status()?;
+        // The agent may not answer yet.
+        let Ok(status) = agent.status() else { return Ok(None) };
+        last = status;
         let is_only = last["problems"].as_array().is_some_and(|lines| lines.len() == 1);
         Ok((is_only && last["problem_details"][0]["code"] == code).then_some(()))
     });

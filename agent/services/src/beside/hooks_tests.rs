@@ -111,7 +111,11 @@ async fn hooks_that_fail_hang_or_ignore_their_input_hold_nobody_up() {
             let late = "it took longer than 300ms, and was ended";
             assert_eq!(
                 failures,
-                [late, "no mail here (exit code 3)", "there is no /nowhere: copy it to this machine"]
+                [
+                    "/nowhere does not exist. Install its package, or copy it there.",
+                    late,
+                    "no mail here (exit code 3)"
+                ]
             );
             tokio::time::timeout(PATIENCE, own.0.emptied()).await.unwrap().unwrap();
         })

@@ -297,8 +297,8 @@ mod tests {
             settings: "/etc/mysql/mariadb.conf.d/zz-xbeat.cnf".into(),
             login: login.into(),
             options: ServerOptions::of(
-                &format!("--sync_binlog=1\n{listed}"),
-                "[mariadbd]\nsync_binlog = 1\n",
+                &format!("--read_only=1\n--sync_binlog=1\n{listed}"),
+                "[mariadbd]\nread_only = 1\nsync_binlog = 1\n",
             ),
         }
     }

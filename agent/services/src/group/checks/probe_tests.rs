@@ -207,7 +207,10 @@ async fn programs_pass_with_exit_code_0_and_leave_nothing_behind() {
         tokio::time::timeout(PATIENCE, own.0.emptied()).await.unwrap().unwrap();
     }
     let missing = Probe::Exec { run: "/nowhere".into(), arguments: Vec::new(), user: None };
-    assert_eq!(ask(missing, PATIENCE).await, refused("there is no /nowhere: copy it to this machine"));
+    assert_eq!(
+        ask(missing, PATIENCE).await,
+        refused("/nowhere does not exist. Install its package, or copy it there.")
+    );
 }
 
 #[tokio::test]
