@@ -568,8 +568,8 @@ problems! {
         .remedy("If that lasts, see $(xbeat events) on {node}.").shared().explains(&[WAITING]);
 
     /// An operator or a package script stopped the service. xbeat waits 15 s for it to return, or 5 minutes during an upgrade.
-    ServiceStoppedExternally = "service_stopped_externally" { service: String, restart_ms: Option<Duration>, failover_ms: Option<Duration> } =>
-        warning("{service} of {group} was stopped on {node}, not by xbeat.< xbeat starts it within {restart_ms}.>\
+    ServiceStoppedExternally = "service_stopped_externally" { service: String, reason: Option<String>, restart_ms: Option<Duration>, failover_ms: Option<Duration> } =>
+        warning("{service} of {group} was stopped on {node}, not by xbeat<: {reason}>.< xbeat starts it within {restart_ms}.>\
                  < A ready node takes over after {failover_ms}.>")
         .shared().explains(&[WAITING]);
 

@@ -104,7 +104,8 @@ pub(in crate::control) fn anomaly(
                 Halt::Upgrade => Some(UPGRADE_GRACE),
             };
             let failover_ms = (can_move && restart_ms.is_some()).then_some(FAILOVER_DELAY);
-            Some(Details::ServiceStoppedExternally { service, restart_ms, failover_ms })
+            let reason = (halt == Halt::Upgrade).then(|| "packages are being installed".to_owned());
+            Some(Details::ServiceStoppedExternally { service, reason, restart_ms, failover_ms })
         }
         None => report.ignored_at.clone().map(|address| Details::ServiceNotAccepting {
             service,
