@@ -236,7 +236,7 @@ fn what_this_machine_lacks_for_a_service_is_told_with_its_line() {
         (
             resource("type = \"filesystem\"\ndirectory = \"/tmp\"\ndevice = \"/dev/none\""),
             "device",
-            "the disk /dev/none is not visible",
+            "this machine has no /dev/none",
         ),
         (
             resource("type = \"filesystem\"\ndevice = \"/dev/null\"\ndirectory = \"/none/x\""),

@@ -112,7 +112,8 @@ fn wait_for(cluster: &Cluster, node: usize, state: &str, hosts: impl Iterator<It
 
 #[test]
 fn the_three_of_twenty_clients_that_do_not_come_back_are_named() -> Result<()> {
-    let spec = Spec { time_scale: 15, ..Spec::with_witness() };
+    let group = "alert_missing_clients = true\n".to_owned();
+    let spec = Spec { time_scale: 15, group, ..Spec::with_witness() };
     let minute = Duration::from_mins(1) / spec.time_scale()?;
     scenario(spec, |cluster| {
         let hook = Hook::start(cluster, 8080, Mood::Takes)?;
@@ -164,15 +165,18 @@ fn the_three_of_twenty_clients_that_do_not_come_back_are_named() -> Result<()> {
 }
 
 fn only_operators_are_told_who(cluster: &Cluster, holder: usize, hook: &Hook) -> Result<()> {
-    const COUNT: &str = "3 clients have not come back";
     const NAMED: &str = "10.77.0.110 had 40 connections to web, and none since the move at ";
     let (agent, witness) = (cluster.agent(holder)?, cluster.agent(2)?);
+    let in_problem = format!("have not reconnected to {}: 3.", agent.name());
+    let in_history = "3 clients have not come back";
     let notice = clock::wait_for("the notice", TIMEOUT, || {
         Ok(hook.taken().iter().map(|it| it["text"].to_string()).find(|text| text.contains(NAMED)))
     })?;
     println!("{}\n{notice}", agent.ask(&["clients", GROUP])?);
-    for text in [agent.ask(&["status"])?, agent.ask(&["why"])?, notice] {
-        ensure!(text.contains(COUNT) && text.contains(NAMED) && text.matches(" had ").count() == 3, "{text}");
+    for (text, count) in
+        [(agent.ask(&["status"])?, &*in_problem), (agent.ask(&["why"])?, in_history), (notice, &in_problem)]
+    {
+        ensure!(text.contains(count) && text.contains(NAMED) && text.matches(" had ").count() == 3, "{text}");
     }
     let shared =
         clients(cluster, holder)?.into_iter().find(|it| it["address"] == address(ROUTERS[1]).to_string());
@@ -180,8 +184,12 @@ fn only_operators_are_told_who(cluster: &Cluster, holder: usize, hook: &Hook) ->
     ensure!(shared["connections"] == 3 && shared["interruption"]["connections"] == 3 * POOL, "{shared}");
 
     // What readers and the page get.
-    for text in [agent.ask(&["status", "--json"])?, agent.ask(&["events"])?, witness.ask(&["status"])?] {
-        ensure!(text.contains(COUNT) && !text.contains("10.77.0.110"), "{text}");
+    for (text, count) in [
+        (agent.ask(&["status", "--json"])?, &*in_problem),
+        (agent.ask(&["events"])?, in_history),
+        (witness.ask(&["status"])?, &in_problem),
+    ] {
+        ensure!(text.contains(count) && !text.contains("10.77.0.110"), "{text}");
     }
     let missing = cluster.count(holder, "xbeat_clients_missing", &["group=\"web\""])?;
     ensure!(missing as usize == 3, "the metric says {missing}");

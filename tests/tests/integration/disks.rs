@@ -293,7 +293,7 @@ fn a_standby_with_another_disk_of_that_name_keeps_it_and_its_power() -> Result<(
     }
     let doubt = "beta uses /dev/sdb1 at /backup: if that is not the group's disk, name the disk by its UUID";
     wait_for_group(beta, "beta to name its disk", |group| {
-        group["services"]["reason"].as_str().is_some_and(|reason| reason == doubt)
+        group["services"]["reason"].as_str().is_some_and(|reason| reason.contains(doubt))
     })?;
     clock::pause(PATIENCE)?;
     for machine in &machines {

@@ -207,7 +207,7 @@ fn no_node_fails_on_purpose_unasked_or_while_something_is_wrong() -> Result<()> 
         let asked = at_a_terminal(cluster, holder, "n\n")?;
         ensure!(asked.contains("fail now? [y/N]") && asked.contains("nothing was changed"), "{asked}");
         cluster.agent(holder)?.ask(&["maintenance", "on"])?;
-        expect(cluster, &[], "decisions are suspended")?;
+        expect(cluster, &[], "Maintenance mode is on")?;
         cluster.agent(holder)?.ask(&["maintenance", "off"])?;
         wait_well(cluster)?;
         expect(cluster, &["--power"], "on another node")?;
@@ -215,7 +215,7 @@ fn no_node_fails_on_purpose_unasked_or_while_something_is_wrong() -> Result<()> 
         ensure!(text.contains("it has no [[fence]]"), "{text}");
         cluster.kill_agent(WITNESS)?;
         cluster.wait_state(holder, WITNESS, "dead", TIMEOUT)?;
-        expect(cluster, &[], "gamma is dead")?;
+        expect(cluster, &[], "gamma is down")?;
         ensure!(group(cluster, holder)?["last_move"].is_null(), "it has moved all the same");
         cluster.expect_service_from(holder)
     })

@@ -131,7 +131,7 @@ fn the_next_node_tells_of_the_death_of_the_first_and_of_its_return() -> Result<(
         );
         let outage = why["outage_ms"].as_u64().context("no outage")?;
         ensure!(first.contains(&format!("Clients were without it for {outage} ms")), "{outage}: {first}");
-        ensure!(first.contains("- alpha is dead") && first.contains("beta sent this"), "{first}");
+        ensure!(first.contains("- alpha is down") && first.contains("beta sent this"), "{first}");
 
         executors.push(Background::of(cluster.agent(ALPHA)?)?);
         cluster.start_agent(ALPHA)?;

@@ -160,7 +160,7 @@ fn goes_back_if_nobody_serves(machines: &[Systemd]) -> Result<()> {
     let broken = CONFIG.to_owned() + BROKEN;
     alpha.write(FILE, &broken)?;
     let (is_done, said) = push(alpha, &[])?;
-    ensure!(!is_done && said.contains("nobody serves web") && said.contains("broken"), "{said}");
+    ensure!(!is_done && said.contains("web is not served") && said.contains("broken"), "{said}");
     ensure!(alpha.ask(&["cat", &format!("{FILE}.new")])? == broken.trim(), "the new file is lost");
     for machine in machines {
         ensure!(machine.ask(&["cat", FILE])? == CONFIG.trim(), "a node has the new file");

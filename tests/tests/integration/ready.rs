@@ -57,14 +57,15 @@ fn an_address_that_a_node_cannot_add_is_told_in_peace_and_takes_no_other_away() 
         let why = "cannot add fd77::100 of web: eth0 has no IPv6";
         for node in [holder, standby, GAMMA] {
             wait_told(cluster, node, &format!("{name} {why}"))?;
-            ensure!(!is_ready(cluster, node, name)?, "{} calls it ready", cluster.name(node));
+            // The problem and the readiness may arrive in different heartbeats.
+            clock::wait_until("the node not to be ready", || Ok(!is_ready(cluster, node, name)?))?;
         }
         ensure!(cluster.count(standby, metric.0, &metric.1)? < 0.5);
 
         // The other address comes there all the same, and both go back to the node that can have them.
         cluster.kill_agent(holder)?;
         cluster.wait_service_from(standby, TIMEOUT)?;
-        wait_told(cluster, GAMMA, &format!("{name} serves web {why}"))?;
+        wait_told(cluster, GAMMA, &format!("{name} {why}"))?;
         cluster.start_agent(holder)?;
         cluster.wait_service_from(holder, TIMEOUT)?;
         ensure!(cluster.host(holder)?.has_address(ADDRESS_6)?);
@@ -93,7 +94,7 @@ fn a_node_that_has_not_read_of_a_new_address_is_not_called_ready() -> Result<()>
             cluster.agent(node)?.ask(&["reload"])?;
         }
         for node in [holder, GAMMA] {
-            wait_told(cluster, node, &format!("so it would serve {GROUP} without {NEW}"))?;
+            wait_told(cluster, node, &format!("It would serve {GROUP} without {NEW}"))?;
             ensure!(!is_ready(cluster, node, name)?, "{} calls it ready", cluster.name(node));
             let labels = [&*format!("peer=\"{name}\""), &format!("address=\"{NEW}\"")];
             ensure!(cluster.count(node, "xbeat_peer_lacks_address", &labels)? > 0.5);
@@ -137,9 +138,9 @@ mod machines {
                 && obstacle.is_some_and(|it| it.contains(words))
         };
         wait_for_group(alpha, "what beta lacks", |group| says(group, "no unit web.service"))?;
+        wait_for_problem(alpha, "unit_missing")?;
         let status = String::from_utf8(alpha.run(&["xbeat", "status"])?.stdout)?;
         ensure!(status.contains("systemd has no unit web.service"), "{status}");
-        wait_for_problem(alpha, "unit_missing")?;
         ensure!(
             !status.contains("`xbeat status` on beta"),
             "it sends people to beta for what it knows: {status}"

@@ -283,7 +283,7 @@ fn agents_that_misbehave_are_kept_in_check() -> Result<()> {
         ("hangs", "start took too long"),
         ("lies", "it does not run any more"),
         ("absent", "there is no such unit"),
-        ("missing", "install its package"),
+        ("missing", "Install its package"),
     ] {
         let report = executor.bring(group, "run", "failed")?;
         ensure!(reason(&report).contains(expected) && report["comes_last"] == true, "{report:#}");

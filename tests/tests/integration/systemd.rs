@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use agent_tests::lab::TIMEOUT;
 use agent_tests::lab::clock;
-use agent_tests::lab::installation::{ALONE, WEB, install, wait_for_group, wait_for_problem};
+use agent_tests::lab::installation::{ALONE, WEB, install, wait_for_group};
 use agent_tests::lab::network::Network;
 use agent_tests::lab::systemd::Systemd;
 use agent_tests::privileged;
@@ -245,8 +245,10 @@ fn an_init_script_whose_unit_is_masked_does_not_count_as_running() -> Result<()>
     let checked = machine.ask(&["xbeat", "check"])?;
     ensure!(checked.contains("legacy.service is masked"), "{checked}");
     machine.ask(&["systemctl", "start", "xbeat"])?;
-    wait_for_problem(&machine, "unit_masked")?;
-    wait_for_group(&machine, "a group that fails", |group| group["progress"] == "failed").map(drop)
+    wait_for_group(&machine, "a group that fails", |group| group["progress"] == "failed")?;
+    let status = String::from_utf8(machine.run(&["xbeat", "status"])?.stdout)?;
+    ensure!(status.contains("systemctl unmask legacy.service"), "{status}");
+    Ok(())
 }
 
 /// In place of a line in a crontab.

@@ -91,7 +91,7 @@ fn a_second_agent_runs_beside_the_first() -> Result<()> {
     systemd.ask(&["sh", "-ec", start])?;
     clock::wait_for("the second agent to say what is wrong", TIMEOUT, || {
         let said = String::from_utf8(systemd.run(&["sh", "-ec", status])?.stdout)?;
-        Ok(said.contains("has the same `state_dir`").then_some(()))
+        Ok(said.contains("uses the same state directory").then_some(()))
     })?;
     wait_serving(&systemd).map(drop)
 }

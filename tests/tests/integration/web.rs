@@ -130,7 +130,7 @@ fn a_page_shows_what_happens_without_being_loaded_again() -> Result<()> {
 fn maintenance(cluster: &Cluster, shown: &mut Shown) -> Result<()> {
     cluster.agent(BETA)?.ask(&["maintenance", "on"])?;
     shown.browser.wait_text(".command", "xbeat maintenance off")?;
-    shown.expect("maintenance", "Clients are served, ")?;
+    shown.expect("maintenance", "Unknown whether web and mail are served")?;
     shown.browser.click(".command button")?;
     shown.browser.wait_text(".command button", "Copied")?;
     cluster.agent(BETA)?.ask(&["maintenance", "off"])?;
