@@ -85,6 +85,7 @@ const COMES_LAST: u64 = 128;
 const FOREIGN: u64 = 64;
 /// The services must prepare for a planned move.
 const MUST_PREPARE: u64 = 32;
+const OUTDATED: u64 = 16;
 
 impl ExecutorBoard {
     /// Without a health check that must pass, a group may be served for ever.
@@ -133,6 +134,7 @@ impl ExecutorBoard {
             (report.comes_last, COMES_LAST),
             (report.is_foreign, FOREIGN),
             (report.must_prepare, MUST_PREPARE),
+            (report.is_outdated, OUTDATED),
         ];
         let flags = flags.iter().filter(|(is_set, _)| *is_set).fold(0, |flags, (_, flag)| flags | flag);
         slot.changes.fetch_add(1, Ordering::AcqRel);
@@ -277,8 +279,7 @@ impl ExecutorBoard {
     pub fn reported(&self, group: GroupId) -> ServicesReport {
         let Some(slot) = self.groups.get(group.index()) else { return ServicesReport::default() };
         let packed = slot.report.load(Ordering::Acquire);
-        let state =
-            ServicesState::ALL.get((packed & (MUST_PREPARE - 1)) as usize).copied().unwrap_or_default();
+        let state = ServicesState::ALL.get((packed & (OUTDATED - 1)) as usize).copied().unwrap_or_default();
         ServicesReport {
             number: (packed >> 8) as u32,
             state,
@@ -290,6 +291,7 @@ impl ExecutorBoard {
             edition: slot.edition.load(Ordering::Acquire),
             successors: NodeSet(slot.successors.load(Ordering::Acquire)),
             must_prepare: packed & MUST_PREPARE != 0,
+            is_outdated: packed & OUTDATED != 0,
         }
     }
 }
@@ -369,6 +371,7 @@ mod tests {
                 edition: 3,
                 successors: NodeSet(0b110),
                 must_prepare: true,
+                is_outdated: true,
             };
             board.report(group, report);
             assert_eq!((board.reported(group), board.hear(group)), (report, Some(report)));

@@ -421,7 +421,7 @@ impl ExecutorClient {
         group.processes.heard(&report);
         let passes_until =
             if group.must_pass { report.passes_until.unwrap_or(Instant::ZERO) } else { Instant::NEVER };
-        let GroupReport { number, state, comes_last, edition, must_prepare, .. } = report;
+        let GroupReport { number, state, comes_last, edition, must_prepare, is_outdated, .. } = report;
         let is_foreign = report.doubt.is_some();
         let is_successor = |(_, name): &(NodeId, &String)| report.successors.contains(*name);
         let successors = NodeId::all().zip(&self.nodes).filter(is_successor).map(|(node, _)| node).collect();
@@ -435,6 +435,7 @@ impl ExecutorClient {
             edition,
             successors,
             must_prepare,
+            is_outdated,
         };
         let id = group.id;
 

@@ -124,6 +124,7 @@ fn report(phase: Phase, failure: Option<(&str, u64)>) -> GroupReport {
         unanswered_since: None,
         obstacle: None,
         doubt: None,
+        is_outdated: false,
         caveats: Vec::new(),
         edition: 0,
         successors: BTreeSet::new(),

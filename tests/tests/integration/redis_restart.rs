@@ -239,6 +239,21 @@ fn a_restarted_primary_waits_for_a_node_that_boots_later() -> Result<()> {
 }
 
 #[test]
+fn a_rebooted_primary_gives_up_its_reservation_for_a_newer_snapshot() -> Result<()> {
+    restart_both(|cluster| {
+        let old_run = cluster.ask(0, RUN)?;
+        cluster.machines.cut_power(1)?;
+        clock::wait_until("beta to leave the sync set", || Ok(cluster.group(0)?["reserved"] == "alpha"))?;
+        cluster.machines.cut_power(0)?;
+        cluster.machines.boot(0)?;
+        cluster.ask(0, START)?;
+        wait_for_the_decision(cluster, &old_run)?;
+        cluster.machines.boot(1)?;
+        cluster.ask(1, START).map(drop)
+    })
+}
+
+#[test]
 fn a_restarted_primary_with_a_later_snapshot_does_not_wait_for_a_broken_replica() -> Result<()> {
     if privileged::skip() {
         return Ok(());

@@ -159,6 +159,8 @@ pub struct GroupReport {
     /// Whether a planned move waits until the services are prepared for it ([`Surroundings::is_departing`]).
     #[serde(default)]
     pub must_prepare: bool,
+    /// Set if `successors` have newer data than this node, by a comparison since its server started. Absent before 0.4.0.
+    pub is_outdated: bool,
     /// For each of `sentences`, in the same order: the commands in it.
     pub commands: Vec<Vec<Command>>,
     /// `obstacle` with its code, if it has one. Absent before 0.4.0.

@@ -121,6 +121,8 @@ pub struct ServicesReport {
     pub successors: NodeSet,
     /// Whether the services must prepare for a planned move, while they still serve: they have work that would delay their stop.
     pub must_prepare: bool,
+    /// Set if the services have just found newer data on their successors, and do not start here.
+    pub is_outdated: bool,
 }
 
 impl Default for ServicesReport {
@@ -135,6 +137,7 @@ impl Default for ServicesReport {
             edition: 0,
             successors: NodeSet::EMPTY,
             must_prepare: false,
+            is_outdated: false,
         }
     }
 }

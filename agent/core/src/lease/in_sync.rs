@@ -33,6 +33,8 @@ pub(crate) struct InSync {
     edition: u32,
     /// The other nodes that may take over, according to the services.
     successors: NodeSet,
+    /// See [`ServicesReport::is_outdated`].
+    is_outdated: bool,
     /// Whether the services have run since this node got the group.
     have_run: bool,
     /// Whether this node holds the group, and no other can get a majority.
@@ -139,6 +141,7 @@ impl InSync {
     /// The executor has reported on the services.
     pub(crate) const fn reported(&mut self, report: ServicesReport) {
         self.successors = report.successors;
+        self.is_outdated = report.is_outdated;
     }
 
     /// This node has the group: notes who may take over, if its services say so.
@@ -148,7 +151,7 @@ impl InSync {
         };
         // What the services knew before this node got the group may be out of date. But if they are only restarted, nobody has written meanwhile.
         self.have_run |= context.here.services == ServicesHere::Up;
-        let is_new = !self.have_run;
+        let is_new = !self.have_run && !self.is_outdated;
         self.wanted = match edition {
             0 => context.group.owners,
             _ if is_new => NodeSet::EMPTY,

@@ -94,7 +94,7 @@ impl Status {
                     it.replication.clone(),
                     it.successors.clone(),
                     it.caveats.clone(),
-                    [it.is_excused, it.comes_last, it.must_prepare],
+                    [it.is_excused, it.comes_last, it.must_prepare, it.is_outdated],
                 )
             };
             told(&before) != told(&self) || before.number == 0
@@ -199,6 +199,8 @@ pub(crate) struct Status {
     pub(crate) comes_last: bool,
     /// Whether the server has work that would delay a planned move.
     pub(crate) must_prepare: bool,
+    /// Set if the successors have newer data than the restarted server.
+    pub(crate) is_outdated: bool,
 }
 
 /// Whether a server takes writes.

@@ -607,6 +607,7 @@ impl Group {
             edition: database.successors.edition,
             successors: database.successors.nodes,
             must_prepare: database.must_prepare,
+            is_outdated: database.is_outdated,
             ..GroupReport::default()
         };
         self.unknown.iter().for_each(|unknown| unknown.complete(&mut report));

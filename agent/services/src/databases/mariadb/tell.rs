@@ -49,6 +49,7 @@ impl Keeper {
             comes_last: self.lacks_data(here) || self.blocked.as_ref().is_some_and(Blocked::is_lasting),
             caveats: self.caveats(here),
             must_prepare: self.must_prepare(here),
+            is_outdated: false,
             ..Status::default()
         };
         self.channel.publish(status, here.gets_data());

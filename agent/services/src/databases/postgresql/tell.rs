@@ -29,6 +29,7 @@ impl Keeper {
         let status = Status {
             comes_last: blocked.as_ref().is_some_and(Blocked::is_lasting) || self.lacks_data(here, seen),
             must_prepare: self.must_prepare(here),
+            is_outdated: false,
             number: here.wishes.number,
             replication: Some(Replication {
                 role,

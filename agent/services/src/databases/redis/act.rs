@@ -12,7 +12,7 @@ use tokio::time::timeout;
 use tracing::info;
 
 use super::conf::NOBODY;
-use super::restarted::{self, Peer};
+use super::restarted::{self, Comparison, Peer};
 use super::server::{Info, Session, is_refusal};
 use super::{ANSWER, Here, Keeper, PAUSE, RETRY, SOON, Server};
 use crate::databases::Wishes;
@@ -26,15 +26,6 @@ const NEIGHBOUR: Duration = Duration::from_secs(1);
 const CUT_OFF: Duration = Duration::from_secs(15);
 /// Grace period after the executor's start: a node that is down may still be booting after the same power failure.
 const BOOT: Duration = Duration::from_secs(60);
-
-/// Result of comparing a restarted server's data with those of the other nodes.
-enum Comparison {
-    Newest,
-    /// This node has newer data. Of several, it is one from the sync set, or else the one with the most writes.
-    Outdated(String),
-    /// This node may have newer data, and does not say yet.
-    Pending(String),
-}
 
 impl Keeper {
     /// Carries out the next step. Returns when to check again.
@@ -84,6 +75,7 @@ impl Keeper {
         let reason = format!(
             "its server was restarted, and {node} has newer data. If {node} does not serve them, and nobody needs them, stop the server there"
         );
+        self.comparison = Comparison::Outdated(node.clone());
         let mut kept = self.kept.clone().unwrap_or_default();
         if !kept.successors.include(&node) {
             kept.successors = Successors::next(BTreeSet::from([node]), &mut kept.last_number, here.written());
@@ -232,12 +224,13 @@ impl Keeper {
             match self.compare(here, Some(info)).await {
                 Comparison::Newest => {}
                 Comparison::Outdated(node) => return self.give_way(here, node).await,
-                Comparison::Pending(node) => {
-                    self.awaited = Some(node);
+                pending @ Comparison::Pending(_) => {
+                    self.comparison = pending;
                     return Ok(SOON);
                 }
             }
         }
+        self.comparison = Comparison::Newest;
         let Some(session) = &mut self.session else { return Ok(SOON) };
         info!("the server of {} becomes primary", here.settings.config.display());
         session.lead().await.map_err(|error| error.to_string())?;

@@ -36,6 +36,7 @@ pub use self::conf::Conf;
 use self::conf::FOLLOWS_NOBODY;
 pub use self::installed::installed;
 pub(crate) use self::installed::settle;
+use self::restarted::Comparison;
 use self::server::{Info, Session};
 use super::driver::{Channel, Driven, Look, PAUSE, RETRY, SOON};
 use super::kept::Kept;
@@ -67,8 +68,8 @@ pub(crate) struct Keeper {
     started_at: Instant,
     /// When a replica last followed the server here.
     followed_at: Option<Instant>,
-    /// The node whose server has not answered the last comparison after a restart.
-    awaited: Option<String>,
+    /// The last comparison after a restart, until some node is primary.
+    comparison: Comparison,
     /// What the server waits for, if somebody else has stopped it.
     halted: Option<Halted>,
     next_start: Instant,
@@ -112,7 +113,7 @@ impl Keeper {
             last_successors: Successors::default(),
             started_at: clock::now(),
             followed_at: None,
-            awaited: None,
+            comparison: Comparison::Newest,
             halted: None,
             next_start: Instant::ZERO,
             start_failure: None,
@@ -181,6 +182,9 @@ impl Keeper {
 
     /// Finds out who may take over from a primary.
     fn review(&mut self, here: &Here) {
+        if here.wishes.is_taken() {
+            self.comparison = Comparison::Newest;
+        }
         let Some(info) = here.info() else { return };
         if info.cannot_save {
             self.obstacle = Some(format!(
@@ -201,7 +205,7 @@ impl Keeper {
                 here.conf.client()
             ));
         }
-        if let Some(node) = self.awaited.take() {
+        if let Comparison::Pending(node) = &self.comparison {
             self.obstacle = Some(format!(
                 "its server was restarted, and waits for that of {node}, which may have newer data. If nobody needs them, stop xbeat there"
             ));
@@ -262,6 +266,7 @@ impl Keeper {
             caveats: here.caveat().into_iter().collect(),
             comes_last: here.info().is_some_and(|info| info.cannot_save),
             must_prepare: false,
+            is_outdated: matches!(self.comparison, Comparison::Outdated(_)),
             has_caught_up: false,
         };
         let has_everything = here.info().is_some_and(|info| info.follows && info.copied.is_none());

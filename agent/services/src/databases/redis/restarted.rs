@@ -9,6 +9,16 @@ const RDB_CTIME: &[u8] = b"\xfa\x05ctime";
 /// `RDB_ENCVAL` with `RDB_ENC_INT32`. Later than 2038, the value is a decimal string.
 const RDB_INT32: u8 = 0xc2;
 
+/// Result of comparing a restarted server's data with those of the other nodes.
+#[derive(Clone, Debug)]
+pub(super) enum Comparison {
+    Newest,
+    /// This node has newer data. Of several, it is one from the sync set, or else the one with the most writes.
+    Outdated(String),
+    /// This node may have newer data, and does not say yet.
+    Pending(String),
+}
+
 /// Observed state of another node's server.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Peer<'a> {
