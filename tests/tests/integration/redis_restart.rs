@@ -139,6 +139,24 @@ fn a_server_that_refuses_xbeat_goes_on_for_its_clients() -> Result<()> {
     Ok(())
 }
 
+#[test]
+fn a_disconnected_replica_names_the_firewall_or_the_password() -> Result<()> {
+    if privileged::skip() {
+        return Ok(());
+    }
+    let cluster = Cluster::start_after(AT_ONCE)?;
+    let expect = |cause: &str| {
+        cluster.ask(0, "redis-cli client kill type replica")?;
+        clock::wait_until(cause, || Ok(cluster.ask(1, "xbeat status || true")?.contains(cause)))
+            .with_context(|| cluster.describe())
+    };
+    cluster.machines.block_replication(PORT)?;
+    expect("allow TCP port 6379")?;
+    cluster.ask(1, "echo 'requirepass other' >>/etc/redis/redis.conf; systemctl restart redis-server")?;
+    cluster.machines.rejoin()?;
+    expect("give `requirepass`")
+}
+
 /// The primary's server is killed while its replica is out of the sync set. `cut` separates them.
 fn restart_without_the_replica(prepare: &str, cut: impl FnOnce(&Machines) -> Result<()>) -> Result<()> {
     if privileged::skip() {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use agent_core::ServicesOrder;
 use agent_core::copies::{Farewell, Primary, Role, Seen, Step, Successors};
 use agent_kernel::clock;
-use redis::RedisResult;
+use redis::{ErrorKind, RedisResult};
 use tokio::time::timeout;
 use tracing::info;
 
@@ -22,6 +22,8 @@ use crate::tools::blocking;
 
 /// Timeout for a reply from another node's server.
 const NEIGHBOUR: Duration = Duration::from_secs(1);
+/// Time between a disconnected replica's probes of its primary, and before the first.
+const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 /// Grace period after a replica was last connected: its node may only be partitioned, so a restarted primary waits for it.
 const CUT_OFF: Duration = Duration::from_secs(15);
 /// Grace period after the executor's start: a node that is down may still be booting after the same power failure.
@@ -320,7 +322,31 @@ impl Keeper {
         // Another node has written since.
         kept.alone_since.take_if(|_| address.is_some());
         self.note(here, kept).await?;
+        self.probe_upstream(here, info).await;
         Ok(if has_all { PAUSE } else { SOON })
+    }
+
+    /// Finds out why a replica stays disconnected. Redis itself reports only that its link is down.
+    async fn probe_upstream(&mut self, here: &Here, info: &Info) {
+        let Some(primary) = here.primary().filter(|_| !info.follows && info.copied.is_none()) else {
+            self.probe_at = None;
+            self.upstream_error = None;
+            return;
+        };
+        let next = clock::now().after(PROBE_INTERVAL);
+        if clock::now() < *self.probe_at.get_or_insert(next) {
+            return;
+        }
+        self.probe_at = Some(next);
+        self.upstream_error = ask(here, primary).await.err().map(|error| {
+            if error.kind() == ErrorKind::AuthenticationFailed || error.code() == Some("NOAUTH") {
+                let file = here.settings.config.display();
+                format!("the server of {primary} rejects its password: give `requirepass` in {file} the same value on all nodes")
+            } else {
+                let port = here.conf.port;
+                format!("it cannot connect to the server of {primary} ({error}): allow TCP port {port} between the nodes")
+            }
+        });
     }
 }
 

@@ -70,6 +70,10 @@ pub(crate) struct Keeper {
     followed_at: Option<Instant>,
     /// The last comparison after a restart, until some node is primary.
     comparison: Comparison,
+    /// When the replica next probes its primary, while it is disconnected.
+    probe_at: Option<Instant>,
+    /// Why that probe failed.
+    upstream_error: Option<String>,
     /// What the server waits for, if somebody else has stopped it.
     halted: Option<Halted>,
     next_start: Instant,
@@ -114,6 +118,8 @@ impl Keeper {
             started_at: clock::now(),
             followed_at: None,
             comparison: Comparison::Newest,
+            probe_at: None,
+            upstream_error: None,
             halted: None,
             next_start: Instant::ZERO,
             start_failure: None,
@@ -197,6 +203,11 @@ impl Keeper {
                 "the server of {} has used up its `maxmemory`, and refuses writes: raise that on all nodes, or choose another `maxmemory-policy`",
                 here.settings.config.display()
             ));
+        }
+        if let Some(error) =
+            self.upstream_error.as_ref().filter(|_| here.primary().is_some() && !info.follows)
+        {
+            self.obstacle = Some(error.clone());
         }
         if self.is_strange(here, info) && here.wishes.role() == Role::Replica {
             self.obstacle = Some(format!(
