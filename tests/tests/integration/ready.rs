@@ -109,19 +109,23 @@ fn a_node_that_has_not_read_of_a_new_address_is_not_called_ready() -> Result<()>
 mod machines {
     use super::*;
 
+    const CHECK: &str = "[[group.check]]\ntype = \"exec\"\nrun = \"/usr/local/bin/healthy\"\n";
+    const ADD_CHECK: [&str; 4] = ["ln", "-s", "/bin/true", "/usr/local/bin/healthy"];
+
     #[test]
     fn a_node_whose_unit_cannot_run_is_not_called_ready_anywhere() -> Result<()> {
         if privileged::skip() {
             return Ok(());
         }
         let network = Network::new(&["alpha", "beta"], 1)?;
-        let config = [ALONE, WEB, SERVICE].concat().replace("10.0.0.", "10.77.0.");
+        let config = [ALONE, WEB, SERVICE, CHECK].concat().replace("10.0.0.", "10.77.0.");
         let (mut echoes, mut machines) = (Vec::new(), Vec::new());
         for (node, name) in [(0, "alpha"), (1, "beta")] {
             let host = network.host(node)?;
             echoes.push(Echo::start(host, u8::try_from(node)?, ADDRESS.into())?);
             let machine = Systemd::boot_bare_on(host)?;
             if name == "alpha" {
+                machine.ask(&ADD_CHECK)?;
                 machine.write("/etc/systemd/system/web.service", "[Service]\nExecStart=sleep infinity\n")?;
             }
             install(&machine, &config.replace("node = \"alpha\"", &format!("node = \"{name}\"")))?;
@@ -158,6 +162,8 @@ mod machines {
 
         beta.write("/etc/systemd/system/web.service", "[Service]\nExecStart=sleep infinity\n")?;
         beta.ask(&["systemctl", "daemon-reload"])?;
+        assert_eq!(wait_for_problem(alpha, "program_missing")?["subject"]["node"], "beta");
+        beta.ask(&ADD_CHECK)?;
         let is_ready =
             |group: &serde_json::Value| group["ready"][0] == "beta" && group["remarks"][0].is_null();
         wait_for_group(alpha, "beta to be ready", is_ready)?;

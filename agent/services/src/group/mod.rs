@@ -26,7 +26,6 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use agent_api::problem::Problem;
-use agent_config::ports;
 use agent_config::services::{GroupServices, ServiceKind, ServiceSettings};
 use agent_config::value::show_duration;
 use agent_core::{Instant, ServicesOrder, ServicesState};
@@ -406,8 +405,7 @@ impl Group {
         let workers = self.members.iter().map(|member| Rc::clone(&member.worker)).collect();
         // This fails only when the executor ends.
         let changed = move || drop(news.send((group.clone(), ServiceNews::Checked)));
-        let ports = ports::checked(&settings.checks, |_| false);
-        self.outlook = Some(Outlook::new(workers, ports, changed));
+        self.outlook = Some(Outlook::new(workers, &settings, changed));
         self.sequence.replace(self.members.iter().map(|member| member.worker.limits()), settings.restarts);
         self.sequence.set_movable(settings.can_move_at_once());
         if settings.checks != self.settings.checks {

@@ -175,7 +175,7 @@ impl Checks {
         proven.find_map(|check| {
             let verdict = check.verdict.borrow();
             let failure = verdict.failure.as_ref().filter(|_| verdict.passes == Some(false))?;
-            Some((format!("{}: {}", check.title, failure.reason), check.passed_at.get()))
+            Some((titled(&check.title, &failure.reason), check.passed_at.get()))
         })
     }
 
@@ -183,7 +183,7 @@ impl Checks {
     pub(crate) fn newest_failure(&self, since: Instant) -> Option<String> {
         let failures = self.with_mode(CheckMode::Monitor).filter_map(|check| {
             let failure = check.verdict.borrow().failure.clone()?;
-            (failure.at >= since).then(|| (failure.at, format!("{}: {}", check.title, failure.reason)))
+            (failure.at >= since).then(|| (failure.at, titled(&check.title, &failure.reason)))
         });
         failures.max().map(|(_, what)| what)
     }
@@ -312,6 +312,15 @@ async fn all_pass(monitors: &[Rc<Check>], changed: &dyn Fn(), wrong: &mut String
         verdict.borrow_mut().failure = failure;
         standing.set(Standing::Proven);
         passed_at.set(clock::now());
+    }
+}
+
+/// Puts the check's title before its failure, unless that begins with the same path.
+fn titled(title: &str, reason: &str) -> String {
+    if title.starts_with('/') && reason.starts_with(title) {
+        reason.to_owned()
+    } else {
+        format!("{title}: {reason}")
     }
 }
 
