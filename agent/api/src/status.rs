@@ -158,6 +158,9 @@ pub struct NodeStatus {
     /// Whether the node says that this one is dead.
     #[serde(default)]
     pub deaf: bool,
+    /// Set while a new report of its problems is in transit.
+    #[serde(skip)]
+    pub is_reporting: bool,
     /// What can switch it off; `null` without a device.
     pub fence: Option<FenceStatus>,
     /// The release of xbeat that it runs; `null` before it has said so.

@@ -63,6 +63,11 @@ impl Pieces {
         is_new.then_some(&received.whole)
     }
 
+    /// Returns whether a newer text of a node has arrived only in part.
+    pub(super) fn is_arriving(&self, node: NodeId, topic: Topic) -> bool {
+        self.received.get(&(node, topic)).is_some_and(|received| received.pieces.contains(&None))
+    }
+
     /// Returns the last complete text of a node.
     pub(super) fn text(&self, node: NodeId, topic: Topic) -> &str {
         self.received.get(&(node, topic)).map_or("", |received| &received.whole)

@@ -22,13 +22,15 @@ pub(super) mod services;
 #[cfg(test)]
 mod testing;
 
-use agent_api::problem::Problem;
+use agent_api::problem::{Code, Problem};
 use agent_api::status::Status;
 
 /// Fills in the problems, commands and alarms of `status`, and returns this node's own problems.
 ///
 /// `observed` are problems of this node that the status does not show. `reported` are those of its peers.
 pub(super) fn complete(status: &mut Status, observed: Vec<Problem>, reported: Vec<Problem>) -> Vec<Problem> {
+    let reported: Vec<Problem> =
+        reported.into_iter().filter(|problem| !is_overtaken(problem, status)).collect();
     let mut own = observed;
     own.extend(cluster::detect(status));
     own.extend(network::detect(status));
@@ -46,6 +48,13 @@ pub(super) fn complete(status: &mut Status, observed: Vec<Problem>, reported: Ve
     status.alarms = alarms::select(&all, &status.node);
     causes::list(all, status);
     own
+}
+
+/// Returns whether a report is about a holder that has lost the group since. Reports take seconds, and claims one heartbeat.
+fn is_overtaken(problem: &Problem, status: &Status) -> bool {
+    let is_about_holder = matches!(problem.code(), Code::CheckPending | Code::ServiceStoppedExternally);
+    let mut groups = status.groups.iter().filter(|group| problem.subject.group.as_ref() == Some(&group.name));
+    is_about_holder && groups.any(|group| group.owner != problem.subject.node)
 }
 
 /// Adds the peers' problems. One that another node has reported already only gains a reporter.

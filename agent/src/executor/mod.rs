@@ -495,7 +495,11 @@ impl ExecutorClient {
                 Sentence::from("the executor does not run: ") + Command::new("systemctl start xbeat-executor")
             }
             Some(_) | None if error.kind() == io::ErrorKind::TimedOut => self.silence(),
-            Some(_) | None => format!("the executor does not answer: {error}").into(),
+            Some(_) => format!("the executor does not answer: {error}").into(),
+            None => {
+                Sentence::from(format!("the executor does not answer: {error}: see "))
+                    + Command::new("systemctl status xbeat-executor")
+            }
         };
         self.set_obstacle(Some(obstacle), now);
     }

@@ -69,6 +69,12 @@ problems! {
         .remedy("Create it, or correct its name in the configuration: see $(ip link) on {node}.")
         .shared().notifies_locally("interface {interface}").explains(&[OFFLINE, ISOLATED, UNFIT]);
 
+    /// The configuration gives an address without `interface`, and the node has no address in its network.
+    NetworkMissing = "network_missing" { address: String } =>
+        warning("No interface of {node} is in the network of {address}.")
+        .remedy("Configure that network, or give the address an `interface` and run $(xbeat push).")
+        .shared().notifies_locally("interface {address}").explains(&[OFFLINE, ISOLATED, UNFIT]);
+
     /// The interface is administratively down.
     InterfaceDown = "interface_down" { interface: String } =>
         warning("Interface {interface} was set down on {node}.")

@@ -6,7 +6,7 @@ use agent_api::problem::{Details, Problem};
 use agent_api::status::{NodeStatus, Status};
 use agent_api::time::span;
 
-use super::network;
+use super::{network, rejected};
 
 pub(super) fn detect(status: &Status) -> Vec<Problem> {
     let mut found = Vec::new();
@@ -50,7 +50,8 @@ fn no_quorum(status: &Status) -> Problem {
         last: last.clone(),
     };
     let problem = details.on(&status.node);
-    match last.filter(|_| !network::is_isolated(status)) {
+    let rejected = down.iter().find(|node| rejected::reason(node, status).is_some());
+    match rejected.map(|node| node.name.clone()).or(last).filter(|_| !network::is_isolated(status)) {
         Some(peer) => problem.blame(&peer),
         None => problem,
     }

@@ -135,7 +135,10 @@ fn last_resorts(group: &GroupStatus, status: &Status) -> Vec<Problem> {
         .filter(|node| is_served && !group.failing.contains(node) && !group.foreign.contains(node));
     let standby = standby.map(|node| {
         let is_holder = group.owner.as_ref() == Some(node);
-        let details = if is_holder {
+        // An operator's `standby` causes no report.
+        let details = if status.find_node(node).is_some_and(|node| node.is_reporting) {
+            Details::GroupFailing {}
+        } else if is_holder {
             Details::StandbyServes { ready: group.ready.first().cloned() }
         } else {
             Details::GroupOnStandby {}
@@ -360,6 +363,20 @@ mod tests {
                 "Single point of failure: alpha.",
             ),
         ]);
+    }
+
+    #[test]
+    fn a_report_in_transit_leaves_nothing_untrue() {
+        let mut status = healthy();
+        status.groups[0].standby.push("beta".to_owned());
+        status.nodes[1].is_reporting = true;
+        let stale = Details::CheckPending { check: "/ready".to_owned(), reason: "refused".to_owned() };
+        crate::control::problems::complete(&mut status, Vec::new(), vec![stale.on("beta").in_group("web")]);
+        assert!(
+            matches!(&status.problems[..], [only] if only.starts_with("web fails on beta")),
+            "{:?}",
+            status.problems
+        );
     }
 
     #[test]

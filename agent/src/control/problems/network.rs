@@ -54,6 +54,10 @@ fn check_interface(status: &InterfaceStatus) -> Vec<Problem> {
     }
     let down = Problem::from(match status.state {
         Known(InterfaceState::Up) => return found,
+        // An interface that was never found is named after its address.
+        Known(InterfaceState::Gone) if interface.parse::<IpAddr>().is_ok() => {
+            Details::NetworkMissing { address: interface }
+        }
         Known(InterfaceState::Gone) => Details::InterfaceMissing { interface },
         Known(InterfaceState::Down) if status.set_down => Details::InterfaceDown { interface },
         Known(InterfaceState::Down) | Other(_) => Details::InterfaceNoCarrier { interface },
@@ -86,6 +90,14 @@ mod tests {
     #[test]
     fn each_fault_is_the_first_line() {
         assert_raised(&[
+            (
+                |status| {
+                    status.interfaces[0].state = Known(InterfaceState::Gone);
+                    status.interfaces[0].name = "fd00::9".to_owned();
+                },
+                Code::NetworkMissing,
+                "in the network of fd00::9",
+            ),
             (
                 |status| status.interfaces[0].state = Known(InterfaceState::Gone),
                 Code::InterfaceMissing,

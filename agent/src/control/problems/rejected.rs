@@ -133,6 +133,17 @@ mod tests {
     }
 
     #[test]
+    fn a_wrong_key_explains_the_lost_quorum() {
+        let mut status = healthy();
+        status.quorum = false;
+        status.groups[0].owner = None;
+        reject(&mut status, Reject::Screen, Some("beta"), Duration::ZERO);
+        kill(&mut status.nodes[2]);
+        let problems = diagnose(status, Vec::new()).problems;
+        assert!(matches!(&problems[..], [only] if only.starts_with("beta is up, but")), "{problems:?}");
+    }
+
+    #[test]
     fn a_rejected_node_is_not_also_down() {
         for reason in [Reject::Screen, Reject::Version] {
             let mut status = healthy();

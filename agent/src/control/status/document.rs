@@ -251,6 +251,7 @@ impl StatusInputs<'_> {
             differs: alike::phrases(view.differences, settings),
             delayed: view.is_delayed,
             deaf: view.is_deaf,
+            is_reporting: self.agent.pieces.is_arriving(id, Topic::Problems),
             fence: services::fence(settings, self.services, &view, id, self.now),
             version: release.map(|release| release.to_string()),
             stopped: view.has_left,

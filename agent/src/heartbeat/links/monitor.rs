@@ -185,7 +185,9 @@ impl Monitor {
     /// Tells the realtime thread for which groups clients cannot be reached here.
     fn compare_carriers(&mut self) {
         let is_cut_off = |address: &AddressSettings| {
-            self.interfaces.iter().any(|known| known.name == address.interface && !known.view.carries)
+            // An address in no network of this machine is left out, and the others are served.
+            let mut named = self.interfaces.iter().filter(|known| !known.is_unnamed());
+            named.any(|known| known.name == address.interface && !known.view.carries)
         };
         let mut groups = GroupSet::EMPTY;
         for (id, group) in GroupId::all().zip(&self.setup.settings.groups) {
