@@ -88,6 +88,9 @@ pub struct Status {
     /// Sentences that name the missing clients. Only a command adds them, for an operator: readers and the page get this status, too.
     #[serde(skip)]
     pub named_clients: Vec<String>,
+    /// The last lines that failed units logged. Only `xbeat status` adds them, since they may contain secrets.
+    #[serde(skip)]
+    pub log_lines: Vec<String>,
 }
 
 /// A command that a problem names. Its words are xbeat's own, and names in it are quoted for a shell.

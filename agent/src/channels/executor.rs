@@ -331,7 +331,7 @@ pub enum ExecutorRequest {
 /// Returns the problem of a group whose services are in this state, with its remedy.
 pub fn advice(state: ServicesState, group: &str) -> Option<Sentence> {
     let details = match state {
-        ServicesState::Failed => Details::ServiceFailed { service: None, reason: None },
+        ServicesState::Failed => Details::ServiceFailed { service: None, unit: None, reason: None },
         ServicesState::Stuck => Details::ServiceStuck { service: None, reason: None },
         ServicesState::Unknown
         | ServicesState::AtRest

@@ -251,6 +251,28 @@ fn an_init_script_whose_unit_is_masked_does_not_count_as_running() -> Result<()>
     Ok(())
 }
 
+#[test]
+fn status_shows_the_log_of_a_failed_unit_only_to_its_caller() -> Result<()> {
+    if privileged::skip() {
+        return Ok(());
+    }
+    let machine = Systemd::boot()?;
+    machine.write(
+        "/etc/systemd/system/web.service",
+        "[Service]\nType=forking\nExecStart=sh -c 'echo address in use >&2; exit 1'\n",
+    )?;
+    let resource = "[[group.resource]]\ntype = \"systemd\"\nunit = \"web\"\nexclusive = false\n";
+    install(&machine, &[ALONE, WEB, resource].concat())?;
+    machine.ask(&["systemctl", "start", "xbeat"])?;
+    clock::wait_until("the unit's own error", || {
+        let status = String::from_utf8(machine.run(&["xbeat", "status"])?.stdout)?;
+        Ok(status.contains("\n  web.service: address in use\n"))
+    })?;
+    let json = machine.ask(&["xbeat", "status", "--json"])?;
+    ensure!(!json.contains("address in use"), "{json}");
+    Ok(())
+}
+
 /// In place of a line in a crontab.
 #[test]
 fn a_job_runs_only_while_its_timer_belongs_to_a_group_that_is_served() -> Result<()> {

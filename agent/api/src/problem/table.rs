@@ -563,9 +563,10 @@ problems! {
         .shared().notifies().explains(&[UNFIT]);
 
     /// The service has failed too often, or cannot start. The node serves the group only if no other node can.
-    ServiceFailed = "service_failed" { service: Option<String>, reason: Option<String> } =>
+    /// On that node, `xbeat status` adds the last lines that the unit logged. They never leave the node.
+    ServiceFailed = "service_failed" { service: Option<String>, unit: Option<String>, reason: Option<String> } =>
         warning("<{service} of >{group} fails on {node}<: {reason}>.")
-        .remedy("Fix the cause, then run $(xbeat cleanup {group}) on {node}.")
+        .remedy("Fix the cause< in {unit}>, then run $(xbeat cleanup {group}) on {node}.")
         .shared().notifies().explains(&[UNFIT]);
 
     /// The services have started, but their health check has not passed yet.

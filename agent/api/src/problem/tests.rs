@@ -9,8 +9,11 @@ use super::{Code, Details, Notify, Problem, Severity, Shell, template};
 use crate::sentence::Place;
 
 fn service_failed(reason: &str) -> Problem {
-    let details =
-        Details::ServiceFailed { service: Some("nginx".to_owned()), reason: Some(reason.to_owned()) };
+    let details = Details::ServiceFailed {
+        unit: None,
+        service: Some("nginx".to_owned()),
+        reason: Some(reason.to_owned()),
+    };
     details.on("beta").in_group("web")
 }
 

@@ -23,6 +23,7 @@ use crate::print::{self, Exit, Failure};
 
 pub(super) mod clients;
 pub mod health;
+mod journal;
 pub mod live;
 pub(super) mod plugin;
 pub mod restart;

@@ -37,8 +37,8 @@ pub(super) fn table(status: &Status) -> String {
     for note in status.problem_details.iter().filter(|problem| problem.severity() == Severity::Info) {
         let _ = writeln!(out, "Note: {}", note.text());
     }
-    for client in &status.named_clients {
-        let _ = writeln!(out, "  {client}");
+    for line in status.log_lines.iter().chain(&status.named_clients) {
+        let _ = writeln!(out, "  {line}");
     }
     let causes = status
         .problem_details

@@ -17,7 +17,7 @@ pub(in crate::control) fn detect(
     undecided: &[String],
     me: &str,
 ) -> Vec<Problem> {
-    let mut found = Vec::from_iter(blocker(report, me));
+    let mut found = Vec::from_iter(blocker(report, settings, me));
     found.extend(report.warnings.iter().cloned());
     // An executor of 0.3.0 sends only texts.
     if report.warnings.is_empty() {
@@ -34,7 +34,11 @@ pub(in crate::control) fn detect(
 }
 
 /// Returns why the services cannot run here, unless that is a failing check.
-pub(in crate::control) fn blocker(report: &GroupReport, me: &str) -> Option<Problem> {
+pub(in crate::control) fn blocker(
+    report: &GroupReport,
+    settings: &GroupServices,
+    me: &str,
+) -> Option<Problem> {
     if let Some(blocker) = &report.blocker {
         return Some(blocker.clone());
     }
@@ -47,13 +51,21 @@ pub(in crate::control) fn blocker(report: &GroupReport, me: &str) -> Option<Prob
     let newest = failures.max_by_key(|(_, failure)| failure.at);
     let (service, reason) = newest.map(|(name, failure)| (name.clone(), failure.reason.clone())).unzip();
     let has_failing_check = report.checks.iter().any(|check| check.passes == Some(false));
+    // The log of a unit that only fails its check would mislead.
+    let has_failed_check = report.checks.iter().any(|check| check.failure.is_some());
+    let failed = settings.services.iter().find(|known| service.as_ref() == Some(&known.name));
+    let unit = failed.filter(|_| !has_failed_check).and_then(unit_name);
     let has_yielded = report.comes_last && newest.is_some() && !has_failing_check;
     if report.state == ServicesState::Stuck {
         Some(Details::ServiceStuck { service, reason }.into())
     } else {
         (report.state == ServicesState::Failed || has_yielded)
-            .then(|| Details::ServiceFailed { service, reason }.into())
+            .then(|| Details::ServiceFailed { service, unit, reason }.into())
     }
+}
+
+fn unit_name(service: &ServiceSettings) -> Option<String> {
+    if let ServiceKind::Systemd { unit } = &service.kind { Some(unit.clone()) } else { None }
 }
 
 fn check_checks(report: &GroupReport) -> Vec<Details> {
@@ -90,11 +102,7 @@ pub(in crate::control) fn anomaly(
     let service = settings.name.clone();
     match report.interference {
         Some(Interference::Started) => {
-            let unit = if let ServiceKind::Systemd { unit } = &settings.kind {
-                unit.clone()
-            } else {
-                service.clone()
-            };
+            let unit = unit_name(settings).unwrap_or_else(|| service.clone());
             Some(Details::ServiceStartedExternally { service, unit })
         }
         Some(Interference::Stopped(halt)) => {

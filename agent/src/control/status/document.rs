@@ -139,6 +139,7 @@ impl StatusInputs<'_> {
             reboots: snapshot.turn.node(settings.me).map(|node| settings.node_name(node).to_owned()),
             alarms: Vec::new(),
             named_clients: Vec::new(),
+            log_lines: Vec::new(),
             notices: agent.notices.of(settings, self.now),
             problem_details: Vec::new(),
             maintenance_since: agent.maintenance.since().filter(|_| snapshot.maintenance),

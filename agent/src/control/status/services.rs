@@ -122,8 +122,9 @@ pub(in crate::control) fn of_group(
             last: last_failure(report.and_then(|report| report.failure.as_ref()), now),
         }
     });
-    let blocker =
-        report.and_then(|report| blocker(report, me)).map(|problem| problem.on(me).in_group(&group.name));
+    let blocker = report
+        .and_then(|report| blocker(report, &here, me))
+        .map(|problem| problem.on(me).in_group(&group.name));
     Some(ServicesStatus {
         state: Known(state),
         fit: report.is_some_and(|report| is_fit(report, now)),

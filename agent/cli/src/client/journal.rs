@@ -1,0 +1,52 @@
+//! Reads what a failed unit logged last. The command runs with its user's rights, so a secret in a log reaches nobody else.
+
+use std::process::{Command, Stdio};
+
+use agent_api::problem::{Code, sanitize};
+use agent_api::status::Status;
+use agent_api::words::Word::Known;
+
+/// Number of distinct lines that are shown.
+const LINES_MAX: usize = 3;
+const LINE_CHARS_MAX: usize = 200;
+
+/// Returns the last lines of each unit that has failed on this node.
+pub(super) fn failed_units(status: &Status) -> Vec<String> {
+    let failed = status.problem_details.iter().filter(|problem| {
+        problem.code == Known(Code::ServiceFailed) && problem.subject.node.as_ref() == Some(&status.node)
+    });
+    failed.filter_map(|problem| problem.details["unit"].as_str()).flat_map(last_lines).collect()
+}
+
+/// Returns the unit's own output of the last hour, without systemd's messages about it. Empty without a journal, or the right to read it.
+pub(super) fn last_lines(unit: &str) -> Vec<String> {
+    let output = Command::new("journalctl")
+        .args(["--boot", "--quiet", "--output=cat", "--since=-1h", "--lines=20"])
+        .arg(format!("_SYSTEMD_UNIT={unit}"))
+        .stdin(Stdio::null())
+        .output();
+    let text = output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default();
+    newest_distinct(&text).into_iter().map(|line| format!("{unit}: {line}")).collect()
+}
+
+fn newest_distinct(text: &str) -> Vec<String> {
+    let mut lines = Vec::new();
+    for line in text.lines().rev().filter(|line| !line.trim().is_empty()) {
+        let line: String = sanitize(line).chars().take(LINE_CHARS_MAX).collect();
+        if lines.len() < LINES_MAX && !lines.contains(&line) {
+            lines.insert(0, line);
+        }
+    }
+    lines
+}
+
+#[cfg(test)]
+mod tests {
+    use super::newest_distinct;
+
+    #[test]
+    fn repeated_lines_do_not_hide_the_cause() {
+        let log = "started\nport 80\nport 443\nport 80\nport 443\n\ngave up\u{1b}[2J\n";
+        assert_eq!(newest_distinct(log), ["port 80", "port 443", "gave up?[2J"]);
+    }
+}
