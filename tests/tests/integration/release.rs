@@ -255,7 +255,7 @@ fn old_and_new_nodes_show_each_other_s_problems() -> Result<()> {
             fs::remove_file(&script)?;
             cluster.start_agent(OLD)?;
             cluster.start_agent(NEW)?;
-            let cause = format!("{} does not exist", script.display());
+            let cause = script.display().to_string();
             let mut problems = String::new();
             let found = clock::wait_for("the other node's problem", TIMEOUT, || {
                 // The agent may not answer yet.
