@@ -267,7 +267,7 @@ fn what_a_node_lacks_stops_the_push_unless_somebody_allows_it() {
         assert_eq!(cluster.read(&format!("{node}/taken")), "");
     }
     let (said, code) = cluster.ask("push --yes --allow-missing");
-    assert!(code == 0 && said.contains("gamma: ") && said.contains("there is no /none/hook"), "{said}");
+    assert!(code == 0 && said.contains("gamma: ") && said.contains("/none/hook does not exist"), "{said}");
     cluster.expect("gamma", &lacking("gamma"));
 }
 
