@@ -172,7 +172,7 @@ impl Agent {
 
     /// The next command that is not for the other nodes' people.
     fn next_command(&mut self) -> Command {
-        self.next(|agent| agent.commands.take().filter(|command| !matches!(command, Command::Remark(_))))
+        self.next(|agent| agent.commands.drain().find(|command| !matches!(command, Command::Remark(_))))
     }
 
     fn next_request(&mut self) -> ExecutorRequest {
