@@ -214,7 +214,11 @@ fn write(state_dir: &Path, name: &str, content: &str) -> io::Result<()> {
         Ok(()) | Err(_) => {}
     }
     let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary)?;
-    file.write_all(content.as_bytes())?;
+    if let Err(error) = file.write_all(content.as_bytes()) {
+        // On a full disk, the partial file would take the space that the state files need.
+        let _ = fs::remove_file(&temporary);
+        return Err(error);
+    }
     drop(file);
     fs::rename(&temporary, state_dir.join(name))
 }

@@ -176,6 +176,7 @@ fn run_session(settings: &Arc<Settings>, start: SessionStart) -> Result<SessionE
     let packets = open_packets(settings);
     let takeover = Takeover::new(settings, netlink, address_changes, packets, takeover, Arc::clone(&stats));
     let store = Store::new(settings, kept.clone(), store);
+    let failed_restarts = process.failures;
     let control = ControlSide {
         store: store.handle(),
         agent: AgentInfo {
@@ -213,7 +214,8 @@ fn run_session(settings: &Arc<Settings>, start: SessionStart) -> Result<SessionE
     lock_memory(settings, &stats);
     let me = settings.node_name(settings.me);
     info!("node {me} joins cluster {} with incarnation {incarnation}", settings.cluster);
-    threads::run(settings, parts, takeover, Monitor::new(network.interfaces, changes, setup), control, store)
+    let monitor = Monitor::new(network.interfaces, changes, setup, failed_restarts);
+    threads::run(settings, parts, takeover, monitor, control, store)
 }
 
 /// `messages` is for those that arrive among heartbeats.

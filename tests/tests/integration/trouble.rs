@@ -2,6 +2,7 @@
 
 use std::net::Ipv4Addr;
 use std::process::Command;
+use std::time::Duration;
 
 use agent_tests::lab::agent::xbeat_binary;
 use agent_tests::lab::connections::{Service, Waiting};
@@ -137,6 +138,30 @@ fn a_node_that_boots_unheard_gives_way_to_the_one_that_served_all_along() -> Res
         ensure!(cluster.wait_whole()? == ALPHA, "the node that has just booted keeps the group");
         expect_cause(cluster, ALPHA, "split_brain_occurred", "xbeat cleanup web")?;
         ensure!(clients.ends().is_empty(), "connections were reset: {:?}", clients.ends());
+        Ok(())
+    })
+}
+
+#[test]
+fn a_network_that_appears_does_not_loop_a_restart_that_fails() -> Result<()> {
+    scenario(Spec::default(), |cluster| {
+        for node in [ALPHA, BETA] {
+            let second = "[[group.resource]]\naddress = \"10.99.0.100/24\"\n[control]";
+            cluster.edit_config(node, |text| text.replace("[control]", second))?;
+            cluster.start_agent(node)?;
+        }
+        let agent = cluster.agent(BETA)?;
+        clock::wait_until("quorum", || Ok(agent.status().is_ok_and(|status| status["quorum"] == true)))?;
+        // The handover state cannot be written where a directory has its name.
+        std::fs::create_dir_all(agent.directory().join("state/carried/occupied"))?;
+        cluster.host(BETA)?.ip("address add 10.99.0.2/24 dev eth0")?;
+        let failures = || agent.status().ok().and_then(|status| status["process"]["failures"].as_u64());
+        clock::wait_until("a failed restart", || Ok(failures() > Some(0)))?;
+        let started_ns = clock::now_ns();
+        clock::pause(Duration::from_secs(3))?;
+        let count = clock::wait_for("a status", TIMEOUT, || Ok(failures()))?;
+        let allowed = 1 + Duration::from_nanos(clock::now_ns() - started_ns).as_secs().div_ceil(10);
+        ensure!(count <= allowed, "{count} restarts have failed");
         Ok(())
     })
 }

@@ -28,6 +28,8 @@ const RETRY_AFTER: Duration = Duration::from_secs(2);
 const PINS_EVERY: Duration = Duration::from_secs(1);
 /// Between two attempts to read the configuration again.
 const RELOAD_PAUSE: Duration = Duration::from_secs(10);
+/// Each failed restart adds [`RELOAD_PAUSE`] to the backoff before the first attempt, up to this many.
+const BACKOFF_STEPS_MAX: u32 = 30;
 
 pub struct Monitor {
     interfaces: Vec<MonitoredInterface>,
@@ -45,7 +47,14 @@ pub struct Monitor {
 
 impl Monitor {
     /// `interfaces` are as the start has set them up; `changes` was opened before it looked at them.
-    pub fn new(interfaces: Vec<MonitoredInterface>, changes: Changes, setup: InterfaceSetup) -> Self {
+    /// A failed restart creates a new monitor, which must not ask for the next one at once.
+    pub fn new(
+        interfaces: Vec<MonitoredInterface>,
+        changes: Changes,
+        setup: InterfaceSetup,
+        failed_restarts: u64,
+    ) -> Self {
+        let steps = u32::try_from(failed_restarts).unwrap_or(u32::MAX).min(BACKOFF_STEPS_MAX);
         interfaces.iter().for_each(|interface| setup.allow_addresses(interface));
         let (retry_at, pins_at) = (Instant::NEVER, clock::now());
         let mut monitor = Self {
@@ -54,7 +63,7 @@ impl Monitor {
             setup,
             no_carrier: GroupSet::EMPTY,
             retry_at,
-            reload_at: pins_at,
+            reload_at: pins_at.after(RELOAD_PAUSE * steps),
             pins_at,
             pins_error: None,
         };
