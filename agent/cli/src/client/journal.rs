@@ -5,10 +5,12 @@ use std::process::{Command, Stdio};
 use agent_api::problem::{Code, sanitize};
 use agent_api::status::Status;
 use agent_api::words::Word::Known;
+use serde_json::Value;
 
 /// Number of distinct lines that are shown.
 const LINES_MAX: usize = 3;
 const LINE_CHARS_MAX: usize = 200;
+const INVOCATION: &str = "_SYSTEMD_INVOCATION_ID";
 
 /// Returns the last lines of each unit that has failed on this node.
 pub(super) fn failed_units(status: &Status) -> Vec<String> {
@@ -18,15 +20,23 @@ pub(super) fn failed_units(status: &Status) -> Vec<String> {
     failed.filter_map(|problem| problem.details["unit"].as_str()).flat_map(last_lines).collect()
 }
 
-/// Returns the unit's own output of the last hour, without systemd's messages about it. Empty without a journal, or the right to read it.
+/// Returns the output of the unit's last run within an hour, without systemd's messages about it. Empty without a journal, or the right to read it.
 pub(super) fn last_lines(unit: &str) -> Vec<String> {
     let output = Command::new("journalctl")
-        .args(["--boot", "--quiet", "--output=cat", "--since=-1h", "--lines=20"])
+        .args(["--boot", "--quiet", "--output=json", "--since=-1h", "--lines=20"])
         .arg(format!("_SYSTEMD_UNIT={unit}"))
         .stdin(Stdio::null())
         .output();
     let text = output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default();
-    newest_distinct(&text).into_iter().map(|line| format!("{unit}: {line}")).collect()
+    newest_distinct(&last_run(&text)).into_iter().map(|line| format!("{unit}: {line}")).collect()
+}
+
+/// Returns the messages of the newest invocation in `journalctl --output=json`, since older failures may be fixed.
+fn last_run(journal: &str) -> String {
+    let entries: Vec<Value> = journal.lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
+    let newest = entries.last().map(|entry| &entry[INVOCATION]);
+    let run = entries.iter().filter(|entry| Some(&entry[INVOCATION]) == newest);
+    run.filter_map(|entry| entry["MESSAGE"].as_str()).collect::<Vec<_>>().join("\n")
 }
 
 fn newest_distinct(text: &str) -> Vec<String> {
@@ -42,7 +52,15 @@ fn newest_distinct(text: &str) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::newest_distinct;
+    use super::{last_run, newest_distinct};
+
+    #[test]
+    fn an_earlier_run_is_left_out() {
+        let journal = r#"{"MESSAGE":"bad directive","_SYSTEMD_INVOCATION_ID":"1"}
+            {"MESSAGE":"port 80","_SYSTEMD_INVOCATION_ID":"2"}
+            {"MESSAGE":"gave up","_SYSTEMD_INVOCATION_ID":"2"}"#;
+        assert_eq!(last_run(journal), "port 80\ngave up");
+    }
 
     #[test]
     fn repeated_lines_do_not_hide_the_cause() {
