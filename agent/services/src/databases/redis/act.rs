@@ -328,7 +328,7 @@ impl Keeper {
 
     /// Finds out why a replica stays disconnected. Redis itself reports only that its link is down.
     async fn probe_upstream(&mut self, here: &Here, info: &Info) {
-        let Some(primary) = here.primary().filter(|_| !info.follows && info.copied.is_none()) else {
+        let Some(primary) = here.primary().filter(|_| !info.is_receiving() && info.copied.is_none()) else {
             self.probe_at = None;
             self.upstream_error = None;
             return;

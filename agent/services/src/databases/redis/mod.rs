@@ -205,7 +205,7 @@ impl Keeper {
             ));
         }
         if let Some(error) =
-            self.upstream_error.as_ref().filter(|_| here.primary().is_some() && !info.follows)
+            self.upstream_error.as_ref().filter(|_| here.primary().is_some() && !info.is_receiving())
         {
             self.obstacle = Some(error.clone());
         }
@@ -218,7 +218,7 @@ impl Keeper {
         }
         if let Comparison::Pending(node) = &self.comparison {
             self.obstacle = Some(format!(
-                "its server was restarted, and waits for that of {node}, which may have newer data. If nobody needs them, stop xbeat there"
+                "its server was restarted, and waits for that of {node}, which may have newer data. Start that server; or, to discard its data, stop xbeat on {node}"
             ));
         }
         if here.wishes.others().any(|node| here.follower(node, info).is_some()) {

@@ -18,6 +18,8 @@ use tokio::time::timeout;
 use super::conf::Conf;
 use crate::databases::limited::{Allowance, Limited};
 
+/// The default of `repl-ping-replica-period`.
+const SILENT_SECONDS: u64 = 10;
 /// A server that takes longer to answer hangs.
 const ANSWER_LIMIT: Duration = Duration::from_secs(5);
 
@@ -44,6 +46,8 @@ pub(super) struct Info {
     /// The address of the primary that a replica should follow, and whether it does.
     pub(super) source: (String, u16),
     pub(super) follows: bool,
+    /// Set while a replica has received nothing for [`SILENT_SECONDS`]. Redis calls its link up until `repl-timeout`.
+    pub(super) is_silent: bool,
     /// Whether the server has been connected to a primary since it started.
     pub(super) has_followed: bool,
     /// While the server gets a copy: how much of it has come, and its size.
@@ -160,6 +164,10 @@ impl Session {
 }
 
 impl Info {
+    pub(super) const fn is_receiving(&self) -> bool {
+        self.follows && !self.is_silent
+    }
+
     fn of(answer: &str) -> Self {
         let said = InfoDict::new(answer);
         let number = |key| said.get::<u64>(key).unwrap_or_default();
@@ -181,6 +189,7 @@ impl Info {
             position: number(if is_replica { "slave_repl_offset" } else { "master_repl_offset" }),
             source: (text("master_host"), said.get("master_port").unwrap_or_default()),
             follows,
+            is_silent: number("master_last_io_seconds_ago") > SILENT_SECONDS,
             has_followed: follows || down_for.is_some_and(|seconds| seconds <= number("uptime_in_seconds")),
             is_append_only: number("aof_enabled") == 1,
             copied: is_copying.then(|| (number("master_sync_read_bytes"), number("master_sync_total_bytes"))),
