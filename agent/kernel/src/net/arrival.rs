@@ -32,7 +32,7 @@ impl Arrival {
         settings: &Settings,
         interface: Option<&Interface>,
     ) -> Result<Self, PathError> {
-        let interface = interface.ok_or_else(|| PathError::NoInterface(link.interface.clone()))?;
+        let interface = interface.ok_or_else(|| PathError::missing(&link.interface))?;
         let destination = match &link.cast {
             Cast::Unicast { .. } => {
                 let own = link.cast.address_of(settings.me).ok_or(PathError::NotOnLink)?;
@@ -83,6 +83,9 @@ pub enum PathError {
     /// The interface is not there.
     #[error("there is no interface {0}: the link is down (compare `ip link`)")]
     NoInterface(String),
+    /// No interface has the address that `peers` gives this node.
+    #[error("this machine does not have {0}, its address in `peers` (compare `ip address` and `hostname`)")]
+    NoAddress(IpAddr),
     /// No IPv4 broadcast address.
     #[error(
         "interface {0} has no address in an IPv4 network, so it has no broadcast address: the link is down"
@@ -96,11 +99,16 @@ pub enum PathError {
 }
 
 impl PathError {
+    /// A link whose interface was not found has this node's address in place of the name.
+    fn missing(name: &str) -> Self {
+        name.parse().map_or_else(|_| Self::NoInterface(name.to_owned()), Self::NoAddress)
+    }
+
     /// Whether more privilege would have helped.
     pub fn is_denied(&self) -> bool {
         match self {
             Self::Socket(error) => error.is_denied(),
-            Self::NoInterface(_) | Self::NoBroadcast(_) | Self::NotOnLink => false,
+            Self::NoInterface(_) | Self::NoAddress(_) | Self::NoBroadcast(_) | Self::NotOnLink => false,
         }
     }
 }
