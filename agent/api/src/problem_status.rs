@@ -38,7 +38,7 @@ impl ProblemStatus {
     }
 
     /// Returns `None` for a code of a later release.
-    pub const fn entry(&self) -> Option<&'static Entry> {
+    pub const fn entry(&self) -> Option<&'static Entry<Code>> {
         match self.code {
             Known(code) => Some(code.entry()),
             Other(_) => None,

@@ -1,7 +1,5 @@
 //! The columns of the table of problems.
 
-use super::table::Code;
-
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Severity {
     /// Needs no action. It is not counted as a problem.
@@ -48,9 +46,9 @@ pub enum Impact {
     Standby,
 }
 
-/// One row of the table. `template.rs` has the syntax of the texts.
+/// One row of the table, whose codes have the type `Code`. `template.rs` has the syntax of the texts.
 #[derive(Debug)]
-pub struct Entry {
+pub struct Entry<Code: 'static> {
     pub severity: Severity,
     pub message: &'static str,
     pub remedy: &'static str,
@@ -63,19 +61,19 @@ pub struct Entry {
     explains: &'static [&'static [Code]],
 }
 
-pub(super) const fn info(message: &'static str) -> Entry {
+pub(super) const fn info<Code>(message: &'static str) -> Entry<Code> {
     Entry::new(Severity::Info, message)
 }
 
-pub(super) const fn warning(message: &'static str) -> Entry {
+pub(super) const fn warning<Code>(message: &'static str) -> Entry<Code> {
     Entry::new(Severity::Warning, message)
 }
 
-pub(super) const fn critical(message: &'static str) -> Entry {
+pub(super) const fn critical<Code>(message: &'static str) -> Entry<Code> {
     Entry::new(Severity::Critical, message)
 }
 
-impl Entry {
+impl<Code> Entry<Code> {
     const fn new(severity: Severity, message: &'static str) -> Self {
         Self {
             severity,
@@ -122,7 +120,10 @@ impl Entry {
     }
 
     /// Returns the codes that a problem of this kind hides, if their subjects overlap.
-    pub fn explained(&self) -> impl Iterator<Item = Code> {
+    pub fn explained(&self) -> impl Iterator<Item = Code>
+    where
+        Code: Copy,
+    {
         self.explains.iter().copied().flatten().copied()
     }
 }
@@ -149,7 +150,7 @@ macro_rules! problems {
                 match self { $(Self::$name => $word),+ }
             }
 
-            pub const fn entry(self) -> &'static Entry {
+            pub const fn entry(self) -> &'static Entry<Self> {
                 match self { $(Self::$name => &const { $entry }),+ }
             }
 

@@ -96,7 +96,7 @@ impl Problem {
         self.details.code()
     }
 
-    pub fn entry(&self) -> &'static Entry {
+    pub fn entry(&self) -> &'static Entry<Code> {
         self.code().entry()
     }
 
