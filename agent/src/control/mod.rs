@@ -54,6 +54,9 @@ pub struct ControlSide {
     pub ended: Bell,
 }
 
+/// A channel that closes when the control thread takes commands and signals.
+pub type Starting = std::sync::mpsc::Sender<std::convert::Infallible>;
+
 /// The control thread's ends of its queues.
 pub struct ControlQueues {
     pub snapshots: triple_buffer::Output<Snapshot>,
@@ -73,10 +76,12 @@ pub struct ControlQueues {
 }
 
 /// Serves until the rt thread has ended. Without its socket or its port, it logs that and goes on.
-pub fn run(side: ControlSide) -> io::Result<()> {
+///
+/// Drops `starting` after the first attempt to bind the socket.
+pub fn run(side: ControlSide, starting: Starting) -> io::Result<()> {
     within_runtime(async {
         let signals = signals::listen()?;
-        let result = serve(side, signals).await;
+        let result = serve(side, signals, starting).await;
         signals::hold();
         result
     })
@@ -89,12 +94,16 @@ fn within_runtime(serving: impl Future<Output = io::Result<()>>) -> io::Result<(
     result
 }
 
-async fn serve(side: ControlSide, signals: mpsc::Receiver<SignalAction>) -> io::Result<()> {
+async fn serve(
+    side: ControlSide,
+    signals: mpsc::Receiver<SignalAction>,
+    starting: Starting,
+) -> io::Result<()> {
     let settings = Arc::clone(&side.agent.settings);
     let (queries, asked) = mpsc::channel(QUERIES);
     let mut servers = JoinSet::new();
     let places = Arc::new(Semaphore::new(server::CLIENTS as usize));
-    servers.spawn(serve_commands(Arc::clone(&settings), Arc::clone(&places), queries.clone()));
+    servers.spawn(serve_commands(Arc::clone(&settings), Arc::clone(&places), queries.clone(), starting));
     if let Some(address) = settings.metrics_listen {
         let queries = queries.clone();
         servers.spawn(async move { http::serve(http::listen(address).await, queries).await });
@@ -111,13 +120,20 @@ async fn serve(side: ControlSide, signals: mpsc::Receiver<SignalAction>) -> io::
 }
 
 /// Serves the control socket, and makes it again when somebody has removed it.
-async fn serve_commands(settings: Arc<Settings>, places: Arc<Semaphore>, queries: mpsc::Sender<Query>) {
+async fn serve_commands(
+    settings: Arc<Settings>,
+    places: Arc<Semaphore>,
+    queries: mpsc::Sender<Query>,
+    starting: Starting,
+) {
+    let mut starting = Some(starting);
     let path = &settings.control_socket;
     // The server looks who has connected.
     let mode = if settings.access == Access::default() { 0o600 } else { 0o666 };
     let mut is_told = false;
     loop {
         let bound = CommandSocket::bind(path, mode).and_then(|socket| Ok((socket.listener()?, socket)));
+        drop(starting.take());
         match bound {
             Ok((listener, socket)) => {
                 is_told = false;

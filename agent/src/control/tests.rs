@@ -134,11 +134,10 @@ impl Agent {
         };
         let (settings, stats) = (Arc::clone(&side.agent.settings), Arc::clone(&side.agent.stats));
         let (signals, received) = mpsc::channel(1);
-        let thread = std::thread::spawn(move || within_runtime(async { serve(side, received).await }));
-        while !agent_kernel::socket::answers(&settings.control_socket) {
-            assert!(!thread.is_finished(), "the control thread ended");
-            std::thread::yield_now();
-        }
+        let (starting, started) = std::sync::mpsc::channel();
+        let thread = std::thread::spawn(move || within_runtime(serve(side, received, starting)));
+        let Err(_) = started.recv();
+        assert!(agent_kernel::socket::answers(&settings.control_socket), "it is ready without its socket");
         Self {
             directory,
             settings,

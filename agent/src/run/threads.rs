@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, mpsc};
 use std::thread::{Builder, JoinHandle};
+use std::time::Duration;
 
 use agent_config::settings::Settings;
 use agent_core::Carried;
@@ -29,6 +30,8 @@ use crate::run::RunError;
 const RT_STACK: usize = 512 * 1024;
 const CONTROL_STACK: usize = 1024 * 1024;
 const STORE_STACK: usize = 256 * 1024;
+/// Longest wait for the control socket before systemd is notified.
+const SOCKET_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) enum SessionEnd {
     /// The node has left the cluster, and serves nothing.
@@ -48,8 +51,11 @@ pub(super) fn run(
 ) -> Result<SessionEnd, RunError> {
     let (stats, ended) = (Arc::clone(&parts.stats), control.ended.clone());
     let mut rt = Rt::new(parts);
+    let (starting, started) = mpsc::channel();
     // Each thread notices when another has ended, for any reason, since its end of their queue is abandoned then.
-    let ctl = spawn("ctl", CONTROL_STACK, move || crate::control::run(control).map_err(RunError::Control))?;
+    let ctl = spawn("ctl", CONTROL_STACK, move || {
+        crate::control::run(control, starting).map_err(RunError::Control)
+    })?;
     let store = spawn("store", STORE_STACK, move || store.run())?;
     // The takeover thread asks for its scheduling class only when the realtime thread has got its own.
     let (granted, rt_granted) = mpsc::sync_channel(1);
@@ -79,6 +85,8 @@ pub(super) fn run(
             work(&mut rt, &settings)
         })?
     };
+    // A command right after `systemctl start` must find the socket.
+    let Err(_) = started.recv_timeout(SOCKET_TIMEOUT);
     notify::ready();
     let end = finish(rt, takeover, ctl, &ended, settings);
     // Programs that are not pinned stay attached until here.
