@@ -120,6 +120,12 @@ pub fn clients_thread(runtime: &RuntimeSettings) -> Grant {
     below(runtime, u8::MAX)
 }
 
+/// Gives the main thread the lowest realtime priority for a restart, which must end within `initdead` on a busy machine, too. That
+/// lasts over `execve`, and is not passed on to new threads. Between restarts the main thread sleeps.
+pub fn restarting_thread(runtime: &RuntimeSettings) {
+    below(runtime, u8::MAX);
+}
+
 fn below(runtime: &RuntimeSettings, steps: u8) -> Grant {
     let report = Grant::default();
     if runtime.realtime { try_fifo(runtime.priority.saturating_sub(steps).max(1), report) } else { report }

@@ -40,6 +40,7 @@ pub fn run(settings: Settings, invocation: Invocation) -> Result<(), RunError> {
     if handover::is_left(&settings.runtime.state_dir) {
         // `systemctl stop` right behind `systemctl restart` must not end this process with the state that it takes.
         signals::hold();
+        sched::restarting_thread(&settings.runtime);
     }
     let instance = Instance::claim(&settings)?;
     if !instance.is_certain() && Claim::on(&settings.runtime.state_dir).is_contested() {
@@ -75,6 +76,7 @@ fn run_sessions(settings: &Arc<Settings>, invocation: Invocation) -> Result<(), 
             SessionEnd::Left => return Ok(()),
             SessionEnd::Paused { carried, purpose } => (*carried, purpose),
         };
+        sched::restarting_thread(&settings.runtime);
         let paused = Handover::new(settings, process.restarts, clock::now(), carried);
         let failure = match purpose {
             Purpose::Stop => match handover::store(&settings.runtime.state_dir, &paused) {

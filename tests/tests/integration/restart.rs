@@ -7,6 +7,7 @@ use std::time::Duration;
 use agent_tests::lab::bpf::{Attachment, attachment, holds_cgroup_link, maps_held_by};
 use agent_tests::lab::client::NOW_AND_THEN;
 use agent_tests::lab::executor::Background;
+use agent_tests::lab::process::faults;
 use agent_tests::lab::steady::Steady;
 use agent_tests::lab::upgrade::{copy_binary, replace_binary, replace_heartbeat_maps, upgrade_binary};
 use agent_tests::lab::{Cluster, GROUP, Port, Spec, TIMEOUT, Xdp, clock, scenario, sleeper};
@@ -100,6 +101,8 @@ fn restart_often(cluster: &mut Cluster, holder: usize, replaced: usize, times: u
     ensure!(restarts(&after) == restarts(&before) + times, "the witness: {after}");
     ensure!(after["begun"] == "carried" && after["failures"] == 0, "{after}");
     wait_loaded()?;
+    let is_hurried = faults(pid)?.iter().any(|thread| thread.id == pid && thread.is_realtime);
+    ensure!(is_hurried, "a busy machine can delay the restart beyond initdead");
     // A probe holds some more for a moment.
     clock::wait_until("descriptors to be closed", || Ok(descriptors()? <= held + 2))
         .with_context(|| format!("descriptors are left open: {held}, then {:?}", descriptors()))?;
