@@ -3,7 +3,7 @@
 use std::thread::park_timeout;
 use std::time::Duration;
 
-use agent_api::problem::{Code, Impact};
+use agent_api::problem::{Code, Impact, Subject};
 use agent_api::problem_status::ProblemStatus;
 use agent_api::status::{GroupStatus, Status};
 use agent_api::words::Word::Known;
@@ -99,33 +99,40 @@ fn awaits_other_nodes(problem: &ProblemStatus, before: &Status, now: &Status) ->
 /// Returns whether `before` had what `problem` costs.
 fn was_intact(before: &Status, problem: &ProblemStatus, impact: Impact, new: &Settings) -> bool {
     let subject = &problem.subject;
-    let was_lost = before.problem_details.iter().any(|old| {
+    let group = before.groups.iter().find(|group| subject.group.as_ref() == Some(&group.name));
+    let settings = new.listed_groups().find(|(_, group)| subject.group.as_ref() == Some(&group.name));
+    let existed = match (impact, group.zip(settings)) {
+        (Impact::Membership, _) => subject.node.as_deref().is_some_and(|node| was_member(before, node, new)),
+        (Impact::Service | Impact::Standby, None) => false,
+        (Impact::Service, Some(_)) => true,
+        (Impact::Standby, Some((group, (_, settings)))) => {
+            settings.prefer.iter().any(|id| was_standby(group, new.node_name(*id), subject))
+        }
+    };
+    existed && !was_lost(before, subject, impact)
+}
+
+/// A node that has left the file is known for as long as it votes, and does not count.
+fn was_member(before: &Status, name: &str, new: &Settings) -> bool {
+    before.hears(name) && new.nodes.iter().any(|node| !node.joined && node.name == name)
+}
+
+/// Returns whether `node` provided the redundancy that a problem with this subject takes away.
+fn was_standby(group: &GroupStatus, node: &str, subject: &Subject) -> bool {
+    let was_ready = group.ready.iter().any(|ready| ready == node);
+    match &subject.node {
+        Some(named) => named == node && (was_ready || group.owner.as_deref() == Some(node)),
+        None => was_ready,
+    }
+}
+
+fn was_lost(before: &Status, subject: &Subject, impact: Impact) -> bool {
+    before.problem_details.iter().any(|old| {
         let is_same_node = impact == Impact::Service || old.subject.node == subject.node;
         old.entry().is_some_and(|entry| entry.impact == Some(impact))
             && old.subject.group == subject.group
             && is_same_node
-    });
-    let group = before.groups.iter().find(|group| subject.group.as_ref() == Some(&group.name));
-    let settings = new.listed_groups().find(|(_, group)| subject.group.as_ref() == Some(&group.name));
-    let existed = match (impact, group.zip(settings)) {
-        // A node that has left the file is known for as long as it votes.
-        (Impact::Membership, _) => {
-            let mut listed = new.nodes.iter().filter(|node| !node.joined);
-            listed.any(|node| subject.node.as_ref() == Some(&node.name) && before.hears(&node.name))
-        }
-        (Impact::Service | Impact::Standby, None) => false,
-        (Impact::Service, Some(_)) => true,
-        (Impact::Standby, Some((group, (_, settings)))) => {
-            settings.prefer.iter().map(|id| new.node_name(*id)).any(|node| {
-                let was_ready = group.ready.iter().any(|ready| ready == node);
-                match &subject.node {
-                    Some(named) => named == node && (was_ready || group.owner.as_deref() == Some(node)),
-                    None => was_ready,
-                }
-            })
-        }
-    };
-    existed && !was_lost
+    })
 }
 
 #[cfg(test)]
