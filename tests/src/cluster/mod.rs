@@ -31,6 +31,8 @@
 
 mod books;
 pub mod campaign;
+#[cfg(test)]
+mod carrier;
 mod clock;
 mod databases;
 #[cfg(test)]

@@ -39,6 +39,7 @@ impl Lease {
         let (group, cluster) = (context.group, context.cluster);
         self.count_votes(group, cluster);
         self.moves.connectivity.watch(context);
+        self.moves.carrier_loss.observe(context);
         self.prepare_to_end(context);
         if let Some(reason) = self.must_end(context) {
             self.moves.begin_departure(reason, context);
@@ -139,6 +140,7 @@ impl Lease {
         self.wake_by(until);
         self.wake_by(self.candidacy.raises_epoch_at(self.highest_epoch, cluster));
         self.wake_by(self.moves.failback_pause.ends_at(cluster.now));
+        self.wake_by(self.moves.carrier_loss.wake);
         self.wake_by(resets_end_at);
         self.write_gate(GateBy::Agent, group.id, cluster.now, out);
     }

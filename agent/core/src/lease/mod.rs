@@ -36,7 +36,7 @@
 //! | Idle: for whom does this node vote, and what keeps it from asking? | `idle`, `ballot`; `may_ask`, `ask` |
 //! | Asking, Holding, Lost: who votes for this node, and until when? | `holding`, `candidacy` |
 //! | Releasing: may this node take its vote back? | `releasing` |
-//! | must this node release the group? | `end`; for planned moves `moves`, with `connectivity` and `failback` |
+//! | must this node release the group? | `end`; for planned moves `moves`, with `carrier_loss`, `connectivity` and `failback` |
 //! | does the lease outlast the agents, or maintenance? | `reserve` |
 //! | may exclusive services start here? When is a silent node certainly off? When must they have stopped here? | `exclusive`, `writers`; `fencing`; `stopping` |
 //! | which nodes are in sync, if each has data of its own? | `in_sync` |
@@ -47,6 +47,7 @@ mod apart;
 mod ask;
 mod ballot;
 mod candidacy;
+mod carrier_loss;
 mod connectivity;
 mod end;
 mod exclusive;

@@ -15,6 +15,7 @@ use crate::base::{
 
 use super::GroupContext;
 use super::ask::Priority;
+use super::carrier_loss::CarrierLoss;
 use super::connectivity::Connectivity;
 use super::facts::Holder;
 use super::failback::FailbackPause;
@@ -55,6 +56,7 @@ pub(crate) struct Moves {
     /// How many ping groups this node reached when the group came here.
     reached: u8,
     pub(super) connectivity: Connectivity,
+    pub(super) carrier_loss: CarrierLoss,
     /// Until when the group stays here, although a preferred node wants it back.
     pub(super) failback_pause: FailbackPause,
     probation: Probation,
@@ -75,6 +77,7 @@ impl Moves {
             tried_at: None,
             reached: 0,
             connectivity: Connectivity::new(),
+            carrier_loss: CarrierLoss::NONE,
             failback_pause: FailbackPause::default(),
             probation: Probation::default(),
             is_on_probation: false,
@@ -134,6 +137,9 @@ impl Moves {
     pub(super) fn begin_departure(&mut self, reason: LeaseReason, context: &GroupContext<'_>) {
         let here = context.here;
         self.prepares_since = None;
+        if reason == LeaseReason::NoCarrier {
+            self.carrier_loss.handed_over(context.cluster.now);
+        }
         // Services are looked at where they run. Checks of groups without services pass on other nodes, too.
         let is_only_checked =
             context.group.services == ServicesKind::None && here.passes_until == Instant::NEVER;
@@ -265,6 +271,7 @@ impl Moves {
             self.failback_pause
                 .begin(context.cluster.rules.reachtime, context.cluster.now);
             self.reached = context.cluster.score;
+            self.carrier_loss.won(context);
         }
     }
 
@@ -285,7 +292,7 @@ impl Moves {
         let here = context.here;
         if context.facts.ready().is_empty() {
             None
-        } else if here.carrier == Carrier::Lost {
+        } else if self.carrier_loss.is_due {
             Some(LeaseReason::NoCarrier)
         } else if here.is_unhealthy {
             Some(LeaseReason::Unhealthy)

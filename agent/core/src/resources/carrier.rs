@@ -1,5 +1,6 @@
 //! The carrier of the interfaces that have one group's addresses. A holder without a carrier lets another owner with one take the
 //! group, as if the holder had died. If no owner has a carrier, as behind a switch that restarts, the group stays where it is.
+//! `lease/carrier_loss.rs` decides when.
 //!
 //! ```text
 //!      lost             a deadtime later
@@ -29,7 +30,7 @@ impl Carrier {
 
     /// The group leaves this node. If nobody takes it, it comes back and stays until `until`.
     pub(super) fn give_way(&mut self, until: Instant) {
-        if *self == Self::Lost {
+        if *self != Self::Up {
             *self = Self::Missing { until };
         }
     }

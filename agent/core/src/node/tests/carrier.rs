@@ -19,18 +19,18 @@ fn cut_off(with: &[u8]) -> Lab {
 }
 
 #[test]
-fn a_group_moves_a_deadtime_after_its_holder_lost_the_carrier() {
+fn a_group_moves_two_keepalives_after_its_holder_lost_the_carrier() {
     let mut lab = cut_off(&[1, 2]);
-    lab.run(145, &[1, 2]);
+    lab.run(115, &[1, 2]);
     assert_eq!((lab.lost(), lab.row().flags), (vec![], HELD));
-    lab.run(155, &[1, 2]);
+    lab.run(135, &[1, 2]);
     assert_eq!(
         (lab.lost(), lab.row().flags),
         (vec![LeaseReason::NoCarrier], LAST)
     );
 
     let mut lab = cut_off(&[1, 2]);
-    lab.run(145, &[1, 2]);
+    lab.run(115, &[1, 2]);
     lab.feed(Event::NoCarrier {
         groups: GroupSet::EMPTY,
     });
@@ -54,7 +54,9 @@ fn a_group_stays_while_nobody_has_a_carrier() {
     );
     let epoch = lab.row().epoch;
     lab.claim(2, epoch, 0, 0);
-    lab.run(1_010, &[1, 2]);
+    lab.run(5_900, &[1, 2]);
+    assert_eq!(lab.lost(), [], "the holder's port may be the next to come up");
+    lab.run(6_100, &[1, 2]);
     assert_eq!(
         lab.lost(),
         [LeaseReason::NoCarrier],
@@ -65,15 +67,15 @@ fn a_group_stays_while_nobody_has_a_carrier() {
 #[test]
 fn a_group_that_nobody_takes_comes_back_and_stays_for_a_while() {
     let mut lab = cut_off(&[1]);
-    lab.run(155, &[1, 2]);
+    lab.run(125, &[1, 2]);
     assert_eq!(lab.lost(), [LeaseReason::NoCarrier]);
     lab.answer();
-    lab.run(230, &[1, 2]);
+    lab.run(200, &[1, 2]);
     let ask = lab.row();
     assert!(ask.epoch != 0 && ask.candidate == 0, "{ask:?}");
     lab.claim(1, ask.epoch, 0, 0);
     lab.claim(2, ask.epoch, 0, LAST);
-    lab.run(235, &[1, 2]);
+    lab.run(205, &[1, 2]);
     lab.answer();
     lab.run(9_000, &[1, 2]);
     assert_eq!((lab.lost(), lab.row().flags), (vec![], HELD));
