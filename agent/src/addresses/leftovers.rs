@@ -57,8 +57,8 @@ fn remove_one(
         return;
     }
     source::free_routes(std::iter::once(address), netlink);
-    match netlink.ask(address::delete(address, prefix, index)) {
-        Ok(_) => info!("removed {address}/{prefix} from {name}: an earlier agent left it there"),
+    match address::delete_all(&[found], netlink).into_iter().collect::<Result<(), _>>() {
+        Ok(()) => info!("removed {address}/{prefix} from {name}: an earlier agent left it there"),
         Err(error) => {
             warn!("service address {address}/{prefix} was left on {name} and could not be removed: {error}")
         }

@@ -130,6 +130,7 @@ impl Takeover {
 
     /// Works until `rt` has ended.
     pub fn run(mut self) {
+        self.survey();
         loop {
             let ended = self.queues.jobs.is_abandoned();
             loop {
@@ -149,7 +150,9 @@ impl Takeover {
             let now = clock::now();
             let addresses = &self.addresses;
             let ours = |change: Change<'_>| match change {
-                Change::Address { address, .. } => is_ours(addresses, address),
+                Change::Address { address, index } => {
+                    is_ours(addresses, address) || addresses.iter().any(|ours| ours.index() == Some(index))
+                }
                 Change::DefaultRoute => true,
                 Change::Interface { .. } => false,
             };
@@ -223,7 +226,9 @@ impl Takeover {
                 }
             }
         }
-        let results = self.put(&ready.iter().map(|((place, ..), _)| *place).collect::<Vec<_>>());
+        let places: Vec<usize> = ready.iter().map(|((place, ..), _)| *place).collect();
+        self.request(&places, ServiceAddress::protect_others);
+        let results = self.put(&places);
         let added = clock::now();
         for (((place, attempt, decided), at), result) in ready.into_iter().zip(results) {
             if result.is_ok() {
@@ -299,13 +304,13 @@ impl Takeover {
             let is_it = |place: &usize| self.addresses.get(*place).is_some_and(|address| address.is(found));
             if let Some(job) = places.iter().position(is_it) {
                 of.push(job);
-                deletions.push(address::delete(found.address, found.prefix, found.index));
+                deletions.push(*found);
             }
         }
         let mut results = vec![Ok(()); places.len()];
-        for (job, answer) in of.into_iter().zip(self.netlink.ask_all(deletions)) {
+        for (job, answer) in of.into_iter().zip(address::delete_all(&deletions, &mut self.netlink)) {
             if let Some(result) = results.get_mut(job) {
-                *result = result.and(service_address::deleted(answer.map(drop)));
+                *result = result.and(service_address::deleted(answer));
             }
         }
         results
@@ -398,20 +403,41 @@ impl Takeover {
         let elsewhere = self.addresses.iter().enumerate().filter(is_elsewhere).map(|(place, _)| place);
         // An address that cannot be removed is behind the gate, which stays where it is, and is reported below.
         self.remove(&elsewhere.collect::<Vec<_>>());
-        let Ok(present) = address::list(&mut self.netlink) else {
+        let Some(ours) = self.survey() else {
             // Nobody tells of the change again.
             self.look_at = clock::now().after(LOOK_AGAIN);
             return;
         };
-        let (ours, others): (Vec<Present>, Vec<Present>) =
-            present.into_iter().partition(|present| is_ours(&self.addresses, present.address));
+        self.correct_prefixes(&ours);
         let ours: BTreeSet<_> = ours.iter().map(|present| (present.address, Some(present.index))).collect();
         let compare = |address: &mut ServiceAddress| {
             let is_present = ours.contains(&(address.settings.address, address.index()));
-            Some((address.at, address.compare(is_present, &others)?))
+            Some((address.at, address.compare(is_present)?))
         };
         let news: Vec<_> = self.addresses.iter_mut().filter_map(compare).collect();
         news.into_iter().for_each(|(at, what)| self.tell(at, what));
+    }
+
+    /// Tells each address which others the node has. Returns the service addresses that are there.
+    fn survey(&mut self) -> Option<Vec<Present>> {
+        let present = address::list(&mut self.netlink).ok()?;
+        let (ours, others): (Vec<Present>, Vec<Present>) =
+            present.into_iter().partition(|present| is_ours(&self.addresses, present.address));
+        self.addresses.iter_mut().for_each(|address| address.survey(&others));
+        Some(ours)
+    }
+
+    /// Gives held addresses their new prefix length, after the node's own address has come or gone. They are never absent meanwhile.
+    fn correct_prefixes(&mut self, present: &[Present]) {
+        for found in present {
+            let Some(place) = self.addresses.iter().position(|address| address.is_misplaced(found)) else {
+                continue;
+            };
+            self.request(&[place], ServiceAddress::protect_others);
+            if self.put(&[place]).iter().all(Result::is_ok) {
+                address::delete_all(&[*found], &mut self.netlink);
+            }
+        }
     }
 
     /// `rt` is gone: no address may be served any longer. Nobody is left to be told of a failure; the next start finds what is

@@ -5,9 +5,10 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use agent_common::GroupId;
+use agent_config::machine::is_near;
 use agent_config::settings::{AddressSettings, Settings};
 use agent_core::{AddressRef, Failure, Instant};
-use agent_kernel::net::address::{self, LOOPBACK, Present, network};
+use agent_kernel::net::address::{self, LOOPBACK, Placement, Present, network};
 use agent_kernel::net::interface;
 use agent_kernel::net::packet::PacketSocket;
 use agent_kernel::net::source::SourceRoute;
@@ -62,6 +63,7 @@ pub struct ServiceAddress {
     /// The interface has another address in a larger network around this one. A route of ours would come before the one to that
     /// network, and the node's own connections would use the service address.
     is_covered: bool,
+    placement: Placement,
     pub(super) lifetime: Duration,
     prepared: Option<Prepared>,
     possession: Possession,
@@ -100,6 +102,7 @@ impl ServiceAddress {
             settings: settings.clone(),
             has_route,
             is_covered: false,
+            placement: Placement::Beside,
             lifetime,
             prepared: None,
             possession: Possession::Absent,
@@ -167,7 +170,19 @@ impl ServiceAddress {
     /// The request that adds the address, or renews it.
     pub fn put(&self) -> Option<Request> {
         let AddressSettings { address, prefix, .. } = self.settings;
-        Some(address::put(address, prefix, self.index()?, self.lifetime))
+        Some(address::put(address, prefix, self.placement, self.index()?, self.lifetime))
+    }
+
+    /// The request that must precede [`Self::put`] if another address could become this one's secondary.
+    pub fn protect_others(&self) -> Option<Request> {
+        let may_be_primary = self.placement == Placement::Alone && self.settings.address.is_ipv4();
+        Some(address::promote_secondaries(self.index()?)).filter(|_| may_be_primary)
+    }
+
+    /// Whether this is the held address with a prefix length that it should not have any more.
+    pub fn is_misplaced(&self, present: &Present) -> bool {
+        let AddressSettings { address, prefix, .. } = self.settings;
+        self.held() && self.is(present) && present.prefix != self.placement.prefix(address, prefix)
     }
 
     /// The request for the route to its network, if the address brings one.
@@ -175,7 +190,8 @@ impl ServiceAddress {
         let AddressSettings { address, prefix, .. } = self.settings;
         let index = self.index()?;
         let is_network = prefix < if address.is_ipv4() { 32 } else { 128 };
-        let is_routed = self.has_route && !self.is_covered && is_network && index != LOOPBACK;
+        let lacks_route = self.placement == Placement::Beside && !self.is_covered;
+        let is_routed = self.has_route && lacks_route && is_network && index != LOOPBACK;
         is_routed.then(|| address::route(address, prefix, index, self.lifetime))
     }
 
@@ -288,10 +304,21 @@ impl ServiceAddress {
         self.schedule.as_mut().is_some_and(|schedule| schedule.take_due(now, refresh))
     }
 
-    /// Compares with what is there: whether the address `is_present` where it belongs, and which `others` are there that are no
-    /// service addresses. Returns what `rt` must know, once.
-    pub fn compare(&mut self, is_present: bool, others: &[Present]) -> Option<AddressResult> {
+    /// Adapts to the `others` of this node: its addresses that are no service addresses.
+    pub fn survey(&mut self, others: &[Present]) {
         self.is_covered = others.iter().any(|other| self.is_around(other));
+        let AddressSettings { address, prefix, .. } = self.settings;
+        let is_network = prefix < if address.is_ipv4() { 32 } else { 128 };
+        let has_own = others
+            .iter()
+            .any(|other| self.index() == Some(other.index) && is_near(other.address, other.prefix, address));
+        // A network on the loopback interface would make all its addresses local.
+        let is_alone = is_network && !has_own && self.index().is_some_and(|index| index != LOOPBACK);
+        self.placement = if is_alone { Placement::Alone } else { Placement::Beside };
+    }
+
+    /// Compares with whether the address `is_present` where it belongs. Returns what `rt` must know, once.
+    pub fn compare(&mut self, is_present: bool) -> Option<AddressResult> {
         match (self.possession, is_present) {
             (Possession::Held | Possession::Foreign, true) | (Possession::Absent, false) => None,
             (Possession::Held, false) => {
@@ -367,13 +394,13 @@ mod tests {
     #[test]
     fn what_others_do_is_told_once() {
         let mut address = on_lo();
-        assert_eq!(address.compare(true, &[]), Some(AddressResult::Found));
-        assert_eq!(address.compare(true, &[]), None);
-        assert_eq!(address.compare(false, &[]), None, "it was never ours");
+        assert_eq!(address.compare(true), Some(AddressResult::Found));
+        assert_eq!(address.compare(true), None);
+        assert_eq!(address.compare(false), None, "it was never ours");
         address.possession = Possession::Held;
-        assert_eq!(address.compare(true, &[]), None);
-        assert_eq!(address.compare(false, &[]), Some(AddressResult::Vanished));
-        assert_eq!(address.compare(false, &[]), None);
+        assert_eq!(address.compare(true), None);
+        assert_eq!(address.compare(false), Some(AddressResult::Vanished));
+        assert_eq!(address.compare(false), None);
     }
 
     #[test]

@@ -123,6 +123,7 @@ fn clients_are_reached_with_and_without_an_address_of_the_node_in_their_network(
     // The node's own address comes, is flushed with all others, and comes again.
     for _ in 0..2 {
         ip("addr add 10.9.0.1/24 dev svc0").expect("its own address");
+        bed.takeover.compare();
         assert!(ip("route get 10.9.0.7").is_some_and(|route| route.contains("src 10.9.0.1 ")));
         ip("addr flush dev svc0").expect("a flush");
         bed.takeover.compare();

@@ -1,5 +1,6 @@
 //! Service addresses in the kernel: the requests that add, renew and delete them, and the addresses that are there.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -7,6 +8,7 @@ use netlink_packet_core::{NLM_F_ACK, NLM_F_APPEND, NLM_F_CREATE, NLM_F_DUMP, NLM
 use netlink_packet_route::address::{
     AddressAttribute, AddressFlags, AddressHeaderFlags, AddressMessage, CacheInfo,
 };
+use netlink_packet_route::link::{AfSpecInet, AfSpecUnspec, InetDevConf, LinkAttribute, LinkMessage};
 use netlink_packet_route::route::{RouteAttribute, RouteProtocol, RouteScope};
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 use rtnetlink::RouteMessageBuilder;
@@ -18,13 +20,32 @@ pub const LOOPBACK: u32 = 1;
 /// The kernel's own route to a network, and any other, comes before ours.
 pub(crate) const ROUTE_METRIC: u32 = u32::MAX;
 
+/// How an address relates to the other addresses of its interface.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Placement {
+    /// The interface has no other address in its network. So it gets its real prefix and the kernel's route, which `arp_ignore = 2`,
+    /// VRFs and DHCP servers depend on. Send [`promote_secondaries`] first.
+    Alone,
+    /// An IPv4 address becomes a host address, so that it is never the primary of the node's own.
+    Beside,
+}
+
+impl Placement {
+    /// Returns the prefix length that the kernel gets.
+    pub const fn prefix(self, address: IpAddr, configured: u8) -> u8 {
+        if matches!(self, Self::Beside) && address.is_ipv4() { 32 } else { configured }
+    }
+}
+
 /// Puts `address` on the interface with `index`, or renews it there: the kernel removes it after `lifetime`. Without duplicate
 /// address detection, which would keep an IPv6 address silent for a second.
-pub fn put(address: IpAddr, prefix: u8, index: u32, lifetime: Duration) -> Request {
-    // An IPv4 address is put as a host address: with the prefix of its network, the node's own address would become secondary
-    // when it is added later, and go when the service address does.
-    let mut message = message(address, if address.is_ipv4() { 32 } else { prefix }, index);
-    let mut flags = AddressFlags::Noprefixroute;
+pub fn put(address: IpAddr, prefix: u8, placement: Placement, index: u32, lifetime: Duration) -> Request {
+    let mut message = message(address, placement.prefix(address, prefix), index);
+    let mut flags = AddressFlags::empty();
+    match placement {
+        Placement::Alone => message.attributes.push(AddressAttribute::RoutePriority(ROUTE_METRIC)),
+        Placement::Beside => flags |= AddressFlags::Noprefixroute,
+    }
     if address.is_ipv6() {
         flags |= AddressFlags::Nodad;
         message.header.flags = AddressHeaderFlags::Nodad;
@@ -37,8 +58,29 @@ pub fn put(address: IpAddr, prefix: u8, index: u32, lifetime: Duration) -> Reque
     request(RouteNetlinkMessage::NewAddress(message), NLM_F_ACK | NLM_F_CREATE | NLM_F_REPLACE)
 }
 
+/// Sets `promote_secondaries` on an interface. Without it, the kernel deletes all IPv4 addresses of a network with the first of them.
+pub fn promote_secondaries(index: u32) -> Request {
+    let mut conf = InetDevConf::default();
+    conf.promote_secondaries = 1;
+    let mut message = LinkMessage::default();
+    message.header.index = index;
+    let inet = AfSpecUnspec::Inet(vec![AfSpecInet::DevConfRequest(conf)]);
+    message.attributes.push(LinkAttribute::AfSpecUnspec(vec![inet]));
+    request(RouteNetlinkMessage::SetLink(message), NLM_F_ACK)
+}
+
+/// Deletes these addresses and no others. Returns the result for each.
+pub fn delete_all(found: &[Present], netlink: &mut Netlink) -> Vec<Result<(), RequestError>> {
+    let primaries = found.iter().filter(|found| found.address.is_ipv4() && found.prefix < 32);
+    let indexes: BTreeSet<u32> = primaries.map(|found| found.index).collect();
+    // Whatever refuses this refuses the deletion, too.
+    netlink.ask_all(indexes.into_iter().map(promote_secondaries).collect());
+    let deletions = found.iter().map(|found| delete(found.address, found.prefix, found.index));
+    netlink.ask_all(deletions.collect()).into_iter().map(|answer| answer.map(drop)).collect()
+}
+
 /// Deletes an address as it was found: the kernel knows it by its prefix length, too.
-pub fn delete(address: IpAddr, prefix: u8, index: u32) -> Request {
+fn delete(address: IpAddr, prefix: u8, index: u32) -> Request {
     request(RouteNetlinkMessage::DelAddress(message(address, prefix, index)), NLM_F_ACK)
 }
 
