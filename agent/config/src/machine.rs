@@ -111,7 +111,7 @@ pub fn is_set_down(name: &str) -> bool {
 pub fn interfaces() -> io::Result<Vec<Interface>> {
     let mut interfaces: BTreeMap<String, Vec<(IpAddr, u8)>> = BTreeMap::new();
     for entry in getifaddrs()? {
-        let addresses = interfaces.entry(entry.interface_name).or_default();
+        let addresses = interfaces.entry(without_label(&entry.interface_name).to_owned()).or_default();
         let (Some(address), Some(mask)) = (entry.address, entry.netmask) else { continue };
         if let (Some(address), Some(mask)) = (address.as_sockaddr_in(), mask.as_sockaddr_in()) {
             addresses.push((address.ip().into(), mask.ip().to_bits().count_ones() as u8));
@@ -120,6 +120,11 @@ pub fn interfaces() -> io::Result<Vec<Interface>> {
         }
     }
     Ok(interfaces.into_iter().map(|(name, addresses)| Interface { name, addresses }).collect())
+}
+
+/// Returns the interface of an address label such as `eth0:1`, which `getifaddrs` lists as if it were one.
+pub fn without_label(label: &str) -> &str {
+    label.split_once(':').map_or(label, |(interface, _)| interface)
 }
 
 /// The first interface with the smallest network that an address belongs to. Addresses in `ignored` do not count.

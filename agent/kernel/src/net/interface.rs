@@ -3,6 +3,7 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
+use agent_config::machine::without_label;
 use nix::ifaddrs::getifaddrs;
 use nix::net::if_::InterfaceFlags;
 use nix::sys::socket::SockaddrStorage;
@@ -33,7 +34,7 @@ pub fn own_addresses() -> Vec<IpAddr> {
     addresses.filter_map(ip).collect()
 }
 
-/// An IPv4 network with other hosts. The address of a service has none: its prefix is /32.
+/// An IPv4 network with other hosts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Network {
     pub own: Ipv4Addr,
@@ -61,8 +62,15 @@ impl Network {
 
 /// Looks an interface up by name; `None` when there is none.
 pub fn look_up(name: &str) -> std::io::Result<Option<Interface>> {
+    look_up_ignoring(name, &[])
+}
+
+/// Like [`look_up`], but the `virtual_ips` give the interface no [`Network`].
+pub fn look_up_ignoring(name: &str, virtual_ips: &[IpAddr]) -> std::io::Result<Option<Interface>> {
     let mut found: Option<Interface> = None;
-    for entry in getifaddrs()?.filter(|entry| entry.interface_name == name) {
+    for entry in getifaddrs()?
+        .filter(|entry| entry.interface_name == name || without_label(&entry.interface_name) == name)
+    {
         let interface = match &mut found {
             Some(interface) => interface,
             None => {
@@ -81,13 +89,15 @@ pub fn look_up(name: &str) -> std::io::Result<Option<Interface>> {
         };
         let Some(address) = &entry.address else { continue };
         if let Some(link) = address.as_link_addr() {
-            interface.mac = link.addr().filter(|mac| *mac != [0; 6]);
             interface.has_ethernet = matches!(link.hatype(), libc::ARPHRD_ETHER | libc::ARPHRD_LOOPBACK);
+            // Of a longer address, such as InfiniBand's, this would be only the first six bytes.
+            interface.mac = link.addr().filter(|mac| interface.has_ethernet && *mac != [0; 6]);
         } else if let Some(v4) = address.as_sockaddr_in() {
             interface.addresses.push(v4.ip().into());
             let mask = entry.netmask.as_ref().and_then(|mask| mask.as_sockaddr_in());
             if let Some(mask) = mask
                 && entry.flags.contains(InterfaceFlags::IFF_BROADCAST)
+                && !virtual_ips.contains(&v4.ip().into())
             {
                 interface.add_network(Network::of(v4.ip(), mask.ip()));
             }

@@ -2,12 +2,13 @@
 //! was mounted in, which need not be this one.
 
 use std::os::fd::{AsRawFd, OwnedFd};
+use std::time::Duration;
 
 use agent_config::settings::ReceiveMode;
 use netlink_packet_core::NLM_F_DUMP;
 use netlink_packet_route::RouteNetlinkMessage;
 use netlink_packet_route::link::{
-    InfoPortKind, LinkAttribute, LinkFlags, LinkInfo, LinkLayerType, LinkMessage, LinkXdp,
+    InfoBond, InfoData, InfoPortKind, LinkAttribute, LinkFlags, LinkInfo, LinkLayerType, LinkMessage, LinkXdp,
 };
 use nix::errno::Errno;
 use nix::sys::socket::{AddressFamily, SockFlag, SockType, socket};
@@ -29,6 +30,10 @@ pub struct Link {
     pub kind: Option<String>,
     /// The index of the bridge, the bond or the like of which it is a port.
     pub master: Option<u32>,
+    /// The index of the interface below a VLAN or the like.
+    pub parent: Option<u32>,
+    /// For a bond, the interval at which it polls its ports.
+    pub miimon: Option<Duration>,
     pub is_in_vrf: bool,
     /// The id of the XDP program on it.
     pub xdp_program: Option<u32>,
@@ -59,7 +64,12 @@ impl Link {
                 link.mtu = *mtu;
             } else if let LinkAttribute::Controller(index) = attribute {
                 link.master = Some(*index);
+            } else if let LinkAttribute::Link(index) = attribute {
+                let is_elsewhere =
+                    found.attributes.iter().any(|other| matches!(other, LinkAttribute::LinkNetNsId(_)));
+                link.parent = Some(*index).filter(|_| !is_elsewhere);
             } else if let LinkAttribute::LinkInfo(details) = attribute {
+                link.miimon = details.iter().find_map(miimon);
                 link.is_in_vrf = details.contains(&LinkInfo::PortKind(InfoPortKind::Vrf));
                 link.kind = details.iter().find_map(|detail| {
                     if let LinkInfo::Kind(kind) = detail { Some(kind.to_string()) } else { None }
@@ -79,6 +89,27 @@ impl Link {
         } else if let LinkXdp::ProgId(id) = detail {
             self.xdp_program = self.xdp_program.or(Some(*id));
         }
+    }
+}
+
+fn miimon(info: &LinkInfo) -> Option<Duration> {
+    let LinkInfo::Data(InfoData::Bond(options)) = info else { return None };
+    options.iter().find_map(|option| {
+        if let InfoBond::MiiMon(ms) = option { Some(Duration::from_millis((*ms).into())) } else { None }
+    })
+}
+
+/// Returns the bond that is the interface with `index`, or lies below it by way of VLANs and bridges.
+pub fn bond_below(index: u32, links: &[Link]) -> Option<&Link> {
+    let link = links.iter().find(|link| link.index == index)?;
+    match link.kind.as_deref()? {
+        "bond" => Some(link),
+        "vlan" | "macvlan" => bond_below(link.parent.filter(|parent| *parent != index)?, links),
+        "bridge" => links
+            .iter()
+            .filter(|port| port.master == Some(index))
+            .find_map(|port| bond_below(port.index, links)),
+        _ => None,
     }
 }
 

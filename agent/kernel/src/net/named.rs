@@ -1,6 +1,7 @@
 //! Which interface the configuration means now. That may have changed since the file was read.
 
 use std::io;
+use std::net::IpAddr;
 
 use agent_config::machine::{self, ThisMachine};
 use agent_config::settings::Settings;
@@ -14,22 +15,27 @@ const MASTERS: [&str; 3] = ["bridge", "bond", "team"];
 /// The interface that is meant by `name`; `None` when there is none.
 ///
 /// - An interface that the file does not name is where the machine has the address that led to it.
-/// - Where it has become a port of a bridge or a bond, that is meant.
+/// - Where it has become a port of a bridge or a bond, that is meant. A bridge has a carrier only while this port has one.
 pub fn look_up(name: &str, settings: &Settings) -> io::Result<Option<Interface>> {
+    let addresses = settings.groups.iter().flat_map(|group| &group.addresses);
+    let virtual_ips: Vec<IpAddr> = addresses.map(|served| served.address).collect();
     let found = match settings.found_interfaces.get(name) {
         Some(address) => {
             let machine = ThisMachine { interfaces: machine::interfaces()?, ..ThisMachine::default() };
             let near = || machine.interface_near(*address).map(|(name, _)| name);
             let present = machine.interface_of(*address).or_else(near);
-            interface::look_up(present.unwrap_or(name))?
+            interface::look_up_ignoring(present.unwrap_or(name), &virtual_ips)?
         }
-        None => interface::look_up(name)?,
+        None => interface::look_up_ignoring(name, &virtual_ips)?,
     };
-    let Some(found) = found else { return Ok(None) };
-    match master(&found) {
-        Some(master) => Ok(interface::look_up(&master.name)?.or(Some(found))),
-        None => Ok(Some(found)),
+    let Some(mut found) = found else { return Ok(None) };
+    while let Some(master) = master(&found) {
+        let Some(mut upper) = interface::look_up_ignoring(&master.name, &virtual_ips)? else { break };
+        // A guest keeps a bridge's carrier up. A bond has a carrier only while one of its ports does.
+        upper.carries &= found.carries || master.kind.as_deref() != Some("bridge");
+        found = upper;
     }
+    Ok(Some(found))
 }
 
 /// An interface that cannot be described has none.
