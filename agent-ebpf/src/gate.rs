@@ -17,7 +17,12 @@ use aya_ebpf::{
     programs::TcContext,
 };
 
-use crate::{gate_maps, skb, time::now_ns};
+use crate::{
+    gate_maps,
+    parse::{ETHERNET_LEN, IPV4_LEN, Packet},
+    skb,
+    time::now_ns,
+};
 
 const ETHERTYPE_IPV4: u16 = 0x0800;
 const ETHERTYPE_ARP: u16 = 0x0806;
@@ -35,6 +40,9 @@ const AF_INET6: u8 = 10;
 /// Whether an arriving packet is for an address behind a shut gate, or a leaving one comes from there. Counts it then.
 #[inline(always)]
 pub(crate) fn drops(ctx: &TcContext, direction: Direction) -> bool {
+    if is_plainly_foreign(ctx, direction).unwrap_or(false) {
+        return false;
+    }
     // A VLAN is an interface of its own, with its own gate.
     if skb::vlan(ctx) & VLAN_ID != 0 {
         return false;
@@ -50,6 +58,41 @@ pub(crate) fn drops(ctx: &TcContext, direction: Direction) -> bool {
     }
     gate_maps::count(place, direction);
     true
+}
+
+/// The fast path, for IP packets whose header is in the linear data. A program cannot tell whether its device has Ethernet headers, so
+/// the address must be foreign both behind such a header and without one.
+#[inline(always)]
+fn is_plainly_foreign(ctx: &TcContext, direction: Direction) -> Option<bool> {
+    let filter = gate_maps::filter()?;
+    let packet = Packet::of(ctx);
+    let protocol = skb::protocol(ctx);
+    if protocol == ETHERTYPE_IPV4 {
+        let header = packet.place(0, ETHERNET_LEN + IPV4_LEN)?;
+        let address = match direction {
+            Direction::Ingress => 16,
+            Direction::Egress => 12,
+        };
+        let may_be_bare = header.read::<u8>(0) >> 4 == 4;
+        let is_foreign_bare = !may_be_bare || filter.is_foreign(header.read(address));
+        return Some(
+            header.be16(12) == protocol
+                && is_foreign_bare
+                && filter.is_foreign(header.read(ETHERNET_LEN + address)),
+        );
+    }
+    let header = packet.place(0, ETHERNET_LEN + IPV6_LEN as usize)?;
+    let last_word = match direction {
+        Direction::Ingress => 36,
+        Direction::Egress => 20,
+    };
+    // Neighbour discovery names its address in the payload.
+    let is_foreign = |start: usize| {
+        header.read::<u8>(start + 6) != PROTOCOL_ICMPV6 && filter.is_foreign(header.read(start + last_word))
+    };
+    let may_be_bare = header.read::<u8>(0) >> 4 == 6;
+    let is_ipv6 = protocol == ETHERTYPE_IPV6 && header.be16(12) == protocol;
+    Some(is_ipv6 && is_foreign(ETHERNET_LEN) && (!may_be_bare || is_foreign(0)))
 }
 
 #[inline(always)]

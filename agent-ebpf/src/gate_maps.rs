@@ -3,8 +3,8 @@
 use agent_common::{
     ids::MAX_GROUPS,
     maps::{
-        Address, Direction, GATE_ADDRESSES_MAX, GATE_DROPS as DROPS_COUNT, Gate, GateAddress, gate_drops,
-        volatile::get,
+        Address, Direction, GATE_ADDRESSES_MAX, GATE_DROPS as DROPS_COUNT, Gate, GateAddress, GateFilter,
+        gate_drops, volatile::get,
     },
 };
 use aya_ebpf::{
@@ -18,9 +18,16 @@ use crate::{maps::MMAPABLE, min_epoch::MIN_EPOCHS};
 static GATE_ADDRESSES: HashMap<Address, GateAddress> =
     HashMap::with_max_entries(GATE_ADDRESSES_MAX as u32, 0);
 #[map]
+static GATE_FILTER: Array<GateFilter> = Array::with_max_entries(1, 0);
+#[map]
 static GATES: Array<Gate> = Array::with_max_entries(MAX_GROUPS as u32, MMAPABLE);
 #[map]
 static GATE_DROPS: PerCpuArray<u64> = PerCpuArray::with_max_entries(DROPS_COUNT as u32, 0);
+
+#[inline(always)]
+pub(crate) fn filter() -> Option<&'static GateFilter> {
+    GATE_FILTER.get(0)
+}
 
 /// The gate of an address, if it has one.
 #[inline(always)]

@@ -32,8 +32,8 @@ const SHOT: i32 = 2;
 /// Of a program for sockets: it objects to nothing.
 const GO_ON: u32 = 1;
 
-/// Receives heartbeats on an interface that carries links of the cluster.
-#[xdp]
+/// Receives heartbeats on an interface that carries links of the cluster. A heartbeat beyond a frame's first buffer passes to the socket.
+#[xdp(frags)]
 fn xbeat(ctx: XdpContext) -> u32 {
     let verdict = heartbeat::handle(&ctx);
     match verdict {
@@ -48,6 +48,10 @@ fn xbeat(ctx: XdpContext) -> u32 {
 /// Does the same where an interface takes no XDP program: one step later, at TCX or clsact ingress.
 #[classifier]
 fn xbeat_ingress(ctx: TcContext) -> i32 {
+    // Pulling headers would copy the payload of a TCP segment, whose linear data end with its header.
+    if parse::is_plainly_not_udp(parse::Packet::of(&ctx)) {
+        return NEXT;
+    }
     skb::bring_arriving(&ctx);
     match heartbeat::handle(&ctx) {
         Verdict::Foreign => NEXT,

@@ -4,9 +4,9 @@
 use agent_common::maps::Address;
 use aya_ebpf::programs::{TcContext, XdpContext};
 
-const ETHERNET_LEN: usize = 14;
+pub(crate) const ETHERNET_LEN: usize = 14;
 const VLAN_LEN: usize = 4;
-const IPV4_LEN: usize = 20;
+pub(crate) const IPV4_LEN: usize = 20;
 const IPV6_LEN: usize = 40;
 const UDP_LEN: usize = 8;
 
@@ -159,6 +159,16 @@ impl Place {
     pub(crate) fn be16(self, offset: usize) -> u16 {
         u16::from_be(self.read(offset))
     }
+}
+
+/// Returns whether the linear data show an untagged IP packet that is not UDP.
+#[inline(always)]
+pub(crate) fn is_plainly_not_udp(packet: Packet) -> bool {
+    packet.place(0, ETHERNET_LEN + IPV4_LEN).is_some_and(|header| match header.be16(12) {
+        ETHERTYPE_IPV4 => header.read::<u8>(ETHERNET_LEN + 9) != PROTOCOL_UDP,
+        ETHERTYPE_IPV6 => header.read::<u8>(ETHERNET_LEN + 6) != PROTOCOL_UDP,
+        _ => false,
+    })
 }
 
 /// The datagram of a packet, if all of it is there.

@@ -3,7 +3,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use agent_common::maps::{Address, Direction, Gate, GateAddress, MinEpoch, gate_drops, name};
+use agent_common::maps::{Address, Direction, Gate, GateAddress, GateFilter, MinEpoch, gate_drops, name};
 use anyhow::{Context as _, Result};
 use aya::{
     TestRun as _,
@@ -36,6 +36,7 @@ const fn program(direction: Direction) -> &'static str {
 pub struct GateKernel {
     /// The product, with the tests' cluster in its maps.
     pub kernel: Kernel,
+    guarded: Vec<Address>,
 }
 
 impl GateKernel {
@@ -52,7 +53,7 @@ impl GateKernel {
                 kernel.ebpf().program_mut(name).with_context(|| format!("no program {name}"))?.try_into()?;
             classifier.load().with_context(|| format!("the kernel refuses {name}"))?;
         }
-        Ok(Self { kernel })
+        Ok(Self { kernel, guarded: Vec::new() })
     }
 
     /// Puts the gate on an interface of the calling thread's namespace.
@@ -71,7 +72,9 @@ impl GateKernel {
         let map = self.kernel.ebpf().map_mut(name::GATE_ADDRESSES).context("no addresses")?;
         let mut addresses: HashMap<_, Address, GateAddress> = HashMap::try_from(map)?;
         addresses.insert(Address::from(address), GateAddress { group, place }, 0)?;
-        Ok(())
+        self.guarded.push(address.into());
+        let filter = GateFilter::new(self.guarded.iter().copied());
+        Ok(self.kernel.array::<GateFilter>(name::GATE_FILTER)?.set(0, filter, 0)?)
     }
 
     /// Writes what the agent says of a gate.

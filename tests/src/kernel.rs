@@ -76,7 +76,9 @@ pub fn load_program(program: &mut Program) -> Result<&'static str, ProgramError>
 pub fn load(path: &Path) -> Result<Ebpf> {
     let mut loader = EbpfLoader::new();
     loader.override_global("AYA_LOG_LEVEL", &0_u8, false);
-    let object = loader.load_file(path);
+    let bytes = std::fs::read(path).map_err(anyhow::Error::from);
+    let object =
+        bytes.and_then(|bytes| Ok(loader.load(&agent_kernel::xdp::object::for_this_kernel(&bytes))?));
     object.with_context(|| format!("cannot load {} (cargo xtask build-ebpf makes it)", path.display()))
 }
 

@@ -4,6 +4,7 @@
 mod address;
 pub mod connections;
 mod gap;
+mod gate_filter;
 pub mod layout;
 pub mod loss;
 pub mod slot;
@@ -15,6 +16,7 @@ use crate::reject::Reject;
 
 pub use address::Address;
 pub use gap::Gap;
+pub use gate_filter::GateFilter;
 
 /// Names of maps, and of one variable, as in the object. Those of the gate are pinned.
 pub mod name {
@@ -40,6 +42,8 @@ pub mod name {
     pub const RIVAL: &str = "RIVAL";
     /// `Hash<Address, GateAddress>`, written by the agent.
     pub const GATE_ADDRESSES: &str = "GATE_ADDRESSES";
+    /// `Array<GateFilter, 1>`, written by the agent.
+    pub const GATE_FILTER: &str = "GATE_FILTER";
     /// `Array<Gate, MAX_GROUPS>` by group id, mappable, written by the agent.
     pub const GATES: &str = "GATES";
     /// `Hash<u32, u32>`: group ids by the hash that names the group in heartbeats, written by the agent.
@@ -358,7 +362,8 @@ const _: () = {
 mod pod {
     //! Lets userspace hand these types to the map system calls.
     use super::{
-        Address, ClusterConfig, Gate, GateAddress, KeyState, LinkTable, MinEpoch, PeerSlot, Refused, Rival,
+        Address, ClusterConfig, Gate, GateAddress, GateFilter, KeyState, LinkTable, MinEpoch, PeerSlot,
+        Refused, Rival,
     };
 
     // SAFETY: repr(C), integers only, no implicit padding.
@@ -379,6 +384,8 @@ mod pod {
     unsafe impl aya::Pod for GateAddress {}
     // SAFETY: as above.
     unsafe impl aya::Pod for Gate {}
+    // SAFETY: bytes only.
+    unsafe impl aya::Pod for GateFilter {}
     // SAFETY: as above.
     unsafe impl aya::Pod for MinEpoch {}
 }

@@ -432,6 +432,9 @@ pub struct InterfaceStatus {
     pub index: Option<u32>,
     /// As in [`Status::xdp`]; `null` when it is gone, or carries no link.
     pub receives: Option<String>,
+    /// Why it receives so: see `docs/status.md`. Absent before 0.4.0.
+    #[serde(default)]
+    pub receives_reason: Option<String>,
     /// What guards the service addresses on it: `kernel`, `userspace` or `missing`, and then none is served; `null` if the
     /// configuration has none there.
     pub gate: Option<String>,

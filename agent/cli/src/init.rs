@@ -10,10 +10,12 @@ use agent_config::keys::generate::KeygenError;
 use agent_config::keys::{self, generate};
 use agent_config::machine::{self, ThisMachine};
 use agent_config::reader::{self, ConfigErrors, KEY_FILE};
+use agent_config::receive_mode;
 use agent_config::settings::Settings;
 use agent_config::setup::{self, Files, Pace, Plan, PlannedGroup, PlannedNode};
 use agent_config::{addresses, value, voters};
 use agent_core::config::Policy;
+use agent_kernel::net::link;
 use agent_kernel::net::neighbours;
 use clap::Args;
 use zeroize::Zeroizing;
@@ -185,7 +187,13 @@ fn key_text(settings: &Settings) -> Result<Zeroizing<String>, Failure> {
 fn write_files(path: &Path, args: &InitArgs, machine: &ThisMachine) -> Result<(), Failure> {
     let mut plan = plan(path, args, machine)?;
     let read = |plan: &Plan| reader::parse_here(machine, &path.display().to_string(), &plan.toml());
-    plan.pace = match has_realtime(&read(&plan).map_err(wrong_arguments)?.0) {
+    let (draft, _) = read(&plan).map_err(wrong_arguments)?;
+    let dedicated = draft.link_interfaces().into_iter().find(|name| {
+        receive_mode::is_dedicated(&draft, name, machine)
+            && link::driver(name).is_some_and(|driver| receive_mode::runs_xdp(&driver))
+    });
+    plan.has_native_xdp = dedicated.is_some();
+    plan.pace = match has_realtime(&draft) {
         false => Pace::Shared,
         true if machine.is_virtual => Pace::Virtual,
         true => Pace::Realtime,
@@ -200,6 +208,11 @@ fn write_files(path: &Path, args: &InitArgs, machine: &ThisMachine) -> Result<()
     begin::write(path, &files, &args.begin, machine, &settings)?;
     if begins_alone {
         give_only_vote(&settings)?;
+    }
+    if let Some(name) = dedicated {
+        print::err(&format!(
+            "Note: {name} carries only heartbeats, so its [[link]] has xdp = \"native\"; the agent's start and stop may reset that link\n"
+        ));
     }
     warnings.iter().for_each(|warning| print::err(&format!("Note: {}; {}\n", warning.message, warning.help)));
     Ok(())
@@ -216,6 +229,7 @@ fn plan(path: &Path, args: &InitArgs, machine: &ThisMachine) -> Result<Plan, Fai
         port: args.port,
         groups: planned_groups(&args.addresses, machine),
         pace: Pace::Realtime,
+        has_native_xdp: false,
     })
 }
 

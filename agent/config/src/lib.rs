@@ -14,6 +14,7 @@ pub mod maintenance;
 pub mod passwords;
 pub mod ports;
 pub mod reader;
+pub mod receive_mode;
 pub mod secrets;
 pub mod services;
 pub mod settings;

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use crate::services::{CheckSettings, Probe};
+use crate::settings::GroupSettings;
 
 /// The ports of checks that ask the machine itself. `is_served`: whether an address belongs to the group.
 pub fn checked(checks: &[CheckSettings], is_served: impl Fn(IpAddr) -> bool) -> Vec<u16> {
@@ -32,6 +33,11 @@ fn host_and_port(url: &str) -> Option<(String, u16)> {
     let with_port = authority.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse().ok()?)));
     let (host, port) = with_port.unwrap_or((authority, usual));
     Some((host.trim_matches(['[', ']']).to_owned(), port))
+}
+
+/// Returns the ports that the other nodes probe: those that the group's health checks name on its holder.
+pub fn probed(group: &GroupSettings) -> Vec<u16> {
+    checked(&group.services.checks, |address| group.addresses.iter().any(|served| served.address == address))
 }
 
 #[cfg(test)]

@@ -285,6 +285,8 @@ pub struct NetworkLink {
     pub interface: String,
     pub port: u16,
     pub cast: Cast,
+    /// Overrides `xdp` of `[runtime]` for its interface.
+    pub xdp: Option<XdpSetting>,
 }
 
 /// Serial lines that join two nodes, or more in a chain or a ring, where nodes forward each other's heartbeats.
@@ -497,6 +499,10 @@ pub struct RuntimeSettings {
     pub state_dir: PathBuf,
     pub bpffs: PathBuf,
     pub xdp: XdpSetting,
+    /// Patterns of interfaces that get no gate unless they have a virtual IP. `*` at the end matches any suffix.
+    pub gate_exclude: Vec<String>,
+    /// Enables the ARP, NDP and TCP probes of virtual IPs and silent nodes.
+    pub probes: bool,
     /// Where the incarnation comes from: a number that rises with every start.
     pub generation: Generation,
     /// How often a held address is announced again.
@@ -519,14 +525,11 @@ pub enum Scheduling {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum XdpSetting {
-    /// Native, else generic, else TCX, else the socket path.
+    /// Native XDP where attaching it is harmless, otherwise TC: see [`crate::receive_mode::choose`].
     #[default]
     Auto,
-    /// Native, else the socket path.
     Native,
-    /// Generic, else the socket path.
     Generic,
-    /// TCX or clsact ingress, else the socket path.
     Tcx,
     Off,
 }

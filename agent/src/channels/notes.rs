@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use agent_api::event::EventKind;
 use agent_api::words::{AddressChange, InterfaceChange, PingState};
 use agent_common::{Explanation, GroupId, LinkId, LinkSet, Name, NodeId, Release, Remark};
+use agent_config::receive_mode::ModeReason;
 use agent_config::settings::{ReceiveMode, Settings};
 use agent_core::{AddressRef, Answer, Failure, Instant, Transition};
 use agent_kernel::watchdog::Unguarded;
@@ -145,11 +146,19 @@ pub struct InterfaceView {
     pub is_set_down: bool,
     /// How it receives heartbeats; `None` if it is not there, or no link uses it.
     pub mode: Option<ReceiveMode>,
+    pub mode_reason: ModeReason,
     pub guard: AddressGuard,
     /// Whether an `ingress` qdisc keeps the gate, or its outgoing half, from it.
     pub has_ingress_qdisc: bool,
     /// The links that work on it.
     pub usable: LinkSet,
+}
+
+impl InterfaceView {
+    pub fn set_reception(&mut self, reception: Option<(ReceiveMode, ModeReason)>) {
+        self.mode = reception.map(|(mode, _)| mode);
+        self.mode_reason = reception.map(|(_, reason)| reason).unwrap_or_default();
+    }
 }
 
 /// Who guards the service addresses on an interface.

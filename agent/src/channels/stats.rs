@@ -29,6 +29,14 @@ pub struct Stats {
     pub socket: [AtomicU64; COUNTERS],
     /// Heartbeats with this node's id that it has not sent.
     pub rival_heartbeats: AtomicU64,
+    /// By link id: the last interface other than the link's own on which a heartbeat arrived, and when.
+    pub rerouted_index: [AtomicU32; MAX_LINKS],
+    pub rerouted_ns: [AtomicU64; MAX_LINKS],
+    /// The number of interfaces that should have the gate and lack it, and the index of the first.
+    pub ungated: AtomicU32,
+    pub ungated_index: AtomicU32,
+    /// The time since which clients have opened a connection to each port that the group's checks name.
+    pub clients_connected_ns: PerGroup,
     pub announce_failed: AtomicU64,
     /// Wake-ups of the rt thread.
     pub wakeups: AtomicU64,

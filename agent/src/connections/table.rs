@@ -136,6 +136,10 @@ impl Connections {
         }
     }
 
+    pub fn contains(&self, connection: &Connection) -> bool {
+        self.known.contains_key(connection)
+    }
+
     /// This node's gate is shut since then. The others hear of all that is new at once: another node may be about to take the group over.
     pub fn shut(&mut self, since: Instant) {
         for (at, connection) in &self.ended {

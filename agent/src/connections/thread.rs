@@ -10,6 +10,7 @@ use std::thread::Builder;
 use std::time::Duration;
 
 use agent_common::GroupId;
+use agent_config::ports::probed as probed_ports;
 use agent_config::settings::{GroupSettings, Settings};
 use agent_core::Instant;
 use agent_core::config::GateKind;
@@ -55,6 +56,18 @@ struct Group {
     regulars: Regulars,
     /// How many clients were missing when people were last told.
     missing: u64,
+    /// When a client on another machine last connected to each port that the peers probe.
+    connected_at: BTreeMap<u16, Instant>,
+}
+
+impl Group {
+    /// Records that a client on another machine has connected to this port.
+    fn note_client(&mut self, port: u16, now: Instant, stats: &Stats) {
+        let Some(at) = self.connected_at.get_mut(&port) else { return };
+        *at = now;
+        let oldest = self.connected_at.values().min().map_or(0, |at| at.0);
+        stats.clients_connected_ns.get(self.id).store(oldest, Ordering::Relaxed);
+    }
 }
 
 pub(super) struct Clients {
@@ -97,6 +110,7 @@ impl Clients {
             roll: rolls.remove(&group.name).filter(|_| is_carried).unwrap_or_default(),
             regulars: Regulars::default(),
             missing: 0,
+            connected_at: probed_ports(group).into_iter().map(|port| (port, Instant::ZERO)).collect(),
         };
         let groups: Vec<Group> = followed(&settings).map(group).collect();
         let services = groups.iter().enumerate();
@@ -160,7 +174,7 @@ impl Clients {
 
     /// From this node's kernel.
     fn take_changes(&mut self, now: Instant) {
-        let Self { watch, groups, services, .. } = self;
+        let Self { watch, groups, services, stats, .. } = self;
         let completeness = watch.changes(&mut |change| {
             let connection = Connection::from(&change.connection);
             let Some(place) = services.get(&connection.service.address) else { return };
@@ -170,6 +184,9 @@ impl Clients {
                 0 => {
                     group.connections.opened(connection, now, limit);
                     group.roll.opened(connection.client.address, now);
+                    if !services.contains_key(&connection.client.address) {
+                        group.note_client(connection.service.port, now, stats);
+                    }
                 }
                 at => group.connections.ended(connection, Instant(at), group.turns.is_open()),
             }
@@ -197,6 +214,12 @@ impl Clients {
         for (place, found) in found.iter().enumerate() {
             let limit = limit(&self.groups, place);
             let Some(group) = self.groups.get_mut(place) else { continue };
+            for connection in found.iter().filter(|found| !self.services.contains_key(&found.client.address))
+            {
+                if !group.connections.contains(connection) {
+                    group.note_client(connection.service.port, now, &self.stats);
+                }
+            }
             group.connections.compare(found, now, group.turns.is_open(), limit);
             if group.turns.is_elsewhere() && group.connections.lose() {
                 left.extend(&group.addresses);

@@ -44,7 +44,10 @@ pub(super) fn complete(status: &mut Status, observed: Vec<Problem>, reported: Ve
     for problem in &mut own {
         problem.reporters = vec![status.node.clone()];
     }
-    let all = merge(own.clone(), reported);
+    let mut all = merge(own.clone(), reported);
+    let refuting = all.iter().filter(|problem| problem.code() == Code::PortsAdmitOnlyClients);
+    let refuted: Vec<_> = refuting.map(|problem| problem.subject.clone()).collect();
+    all.retain(|problem| problem.code() != Code::PortUnreachable || !refuted.contains(&problem.subject));
     status.alarms = alarms::select(&all, &status.node);
     causes::list(all, status);
     own

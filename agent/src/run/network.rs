@@ -11,6 +11,7 @@ use agent_core::config::GateKind;
 use agent_kernel::connections::Messages;
 use agent_kernel::net::arrival::Arrival;
 use agent_kernel::net::interface::Interface;
+use agent_kernel::net::link::{self, Link};
 use agent_kernel::net::named;
 use agent_kernel::xdp::counters::{KernelView, NoKernel};
 use agent_kernel::xdp::gate::GateLifecycle;
@@ -74,16 +75,18 @@ pub(super) fn set_up(
             (GateKind::Userspace, None)
         }
     };
-    for (interface, mode) in &modes {
-        match mode {
-            ReceiveMode::Native | ReceiveMode::Generic => info!("{interface}: {} XDP", mode.label()),
-            ReceiveMode::Tcx => info!("{interface}: heartbeats are received by a classifier"),
-            ReceiveMode::Socket => info!("{interface}: heartbeats are received through a socket"),
-        }
+    for (interface, (mode, reason)) in &modes {
+        let how = match mode {
+            ReceiveMode::Native => "native XDP",
+            ReceiveMode::Generic => "generic XDP",
+            ReceiveMode::Tcx => "heartbeats are received by a classifier",
+            ReceiveMode::Socket => "heartbeats are received through a socket",
+        };
+        info!("{interface}: {how} ({})", reason.text());
     }
     let guarded = addresses::interfaces(settings);
     for MonitoredInterface { name, view, .. } in &mut interfaces {
-        view.mode = modes.get(name).copied().filter(|_| view.index != 0);
+        view.set_reception(modes.get(name).copied().filter(|_| view.index != 0));
         view.guard = match gate_kind {
             _ if !guarded.contains(&name.as_str()) => AddressGuard::NoAddress,
             GateKind::Userspace => AddressGuard::Userspace,
@@ -109,6 +112,9 @@ fn look_up(settings: &Settings, gate: &GateLifecycle) -> Result<Vec<MonitoredInt
         }
         if let Some(found) = &found {
             warn_of_absent_addresses(settings, name, found, &arrivals);
+            if !arrivals.is_empty() {
+                warn_of_slow_bond(settings, found);
+            }
         }
         let device = gate.devices().get(name).map(|device| device.index);
         let index = arrivals.first().map(|arrival| arrival.index).or(device).unwrap_or(0);
@@ -133,6 +139,17 @@ fn look_up(settings: &Settings, gate: &GateLifecycle) -> Result<Vec<MonitoredInt
         Ok(interfaces)
     } else {
         Err(RunError::no_link(&reasons))
+    }
+}
+
+fn warn_of_slow_bond(settings: &Settings, found: &Interface) {
+    let links = link::list().unwrap_or_default();
+    if let Some(Link { name, miimon: Some(miimon), .. }) = link::bond_below(found.index, &links)
+        && *miimon > settings.timing.deadtime
+    {
+        warn!(
+            "the miimon of {name} ({miimon:?}) exceeds the deadtime, so a failed port causes a failover: see `xbeat doctor`"
+        );
     }
 }
 

@@ -90,12 +90,16 @@ pub(super) fn run(
     notify::ready();
     let end = finish(rt, takeover, ctl, &ended, settings);
     // Programs that are not pinned stay attached until here.
-    let (mut gate, _programs) = monitor.join().map_err(|_| RunError::Defect("links"))?;
+    let (mut gate, mut programs) = monitor.join().map_err(|_| RunError::Defect("links"))?;
     // The next session reads what the store has written.
     let stored = store.join().map_err(|_| RunError::Defect("store"));
     let end = end?;
     // After a pause the gate guards the addresses that are still here, and the next process finds it.
     if matches!(end, SessionEnd::Left) {
+        // An XDP program may stay until the next boot. Without links, it passes every packet.
+        if let Some(Err(error)) = programs.as_mut().map(|programs| programs.serve(&[])) {
+            warn!("heartbeats may still be dropped on this node: {error}");
+        }
         gate.retire();
         stored?;
     }

@@ -60,6 +60,23 @@ const QUORUM: Quorum = Quorum {
     settled: Settled::first(NodeSet::EMPTY),
 };
 
+fn runtime() -> RuntimeSettings {
+    RuntimeSettings {
+        realtime: false,
+        scheduling: Scheduling::Auto,
+        priority: 60,
+        cpus: Vec::new(),
+        state_dir: "unused".into(),
+        bpffs: "unused".into(),
+        xdp: XdpSetting::Off,
+        gate_exclude: Vec::new(),
+        probes: true,
+        generation: Generation::Time,
+        announce_refresh: Duration::from_secs(30),
+        log_refused: false,
+    }
+}
+
 fn settings(me: u8, port: u16) -> Settings {
     let names = ["alpha", "beta"];
     Settings {
@@ -81,6 +98,7 @@ fn settings(me: u8, port: u16) -> Settings {
             id: LinkId::new(0).unwrap(),
             keepalive: Duration::from_millis(2),
             medium: Medium::Network(NetworkLink {
+                xdp: None,
                 interface: "lo".to_owned(),
                 port,
                 cast: Cast::Unicast { addresses: vec![Some(address(0)), Some(address(1))] },
@@ -113,18 +131,7 @@ fn settings(me: u8, port: u16) -> Settings {
         metrics_listen: None,
         watchdog: None,
         watchdog_fences: None,
-        runtime: RuntimeSettings {
-            realtime: false,
-            scheduling: Scheduling::Auto,
-            priority: 60,
-            cpus: Vec::new(),
-            state_dir: "unused".into(),
-            bpffs: "unused".into(),
-            xdp: XdpSetting::Off,
-            generation: Generation::Time,
-            announce_refresh: Duration::from_secs(30),
-            log_refused: false,
-        },
+        runtime: runtime(),
         hooks: Vec::new(),
         programs: Vec::new(),
         notices: Vec::new(),

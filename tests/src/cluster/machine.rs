@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use agent_common::{GroupId, GroupSet, LinkSet, NodeId};
+use agent_common::{GroupId, LinkSet, NodeId};
 use agent_core::config::{Kept, Settled};
 use agent_core::register::Register;
 use agent_core::{
@@ -62,8 +62,9 @@ pub(super) enum Message {
         number: u32,
     },
     /// These groups have an interface without a carrier.
+    #[cfg(test)]
     NoCarrier {
-        groups: GroupSet,
+        groups: agent_common::GroupSet,
     },
     /// The ping group answered a request that was sent then.
     Ping {
@@ -86,6 +87,7 @@ impl Message {
                 Event::MinEpoch { group: GroupId::new(group)?, epoch }
             }
             Self::Operator { ticket, what } => Event::Operator { ticket, what },
+            #[cfg(test)]
             Self::NoCarrier { groups } => Event::NoCarrier { groups },
             Self::Kept { number } => Event::Kept { number },
             Self::Services { group, report } => Event::Services { group, report },

@@ -91,7 +91,7 @@ fn parse(bytes: &[u8], at: usize) -> Option<ElfFile64<'_>> {
 
 /// The place of two neighbouring moves that can be exchanged: they use different registers, and no jump leads to the second.
 fn swappable(bytes: &[u8], object: usize) -> Option<usize> {
-    let (at, length) = parse(bytes, object)?.section_by_name("xdp")?.file_range()?;
+    let (at, length) = parse(bytes, object)?.section_by_name("xdp.frags")?.file_range()?;
     let at = object + usize::try_from(at).ok()?;
     let code: Vec<&[u8]> =
         bytes.get(at..at + usize::try_from(length).ok()?)?.chunks_exact(INSTRUCTION).collect();

@@ -115,7 +115,20 @@ problems! {
     GateMissing = "gate_missing" { interface: String } =>
         warning("Interface {interface} has no gate on {node}, so no virtual IP is served on it.")
         .remedy("Run $(xbeat doctor) on {node}.")
-        .shared().notifies_locally("interface {interface}").explains(&[UNFIT]);
+        .shared().notifies_locally("interface {interface}").explains(&[UNFIT, &[Code::GateIncomplete]]);
+
+    /// Linux answers for a virtual IP on every interface, so each needs the gate. The agent keeps trying; with thousands of interfaces
+    /// the first pass takes about a minute.
+    GateIncomplete = "gate_incomplete" { interface: String, count: u64 } =>
+        warning("{interface} of {node} has no gate (interfaces without one: {count}). After a crash, a virtual IP may answer there.")
+        .remedy("See $(journalctl -u xbeat) on {node}, or list the interface in `gate_exclude`.")
+        .shared();
+
+    /// The heartbeats count, but the link does not test the interface that it names. Linux answers ARP on every interface by default.
+    HeartbeatsRerouted = "heartbeats_rerouted" { link: String, interface: String } =>
+        info("Heartbeats of {link} arrive at {node} on {interface}.")
+        .remedy("If both are in one network, run $(sysctl -w net.ipv4.conf.all.arp_ignore=1 net.ipv4.conf.all.rp_filter=2) on {node}.")
+        .shared();
 
     /// Before Linux 6.6, the gate needs a `clsact` qdisc, which cannot coexist with an `ingress` qdisc.
     IngressQdisc = "ingress_qdisc" { interface: String } =>
@@ -687,6 +700,15 @@ problems! {
     VipUnreachable = "vip_unreachable" { addresses: Vec<String> } =>
         warning("{node} serves {group}, but does not answer {reporters} for {addresses}.")
         .remedy("Check the network of {node}, or switch over: $(xbeat standby {group}) on {node}.").shared().notifies();
+
+    /// The node has never received an ARP or NDP reply for the virtual IP on the interface on which it would serve it. It may still take over.
+    VipNotVisible = "vip_not_visible" { addresses: Vec<String>, interface: String, holder: String } =>
+        warning("{node} cannot see {addresses} of {group} on {interface}, although {holder} serves it. After a failover, clients may not reach {node}.")
+        .remedy("Compare the VLANs and the switch ports of both nodes.").shared();
+
+    /// Clients have connected since the probes began to fail. The other nodes then stop reporting these ports.
+    PortsAdmitOnlyClients = "ports_admit_only_clients" {} =>
+        info("The ports of {group} on {node} admit clients, but not the other nodes.").shared();
 
     /// Other nodes could connect to a port of a health check before, and now cannot.
     PortUnreachable = "port_unreachable" { addresses: Vec<String> } =>

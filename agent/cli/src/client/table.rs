@@ -16,6 +16,7 @@ use agent_api::version;
 use agent_api::words::DataState;
 use agent_api::words::Word::{self, Known};
 use agent_common::{Progress, Reject};
+use agent_config::receive_mode::ModeReason;
 use agent_core::config::GateKind;
 use agent_core::{PeerState, Reason};
 use agent_kernel::sched::Granted;
@@ -338,7 +339,7 @@ fn machine(status: &Status, out: &mut String) {
     }
     let _ = writeln!(out, "Version     {version}");
     let receive: Vec<String> =
-        status.xdp.iter().map(|(interface, mode)| format!("{interface} {mode}")).collect();
+        status.xdp.iter().map(|(interface, mode)| reception(status, interface, mode)).collect();
     let _ =
         writeln!(out, "Receive     {}", if receive.is_empty() { "-".to_owned() } else { receive.join(", ") });
     let is_witness = status.nodes.iter().any(|node| node.witness && node.name == status.node);
@@ -408,6 +409,14 @@ pub(super) fn columns<const N: usize>(
     for row in &rows {
         let cells = row.iter().zip(widths).map(|(cell, width)| format!("{cell:<width$}  "));
         let _ = writeln!(out, "{}", cells.collect::<String>().trim_end());
+    }
+}
+
+fn reception(status: &Status, interface: &str, mode: &str) -> String {
+    let found = status.interfaces.iter().find(|found| found.name == interface);
+    match found.and_then(|found| ModeReason::from_label(found.receives_reason.as_deref()?)) {
+        Some(reason) => format!("{interface} {mode} ({})", reason.text()),
+        None => format!("{interface} {mode}"),
     }
 }
 

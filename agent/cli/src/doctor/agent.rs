@@ -10,6 +10,7 @@ use agent_api::version;
 use agent_api::words::Word::{self, Known};
 use agent_config::keys::{self, KeyError};
 use agent_config::reader::{self, ConfigErrors};
+use agent_config::receive_mode::ModeReason;
 use agent_config::settings::{Settings, XdpSetting};
 use agent_config::{files, maintenance};
 use agent_core::config::GateKind;
@@ -56,8 +57,8 @@ pub(super) enum Agent {
     Silent(String),
     Running {
         version: String,
-        /// How each interface receives.
-        modes: BTreeMap<String, String>,
+        /// How each interface receives, and why. An agent of 0.3.0 gives no reason.
+        modes: BTreeMap<String, (String, Option<ModeReason>)>,
         /// What shuts addresses.
         gate: Word<GateKind>,
         /// What is wrong with other nodes, and what to do: another configuration, or heartbeats that this release cannot read.
@@ -139,7 +140,14 @@ pub(super) fn ask(socket: &Path) -> Agent {
                     .executor
                     .and_then(|it| Some(version::build(it.version.as_deref()?, it.commit.as_deref()))),
                 version: version::build(&status.version, status.commit.as_deref()),
-                modes: status.xdp,
+                modes: status
+                    .interfaces
+                    .into_iter()
+                    .filter_map(|interface| {
+                        let reason = interface.receives_reason.as_deref().and_then(ModeReason::from_label);
+                        Some((interface.name, (interface.receives?, reason)))
+                    })
+                    .collect(),
                 gate: status.gate,
             }
         }

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use agent_config::settings::XdpSetting;
 use agent_kernel::xdp::bpffs::mounts_are_private;
-use agent_kernel::xdp::object::OBJECT;
+use agent_kernel::xdp::object::{self, OBJECT};
 use aya::EbpfLoader;
 use aya::programs::{SchedClassifier, Xdp};
 use nix::sys::statfs::{BPF_FS_MAGIC, statfs};
@@ -82,7 +82,7 @@ fn load_programs() -> Programs {
         return Programs::NotBuiltIn;
     }
     let load = || -> Result<(), Box<dyn Error>> {
-        for (_, program) in EbpfLoader::new().load(OBJECT)?.programs_mut() {
+        for (_, program) in object::load(&mut EbpfLoader::new())?.programs_mut() {
             // A conversion to the wrong kind fails before the kernel is asked. The program of another kind can be done without.
             if let Ok(xdp) = <&mut Xdp>::try_from(&mut *program) {
                 xdp.load()?;
@@ -141,7 +141,7 @@ impl Kernel {
             ),
             Some(version) if version < TCX => report.ok(
                 "kernel",
-                format!("{release}: classifiers are attached to clsact, since TCX exists from 6.6 on"),
+                format!("{release}: classifiers need a clsact qdisc before 6.6, which keeps `tc qdisc add ... ingress` from working; see `gate_exclude`"),
             ),
             Some(_) => report.ok("kernel", format!("{release}: XDP links and TCX")),
         }

@@ -1,5 +1,6 @@
 //! `[[link]]`: the networks and serial lines that carry heartbeats. Any two nodes must share one.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::ops::Range;
 use std::time::Duration;
@@ -11,15 +12,15 @@ use crate::reader::cluster::{NOT_ON_LINK, Nodes};
 use crate::reader::groups::Here;
 use crate::reader::report::Findings;
 use crate::reader::section::{At, Section, Types, all_keys};
-use crate::reader::serial;
-use crate::settings::{Cast, GroupSettings, LinkSettings, Medium, NetworkLink};
+use crate::reader::{runtime, serial};
+use crate::settings::{Cast, GroupSettings, LinkSettings, Medium, NetworkLink, XdpSetting};
 
 /// IANA's number for `ha-cluster`.
 const PORT: u16 = 694;
 const TYPES: &Types<Kind> = &[
-    ("ucast", (Kind::Ucast, &["interface", "port", "peers"])),
-    ("bcast", (Kind::Bcast, &["interface", "port"])),
-    ("mcast", (Kind::Mcast, &["interface", "port", "group", "ttl"])),
+    ("ucast", (Kind::Ucast, &["interface", "port", "xdp", "peers"])),
+    ("bcast", (Kind::Bcast, &["interface", "port", "xdp"])),
+    ("mcast", (Kind::Mcast, &["interface", "port", "xdp", "group", "ttl"])),
     ("serial", (Kind::Serial, &["device", "devices", "baud", "rtscts", "hopfudge"])),
 ];
 
@@ -63,7 +64,8 @@ fn link(id: LinkId, section: &Section<'_>, nodes: &Nodes, keepalive: Duration) -
         Kind::Mcast => multicast(section),
         Kind::Serial => None,
     };
-    let network = NetworkLink { interface: interface?.to_owned(), port, cast: cast? };
+    let xdp = section.choice("xdp", &runtime::XDP_WORDS).map(|xdp| xdp.value);
+    let network = NetworkLink { interface: interface?.to_owned(), port, cast: cast?, xdp };
     Some(LinkSettings { id, keepalive, medium: Medium::Network(network) })
 }
 
@@ -231,6 +233,25 @@ pub(super) fn find_interfaces(
                 }
                 network.interface = found.unwrap_or_default();
             }
+        }
+    }
+}
+
+/// Reports links whose `xdp` cannot take effect. An interface has one mode, and `xdp = "off"` in `[runtime]` loads no program.
+pub(super) fn check_xdp(links: &[At<LinkSettings>], default: XdpSetting, findings: &Findings<'_>) {
+    let mut modes = BTreeMap::new();
+    for link in links {
+        let Some(NetworkLink { interface, xdp: Some(xdp), .. }) = link.value.network() else { continue };
+        if default == XdpSetting::Off && *xdp != XdpSetting::Off {
+            findings.error(
+                link.span.clone(),
+                "this link sets `xdp`, but [runtime] turns eBPF off",
+                "remove one of the two",
+            );
+        }
+        if !interface.is_empty() && *modes.entry(interface).or_insert(xdp) != xdp {
+            let message = format!("another link on {interface} has a different `xdp`");
+            findings.error(link.span.clone(), message, "give all links of one interface the same");
         }
     }
 }

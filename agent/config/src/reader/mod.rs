@@ -53,7 +53,7 @@ pub use crate::reader::cluster::KEY_FILE;
 pub use crate::reader::directory::SELF_CONTAINED;
 pub use crate::reader::report::{ConfigErrors, FINDINGS_MAX, Finding, Invalid, Look, Warning, remedy};
 pub(crate) use crate::reader::runtime::FACILITIES;
-pub use crate::reader::runtime::SOCKET;
+pub use crate::reader::runtime::{BPFFS, SOCKET};
 pub use crate::reader::section::advice;
 
 /// Reads the state directory: who joined, and who votes.
@@ -163,6 +163,7 @@ fn read(name: &str, root: &Section<'_>, machine: &ThisMachine, memory: Memory<'_
         (runtime::control(root, base), runtime::metrics(root));
     let (watchdog, watchdog_fences) = runtime::watchdog(root, has_voters, base);
     let (mut runtime, fences) = (runtime::runtime(root, base), fences::fences(root, &nodes, base));
+    links::check_xdp(&links, runtime.xdp, root.findings);
     let (hooks, programs) = (programs::hooks(root, &nodes), programs::programs(root, &nodes));
     let mut cluster = cluster?;
     directory::relocate([&mut cluster.key_file, &mut control_socket, &mut runtime.state_dir], base);
@@ -201,9 +202,7 @@ fn read(name: &str, root: &Section<'_>, machine: &ThisMachine, memory: Memory<'_
     };
     joining.apply(&mut settings);
     settings.register = etcd.map(|etcd| register_of(&settings, etcd));
-    if let Some(voters) = &voters {
-        voters.keep_heard(&mut settings);
-    }
+    voters.iter().for_each(|voters| voters.keep_heard(&mut settings));
     fences::look_for_missing(root, &nodes, &settings);
     timing::look_for_standstills(root, &settings, machine);
     Some(settings)

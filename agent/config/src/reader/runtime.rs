@@ -20,7 +20,14 @@ const WATCHDOG: &str = "/dev/watchdog";
 const WATCHDOG_TIMEOUT: Duration = Duration::from_secs(5);
 const WATCHDOG_BOUNDS: RangeInclusive<Duration> = Duration::from_secs(2)..=Duration::from_secs(600);
 pub(super) const STATE_DIR: &str = "/var/lib/xbeat";
-const BPFFS: &str = "/sys/fs/bpf/xbeat";
+pub(super) const XDP_WORDS: [(&str, XdpSetting); 5] = [
+    ("auto", XdpSetting::Auto),
+    ("native", XdpSetting::Native),
+    ("generic", XdpSetting::Generic),
+    ("tcx", XdpSetting::Tcx),
+    ("off", XdpSetting::Off),
+];
+pub const BPFFS: &str = "/sys/fs/bpf/xbeat";
 /// Above the kernel's threaded interrupts, which run at [`IRQ_PRIORITY`].
 const PRIORITY: u8 = 60;
 const IRQ_PRIORITY: u8 = 50;
@@ -48,6 +55,8 @@ const KEYS: &[&str] = &[
     "state_dir",
     "bpffs",
     "xdp",
+    "gate_exclude",
+    "probes",
     "generation",
     "announce_refresh",
 ];
@@ -160,6 +169,8 @@ pub(super) fn runtime(root: &Section<'_>, base: &Path) -> RuntimeSettings {
         state_dir: PathBuf::from(STATE_DIR),
         bpffs: PathBuf::from(BPFFS),
         xdp: XdpSetting::Auto,
+        gate_exclude: Vec::new(),
+        probes: true,
         generation: Generation::File,
         announce_refresh: ANNOUNCE_REFRESH,
         log_refused: false,
@@ -171,16 +182,13 @@ pub(super) fn runtime(root: &Section<'_>, base: &Path) -> RuntimeSettings {
     scheduling(&section, &mut settings);
     settings.state_dir = path(&section, "state_dir", STATE_DIR, base);
     settings.bpffs = path(&section, "bpffs", BPFFS, base);
-    let words = [
-        ("auto", XdpSetting::Auto),
-        ("native", XdpSetting::Native),
-        ("generic", XdpSetting::Generic),
-        ("tcx", XdpSetting::Tcx),
-        ("off", XdpSetting::Off),
-    ];
-    if let Some(xdp) = section.choice("xdp", &words) {
+    if let Some(xdp) = section.choice("xdp", &XDP_WORDS) {
         settings.xdp = xdp.value;
     }
+    if let Some(probes) = section.boolean("probes") {
+        settings.probes = probes.value;
+    }
+    settings.gate_exclude = gate_exclude(&section);
     let words = [("file", Generation::File), ("time", Generation::Time)];
     if let Some(generation) = section.choice("generation", &words) {
         settings.generation = generation.value;
@@ -190,6 +198,19 @@ pub(super) fn runtime(root: &Section<'_>, base: &Path) -> RuntimeSettings {
         settings.announce_refresh = refresh.value;
     }
     settings
+}
+
+fn gate_exclude(section: &Section<'_>) -> Vec<String> {
+    let patterns =
+        section.strings("gate_exclude", "[\"veth*\", \"tap*\"]").map(|list| list.value).unwrap_or_default();
+    for pattern in &patterns {
+        let prefix = pattern.value.strip_suffix('*').unwrap_or(pattern.value);
+        if pattern.value.is_empty() || prefix.contains(['*', '?', '[']) {
+            let message = format!("`gate_exclude` has \"{}\", which matches no interface", pattern.value);
+            section.error(pattern.span.clone(), message, "write a name, or a prefix followed by *");
+        }
+    }
+    patterns.into_iter().map(|pattern| pattern.value.to_owned()).collect()
 }
 
 fn scheduling(section: &Section<'_>, settings: &mut RuntimeSettings) {

@@ -22,6 +22,8 @@ pub struct Plan {
     /// The host that breaks the tie of two nodes.
     pub tie_break: Option<IpAddr>,
     pub pace: Pace,
+    /// Set if the link carries only heartbeats.
+    pub has_native_xdp: bool,
 }
 
 /// How long a healthy node may be silent. The deadtime is longer.
@@ -102,6 +104,9 @@ impl Plan {
         let _ = write!(text, "\n[[link]]\ntype = \"ucast\"\npeers = {{ {} }}\n", peers.join(", "));
         if let Some(port) = self.port {
             let _ = writeln!(text, "port = {port}");
+        }
+        if self.has_native_xdp {
+            text += "xdp = \"native\"    # a dedicated link: attaching may reset it for some seconds\n";
         }
         for group in &self.groups {
             let _ = write!(text, "\n[[group]]\nname = {}\n", quoted(&group.name));

@@ -28,6 +28,7 @@ fn plan() -> Plan {
         groups: vec![group("web", &["10.0.0.100/24"])],
         tie_break: None,
         pace: Pace::Realtime,
+        has_native_xdp: false,
     }
 }
 

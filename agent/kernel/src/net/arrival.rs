@@ -5,6 +5,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use agent_common::LinkId;
 use agent_config::settings::{Cast, NetworkLink, Settings};
 
+use crate::net::address::LOOPBACK;
 use crate::net::channel::{ChannelError, Place, unspecified};
 use crate::net::interface::Interface;
 
@@ -22,6 +23,8 @@ pub struct Arrival {
     pub destination: IpAddr,
     /// From where this node sends to the group. The kernel might take the address of a service, which the gate may block.
     pub source: Option<Ipv4Addr>,
+    /// Set if the address is on the loopback interface, and is reached over routed uplinks.
+    pub is_routed: bool,
 }
 
 impl Arrival {
@@ -55,17 +58,20 @@ impl Arrival {
             port: link.port,
             destination,
             source,
+            is_routed: interface.index == LOOPBACK
+                && link.cast.address_of(settings.me).is_some_and(|own| !own.is_loopback()),
         })
     }
 
-    /// Whether the link is heard at every address of the interface. The programs in the kernel know only one.
+    /// Whether the link is heard at every address of the interface, or on every interface. The programs in the kernel know only one of each.
     pub fn is_anywhere(&self) -> bool {
-        self.destination.is_unspecified()
+        self.destination.is_unspecified() || self.is_routed
     }
 
     /// Whether frames to `address` on the interface with `index` arrive here.
     pub fn takes(&self, address: Option<IpAddr>, index: Option<u32>) -> bool {
-        index == Some(self.index) && (self.is_anywhere() || address == Some(self.destination))
+        let is_own_address = self.destination.is_unspecified() || address == Some(self.destination);
+        is_own_address && (self.is_routed || index == Some(self.index))
     }
 
     pub fn place(&self, cast: &Cast) -> Place {
@@ -73,7 +79,12 @@ impl Arrival {
             Cast::Unicast { .. } => self.destination,
             Cast::Broadcast | Cast::Multicast { .. } => unspecified(self.destination),
         };
-        Place { interface: self.device.clone(), index: self.index, local, port: self.port }
+        Place {
+            interface: (!self.is_routed).then(|| self.device.clone()),
+            index: self.index,
+            local,
+            port: self.port,
+        }
     }
 }
 

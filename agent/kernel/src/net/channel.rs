@@ -1,5 +1,5 @@
 //! One UDP socket for heartbeats, bound to an interface, a port and, for unicast, to this node's own address. Links that agree in
-//! these share it. It always sends; it receives where no program in the kernel does.
+//! these share it. It receives what no program in the kernel has taken.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6};
@@ -8,6 +8,7 @@ use std::os::fd::{AsFd, BorrowedFd};
 use nix::errno::Errno;
 use nix::sys::socket::{setsockopt, sockopt};
 use socket2::{Domain, InterfaceIndexOrAddress, SockAddr, SockFilter, Socket, Type};
+use tracing::warn;
 
 /// Queueing priority of heartbeats (pfifo_fast's first band; `TC_PRIO_INTERACTIVE`).
 const PRIORITY: u32 = 6;
@@ -20,7 +21,8 @@ const SEND_BUFFER: usize = 256 * 1024;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Place {
-    pub interface: String,
+    /// `None` to send and receive on every interface.
+    pub interface: Option<String>,
     pub index: u32,
     /// Local address: this node's own for unicast, unspecified for broadcast and groups.
     pub local: IpAddr,
@@ -83,6 +85,18 @@ impl Channel {
         let sender = Self::bind(sender, place)?;
         deliver_to_first(&self.socket).map_err(failed("SO_ATTACH_REUSEPORT_CBPF"))?;
         Ok(sender)
+    }
+
+    /// Opens a socket that receives what arrives for this one's address and port on any other interface. Open the senders first.
+    pub fn open_catch_all(&self, place: &Place) -> Result<Self, ChannelError> {
+        let place = Place { interface: None, ..place.clone() };
+        let socket = unbound(&place, true, false)?;
+        self.socket.set_reuse_port(true).map_err(failed("SO_REUSEPORT"))?;
+        socket.set_reuse_port(true).map_err(failed("SO_REUSEPORT"))?;
+        let catch_all = Self::bind(socket, &place)?;
+        // The kernel's lookup ends at the first match that has the option, even if a socket of the interface fits better.
+        catch_all.socket.set_reuse_port(false).map_err(failed("SO_REUSEPORT"))?;
+        Ok(catch_all)
     }
 
     fn bind(socket: Socket, place: &Place) -> Result<Self, ChannelError> {
@@ -155,7 +169,10 @@ fn unbound(place: &Place, receives: bool, shared: bool) -> Result<Socket, Channe
         socket.attach_filter(&[instruction(BPF_RETURN, 0, 0)]).map_err(failed("SO_ATTACH_FILTER"))?;
     }
     prepare_sending(&socket, place.local).map_err(failed("setting options"))?;
-    socket.bind_device(Some(place.interface.as_bytes())).map_err(failed("binding to the interface"))?;
+    if let Some(interface) = &place.interface {
+        socket.bind_device(Some(interface.as_bytes())).map_err(failed("binding to the interface"))?;
+    }
+    verify_marking(&socket, place.local).map_err(failed("reading back priority and traffic class"))?;
     if shared {
         socket.set_reuse_address(true).map_err(failed("SO_REUSEADDR"))?;
     }
@@ -186,6 +203,18 @@ fn prepare_sending(socket: &Socket, local: IpAddr) -> io::Result<()> {
     }
     // Last, because `IP_TOS` overwrites the priority (`__ip_sock_set_tos`).
     socket.set_priority(PRIORITY)
+}
+
+/// One option may reset another, and a BPF program of the cgroup may rewrite any.
+fn verify_marking(socket: &Socket, local: IpAddr) -> io::Result<()> {
+    let class = if local.is_ipv4() { socket.tos_v4()? } else { socket.tclass_v6()? };
+    let priority = socket.priority()?;
+    if (class, priority) != (TRAFFIC_CLASS, PRIORITY) {
+        warn!(
+            "heartbeats leave with priority {priority} and traffic class {class:#x}, so bulk traffic may delay them"
+        );
+    }
+    Ok(())
 }
 
 fn prepare_receiving(socket: &Socket, local: IpAddr) -> io::Result<()> {
@@ -235,8 +264,12 @@ mod tests {
     #[test]
     fn a_second_agent_on_the_same_address_and_port_is_told() {
         let index = crate::net::interface::look_up("lo").expect("interfaces").map_or(1, |lo| lo.index);
-        let place =
-            Place { interface: "lo".to_owned(), index, local: IpAddr::V4(Ipv4Addr::LOCALHOST), port: 46_941 };
+        let place = Place {
+            interface: Some("lo".to_owned()),
+            index,
+            local: IpAddr::V4(Ipv4Addr::LOCALHOST),
+            port: 46_941,
+        };
         let first = Channel::open(&place, false, false).expect("a free port");
         let sender = first.open_sender(&place, false).expect("the same agent may share the port");
         let second = Channel::open(&place, false, false).err().expect("taken");

@@ -1,8 +1,8 @@
-//! Reads which qdisc an interface has at its ingress hook.
+//! Reads the qdisc at an interface's ingress hook, and its filters.
 
-use netlink_packet_core::{NLM_F_ACK, NLM_F_ECHO};
+use netlink_packet_core::{NLM_F_ACK, NLM_F_DUMP, NLM_F_ECHO};
 use netlink_packet_route::RouteNetlinkMessage;
-use netlink_packet_route::tc::{TcAttribute, TcHandle, TcMessage};
+use netlink_packet_route::tc::{TcAttribute, TcFilterBpfOption, TcHandle, TcMessage, TcOption};
 
 use crate::netlink::{Netlink, request};
 
@@ -21,4 +21,47 @@ pub fn ingress_kind(index: u32) -> std::io::Result<String> {
         }
     }
     Err(std::io::ErrorKind::NotFound.into())
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Filter {
+    pub handle: u32,
+    /// The id of its BPF program, if it is a `bpf` filter.
+    pub program: Option<u32>,
+    /// The name of that program, or empty.
+    pub name: String,
+}
+
+/// Returns the filters of one side, in the order in which they run.
+pub fn filters(index: u32, is_egress: bool) -> std::io::Result<Vec<Filter>> {
+    // An `ingress` qdisc answers for either side with its only one.
+    if is_egress && !ingress_kind(index).is_ok_and(|kind| kind == "clsact") {
+        return Ok(Vec::new());
+    }
+    let mut question = TcMessage::with_index(index.cast_signed());
+    let minor = if is_egress { TcHandle::MIN_EGRESS } else { TcHandle::MIN_INGRESS };
+    question.header.parent = TcHandle { minor, ..TcHandle::CLSACT };
+    let answers =
+        Netlink::open()?.ask(request(RouteNetlinkMessage::GetTrafficFilter(question), NLM_F_DUMP))?;
+    Ok(answers.into_iter().filter_map(read_filter).collect())
+}
+
+fn read_filter(answer: RouteNetlinkMessage) -> Option<Filter> {
+    let RouteNetlinkMessage::NewTrafficFilter(message) = answer else { return None };
+    let mut filter = Filter { handle: message.header.handle.into(), ..Filter::default() };
+    for attribute in message.attributes {
+        if matches!(attribute, TcAttribute::Chain(1..)) {
+            return None;
+        }
+        let TcAttribute::Options(options) = attribute else { continue };
+        for option in options {
+            if let TcOption::Bpf(TcFilterBpfOption::ProgId(id)) = option {
+                filter.program = Some(id);
+            } else if let TcOption::Bpf(TcFilterBpfOption::ProgName(name)) = option {
+                filter.name = name;
+            }
+        }
+    }
+    // Each priority begins with an entry that has no handle, and is no filter.
+    (filter.handle != 0).then_some(filter)
 }

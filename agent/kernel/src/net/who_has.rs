@@ -46,9 +46,13 @@ const HOPS: u32 = 255;
 
 /// Returns the machines that answer for each address; none on an interface without MAC addresses.
 ///
-/// Without a `sender`, ARP requests are probes. A machine that is checking the address for conflicts takes a probe for one, and gives the
+/// `sender` gives the address of `on` from which an IPv4 address is asked for. Without one, ARP requests are probes. A machine that is checking the address for conflicts takes a probe for one, and gives the
 /// address up (RFC 5227, 2.1.1). So a question about another machine's own address needs a sender: an address of `on`.
-pub fn who_has(addresses: &[IpAddr], on: &Interface, sender: Option<Ipv4Addr>) -> io::Result<Answers> {
+pub fn who_has(
+    addresses: &[IpAddr],
+    on: &Interface,
+    sender: impl Fn(IpAddr) -> Option<Ipv4Addr>,
+) -> io::Result<Answers> {
     let mut answers = Answers::new();
     let Some(own) = on.mac else { return Ok(answers) };
     let v4: Vec<Ipv4Addr> =
@@ -59,8 +63,10 @@ pub fn who_has(addresses: &[IpAddr], on: &Interface, sender: Option<Ipv4Addr>) -
         let arp = Protocol::from(i32::from(ETHERTYPE_ARP.to_be()));
         let socket = Socket::new(Domain::PACKET, Type::RAW, Some(arp))?;
         let packets = PacketSocket::open()?;
-        let sender = sender.unwrap_or(Ipv4Addr::UNSPECIFIED);
-        v4.iter().try_for_each(|address| packets.send(on.index, &arp_request(*address, own, sender)))?;
+        for address in v4 {
+            let sender = sender(address.into()).unwrap_or(Ipv4Addr::UNSPECIFIED);
+            packets.send(on.index, &arp_request(address, own, sender))?;
+        }
         collect(&socket, &mut answers, |frame| arp_answer(frame, own))?;
     }
     if !v6.is_empty() {
@@ -189,7 +195,7 @@ mod tests {
         // A link-local address is not used before the kernel has made sure that nobody else has it.
         let asked = (0..20).find_map(|_| {
             std::thread::park_timeout(std::time::Duration::from_millis(300));
-            who_has(&[v4, v6, nobody], &near, None).ok()
+            who_has(&[v4, v6, nobody], &near, |_| None).ok()
         });
         let answers = asked.expect("an address to ask from");
         assert!(answers[&v4].contains(&one) && answers[&v4].contains(&two), "{answers:?}");

@@ -3,18 +3,22 @@
 //! A classifier is attached by a TCX link where the kernel has them (6.6), else by a filter of the clsact queueing discipline.
 //! Such a filter outlives the agent without a pin, and is found again by its handle.
 
+use std::path::Path;
+
+use agent_config::reader::BPFFS;
 use anyhow::Context as _;
 use aya::programs::links::FdLink;
 use aya::programs::tc::{
     NlOptions, SchedClassifierLink, TcAttachOptions, TcError, TcHandle, qdisc_add_clsact,
 };
 use aya::programs::{LinkOrder, SchedClassifier, TcAttachType};
+use sha2::{Digest as _, Sha256};
 
 use crate::net::link::{self, Link};
 use crate::net::qdisc;
-use crate::xdp::Device;
 use crate::xdp::object::Hook;
 use crate::xdp::pins::Pins;
+use crate::xdp::{Device, chain};
 
 /// The filter's place: before all others, so that none lets a packet pass before it is judged.
 const PRIORITY: u16 = 1;
@@ -30,9 +34,24 @@ pub struct IngressQdisc(String);
 pub struct Attachments {
     /// `None` where nothing can be pinned: then links end with this process.
     pub pins: Option<Pins>,
+    /// The upper half of this agent's filter handles, so that two agents on one host do not replace each other's filters.
+    instance: u16,
 }
 
 impl Attachments {
+    /// Identifies the agent by its directory in bpffs. The default directory has the handles of 0.3.0.
+    pub fn new(bpffs: &Path) -> Self {
+        let [high, low, ..]: [u8; 32] = Sha256::digest(bpffs.as_os_str().as_encoded_bytes()).into();
+        let instance = if bpffs == Path::new(BPFFS) { 0 } else { u16::from_be_bytes([high, low]).max(1) };
+        Self { pins: None, instance }
+    }
+
+    /// Returns whether a classifier still sees every packet of its hook. One that cannot be read back counts as intact.
+    pub fn is_in_effect(program: &SchedClassifier, hook: Hook, device: &Device) -> bool {
+        let Ok(info) = program.info() else { return true };
+        chain::is_in_effect(info.id(), device, attach_type(hook)).unwrap_or(true)
+    }
+
     /// Attaches a loaded classifier before all others.
     pub fn attach(
         &mut self,
@@ -41,12 +60,24 @@ impl Attachments {
         device: &Device,
     ) -> anyhow::Result<()> {
         let Err(tcx) = self.attach_tcx(program, hook, device) else { return Ok(()) };
-        attach_filter(program, hook, device).map_err(|clsact| {
+        attach_filter(program, self.instance, hook, device).map_err(|clsact| {
             if clsact.is::<IngressQdisc>() {
                 return clsact;
             }
             anyhow::anyhow!("{}: no TCX ({tcx:#}), and no clsact ({clsact:#})", device.name)
-        })
+        })?;
+        self.remove_legacy_filter(hook, device);
+        Ok(())
+    }
+
+    /// Up to 0.3.0, every agent used the handles of instance 0.
+    fn remove_legacy_filter(&self, hook: Hook, device: &Device) {
+        let Some(pins) = self.pins.as_ref().filter(|_| self.instance != 0) else { return };
+        let filters = qdisc::filters(device.index, hook == Hook::GateOut).unwrap_or_default();
+        let legacy = filters.iter().find(|filter| filter.handle == u32::from(handle(0, hook)));
+        if legacy.and_then(|filter| filter.program).is_some_and(|id| pins.is_earlier_program(id)) {
+            drop(filter(0, hook, device));
+        }
     }
 
     fn attach_tcx(
@@ -80,7 +111,7 @@ impl Attachments {
         }
         if hook != Hook::HeartbeatsXdp {
             // Dropping a filter detaches it. Where there is none, there is nothing to do.
-            drop(filter(hook, device));
+            drop(filter(self.instance, hook, device));
         }
     }
 
@@ -96,7 +127,7 @@ impl Attachments {
         for Link { name, index, .. } in link::list().unwrap_or_default() {
             let device = Device { name, index };
             for hook in [Hook::HeartbeatsTc, Hook::GateIn, Hook::GateOut] {
-                drop(filter(hook, &device));
+                drop(filter(self.instance, hook, &device));
             }
         }
         if let Some(pins) = &mut self.pins {
@@ -112,10 +143,10 @@ const fn attach_type(hook: Hook) -> TcAttachType {
     }
 }
 
-const fn handle(hook: Hook) -> TcHandle {
+const fn handle(instance: u16, hook: Hook) -> TcHandle {
     match hook {
-        Hook::HeartbeatsXdp | Hook::HeartbeatsTc => TcHandle::new(0, 0x694),
-        Hook::GateIn | Hook::GateOut => TcHandle::new(0, 0x695),
+        Hook::HeartbeatsXdp | Hook::HeartbeatsTc => TcHandle::new(instance, 0x694),
+        Hook::GateIn | Hook::GateOut => TcHandle::new(instance, 0x695),
     }
 }
 
@@ -125,11 +156,16 @@ fn replace(program: &mut SchedClassifier, link: FdLink) -> anyhow::Result<FdLink
 }
 
 /// The filter of a hook, as if this process had just attached it.
-fn filter(hook: Hook, device: &Device) -> std::io::Result<SchedClassifierLink> {
-    SchedClassifierLink::attached(&device.name, attach_type(hook), PRIORITY, handle(hook), None)
+fn filter(instance: u16, hook: Hook, device: &Device) -> std::io::Result<SchedClassifierLink> {
+    SchedClassifierLink::attached(&device.name, attach_type(hook), PRIORITY, handle(instance, hook), None)
 }
 
-fn attach_filter(program: &mut SchedClassifier, hook: Hook, device: &Device) -> anyhow::Result<()> {
+fn attach_filter(
+    program: &mut SchedClassifier,
+    instance: u16,
+    hook: Hook,
+    device: &Device,
+) -> anyhow::Result<()> {
     // Fails where the interface has such a qdisc already, or an `ingress` qdisc.
     let is_new = qdisc_add_clsact(&device.name).is_ok();
     let is_ingress_only =
@@ -138,10 +174,10 @@ fn attach_filter(program: &mut SchedClassifier, hook: Hook, device: &Device) -> 
     if is_ingress_only && hook == Hook::GateOut {
         return Err(IngressQdisc(device.name.clone()).into());
     }
-    let options = NlOptions { priority: PRIORITY, handle: handle(hook), classid: None };
+    let options = NlOptions { priority: PRIORITY, handle: handle(instance, hook), classid: None };
     let attached = program
         .attach_with_options(&device.name, attach_type(hook), TcAttachOptions::Netlink(options))
-        .or_else(|_| program.attach_to_link(filter(hook, device).map_err(TcError::IoError)?));
+        .or_else(|_| program.attach_to_link(filter(instance, hook, device).map_err(TcError::IoError)?));
     let id = match attached {
         // One of its filters has our priority.
         Err(_) if is_ingress_only => return Err(IngressQdisc(device.name.clone()).into()),
@@ -178,7 +214,8 @@ mod tests {
             for round in 0..2 {
                 let mut ebpf = EbpfLoader::new().load(OBJECT).expect("the object loads");
                 let program = classifier(&mut ebpf, hook).expect("the kernel takes it");
-                attach_filter(program, hook, &device).unwrap_or_else(|error| panic!("{round}: {error}"));
+                attach_filter(program, 0, hook, &device).unwrap_or_else(|error| panic!("{round}: {error}"));
+                assert!(Attachments::is_in_effect(program, hook, &device));
                 drop(ebpf);
                 let filters = filters(side);
                 assert_eq!(filters.matches(handle).count(), 1, "round {round}: {filters}");

@@ -4,8 +4,9 @@
 //! The kernel's half, which judges packets, is `agent-ebpf/src/gate.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
-use agent_common::maps::{Address, Gate, GateAddress, MinEpoch, name};
+use agent_common::maps::{Address, Gate, GateAddress, GateFilter, MinEpoch, name};
 use agent_config::addresses::{self, Placed};
 use agent_config::settings::{Settings, XdpSetting};
 use anyhow::Context as _;
@@ -13,22 +14,38 @@ use aya::maps::{Array, HashMap, Map, MapData};
 use aya::{Ebpf, EbpfLoader, Pod};
 use tracing::warn;
 
-use crate::net::{link, named};
+use crate::net::{link, named, qdisc};
 use crate::xdp::Device;
 use crate::xdp::attachments::{Attachments, IngressQdisc};
 use crate::xdp::mapped::Gates;
 use crate::xdp::object::{Hook, classifier};
 use crate::xdp::pins::{self, Pins};
+use crate::{clock, files};
+
+/// Attaching waits for an RCU grace period. With thousands of interfaces that takes a minute, so it is done in slices.
+const ATTACH_SLICE: Duration = Duration::from_millis(500);
+/// Number of interfaces that one verification reads back, besides those of the configuration.
+const VERIFIED_MAX: usize = 32;
+/// Number of interfaces above which the usual limit of 1024 open files may be too low.
+const MANY_INTERFACES: usize = 64;
 
 /// The gate as far as files and programs go. The rt thread opens and shuts it with [`Gates`].
 pub struct GateLifecycle {
     pub(super) attachments: Attachments,
     /// The interfaces of service addresses that were there at the start, by their names in the configuration.
     devices: BTreeMap<String, Device>,
-    /// The interfaces that carry the gate.
-    guarded: Vec<Device>,
-    /// The interfaces on which the gate could not be put.
-    refused: Vec<Device>,
+    /// The interfaces that carry the gate, by index.
+    guarded: BTreeMap<u32, Device>,
+    /// The indexes of the interfaces on which the gate could not be put.
+    refused: BTreeSet<u32>,
+    /// The indexes of the interfaces that still wait for their turn to get it.
+    pending: Vec<u32>,
+    /// The excluded interfaces from which an earlier agent's gate is still to be removed.
+    unwanted: Vec<Device>,
+    /// The index after which the next verification goes on.
+    verified: u32,
+    /// See [`agent_config::settings::RuntimeSettings::gate_exclude`].
+    excluded: Vec<String>,
     /// The indexes of the interfaces whose `ingress` qdisc keeps the gate out, wholly or for outgoing packets.
     obstructed: BTreeSet<u32>,
     /// Whether this node may own any address.
@@ -40,7 +57,8 @@ pub struct GateLifecycle {
 impl GateLifecycle {
     /// Locks the pins, leaves them as they are, and looks for the interfaces of service addresses.
     pub fn open(settings: &Settings) -> Self {
-        let (mut attachments, mut devices, mut problem) = (Attachments::default(), BTreeMap::new(), None);
+        let (mut attachments, mut devices, mut problem) =
+            (Attachments::new(&settings.runtime.bpffs), BTreeMap::new(), None);
         // Without XDP there may still be gates to shut, of an agent that had it.
         let directory = &settings.runtime.bpffs;
         if settings.runtime.xdp != XdpSetting::Off || directory.exists() {
@@ -65,8 +83,12 @@ impl GateLifecycle {
         Self {
             attachments,
             devices,
-            guarded: Vec::new(),
-            refused: Vec::new(),
+            guarded: BTreeMap::new(),
+            refused: BTreeSet::new(),
+            pending: Vec::new(),
+            unwanted: Vec::new(),
+            verified: 0,
+            excluded: settings.runtime.gate_exclude.clone(),
             obstructed: BTreeSet::new(),
             needed,
             problem,
@@ -75,7 +97,7 @@ impl GateLifecycle {
 
     /// A start without state: shuts the gates that an earlier agent left.
     pub fn begin(&mut self) {
-        if let Some(Err(error)) = self.attachments.pins.as_ref().map(Pins::begin) {
+        if let Some(Err(error)) = self.attachments.pins.as_mut().map(Pins::begin) {
             self.problem = Some(error);
             self.attachments.pins = None;
         }
@@ -140,7 +162,7 @@ impl GateLifecycle {
         if completed.is_err() {
             // Nobody would open the gates any more.
             write_addresses(ebpf, settings, false)?;
-            self.guarded.clone().iter().for_each(|device| self.release(device));
+            self.guarded.clone().values().for_each(|device| self.release(device));
         }
         completed
     }
@@ -157,6 +179,7 @@ impl GateLifecycle {
             self.guard(ebpf, device)?;
         }
         remarks.extend(self.guard_others(ebpf));
+        self.find_unwanted(ebpf);
         let gates = array::<Gate>(ebpf, name::GATES)?;
         let min_epochs = array::<MinEpoch>(ebpf, name::MIN_EPOCHS)?;
         let gates = Gates::new(gates.fd(), min_epochs.fd());
@@ -181,55 +204,137 @@ impl GateLifecycle {
                 warn!("the gate does not judge outgoing packets: {error}");
             }
         }
-        if !self.guarded.contains(device) {
-            self.guarded.push(device.clone());
-        }
+        self.refused.remove(&device.index);
+        self.guarded.insert(device.index, device.clone());
         Ok(())
     }
 
     /// Puts the gate on every other interface on which a service address can answer, and removes it from those that have become
-    /// ports. Returns what failed for the first time.
+    /// ports. Returns what failed for the first time. Call it again while [`Self::has_pending`].
     pub fn guard_others(&mut self, ebpf: &mut Ebpf) -> Vec<String> {
         if !self.guards() {
             return Vec::new();
         }
-        let found = match link::list() {
-            Ok(found) => found,
+        let links: BTreeMap<u32, link::Link> = match link::list() {
+            Ok(links) => links.into_iter().map(|link| (link.index, link)).collect(),
             Err(error) => return vec![format!("the gate may be missing on some interfaces: {error}")],
         };
         let mut remarks = Vec::new();
-        let is_exposed =
-            |known: &Device| found.iter().find(|link| link.index == known.index).map(link::Link::is_exposed);
-        for known in self.guarded.clone() {
-            match is_exposed(&known) {
-                Some(true) => {}
-                Some(false) => self.release(&known),
-                None => self.forget(&known),
+        if links.len() > MANY_INTERFACES
+            && let Err(error) = files::raise_limit()
+        {
+            remarks.push(format!(
+                "the gate needs four open files for each interface, and the limit cannot be raised: {error}"
+            ));
+        }
+        for known in self.guarded.clone().values() {
+            match links.get(&known.index) {
+                Some(link) if link.is_exposed() => self.follow_rename(known, link),
+                Some(_) => self.release(known),
+                None => self.forget(known),
             }
         }
-        self.refused.retain(|known| is_exposed(known) == Some(true));
-        for link in found.iter().filter(|link| link.is_exposed()) {
-            if self.guarded.iter().any(|known| known.index == link.index) {
+        self.refused.retain(|index| links.get(index).is_some_and(link::Link::is_exposed));
+        self.pending.clear();
+        let until = clock::now().after(ATTACH_SLICE);
+        for link in links.values().filter(|link| link.is_exposed()) {
+            if self.guarded.contains_key(&link.index) || self.is_excluded(&link.name) {
                 continue;
             }
             let device = Device { name: link.name.clone(), index: link.index };
-            match self.guard(ebpf, &device) {
-                Ok(()) => self.refused.retain(|known| *known != device),
-                Err(_) if self.refused.contains(&device) => {}
-                Err(error) => {
-                    remarks.push(format!(
-                        "{}: it carries no gate, and service addresses may answer there after a crash: {error:#}",
-                        device.name
-                    ));
-                    self.refused.push(device);
-                }
+            // Taking over a pinned link is fast, and must happen before unused pins are removed.
+            let is_pinned =
+                self.attachments.pins.as_ref().is_some_and(|pins| pins.is_pinned(Hook::GateIn, &device));
+            if !is_pinned && clock::now() > until && !self.refused.contains(&device.index) {
+                self.pending.push(device.index);
+            } else if let Err(error) = self.guard(ebpf, &device)
+                && self.refused.insert(device.index)
+            {
+                remarks.push(format!(
+                    "{}: it carries no gate, and service addresses may answer there after a crash: {error:#}",
+                    device.name
+                ));
             }
+        }
+        while clock::now() < until
+            && let Some(device) = self.unwanted.pop()
+        {
+            self.release(&device);
         }
         remarks
     }
 
+    /// Detaching is as slow as attaching, and delays every other netlink request. So a restart keeps these links until heartbeats flow.
+    fn find_unwanted(&mut self, ebpf: &mut Ebpf) {
+        for link in link::list().unwrap_or_default() {
+            if !self.is_excluded(&link.name) || self.guarded.contains_key(&link.index) {
+                continue;
+            }
+            let device = Device { name: link.name, index: link.index };
+            if self.attachments.pins.as_ref().is_some_and(|pins| pins.is_pinned(Hook::GateIn, &device)) {
+                // A link that cannot be taken over goes with its pin.
+                let _ = self.guard(ebpf, &device);
+            }
+            self.unwanted.push(device);
+        }
+    }
+
+    fn is_excluded(&self, name: &str) -> bool {
+        self.excluded.iter().any(|pattern| {
+            pattern.strip_suffix('*').map_or(name == pattern, |prefix| name.starts_with(prefix))
+        })
+    }
+
+    /// Pins and queries go by the interface's name.
+    fn follow_rename(&mut self, known: &Device, link: &link::Link) {
+        if known.name != link.name {
+            let renamed = Device { name: link.name.clone(), index: link.index };
+            if let Some(pins) = &mut self.attachments.pins {
+                Hook::GATE.iter().for_each(|hook| pins.rename(*hook, known, &renamed));
+            }
+            self.guarded.insert(link.index, renamed);
+        }
+    }
+
+    /// Returns the interfaces on which the gate is not in effect any more. Each call reads back those in `always`, and the next few others.
+    pub fn find_broken(&mut self, ebpf: &mut Ebpf, always: &[u32]) -> Vec<Device> {
+        let in_turn = self.guarded.range(self.verified + 1..).chain(self.guarded.range(..=self.verified));
+        let in_turn: Vec<u32> = in_turn.map(|(index, _)| *index).take(VERIFIED_MAX).collect();
+        self.verified = in_turn.last().copied().unwrap_or(0);
+        let indexes: BTreeSet<u32> = in_turn.into_iter().chain(always.iter().copied()).collect();
+        let devices = indexes.iter().filter_map(|index| self.guarded.get(index));
+        devices.filter(|device| !self.is_intact(ebpf, device)).cloned().collect()
+    }
+
+    fn is_intact(&self, ebpf: &mut Ebpf, device: &Device) -> bool {
+        let mut hooks = Hook::GATE.into_iter();
+        hooks.all(|hook| match hook {
+            // The outgoing half is due as soon as the obstacle is gone.
+            Hook::GateOut if self.is_obstructed(device.index) => {
+                qdisc::ingress_kind(device.index).is_ok_and(|kind| kind != "clsact")
+            }
+            Hook::GateIn | Hook::GateOut | Hook::HeartbeatsXdp | Hook::HeartbeatsTc => classifier(ebpf, hook)
+                .map_or(true, |program| Attachments::is_in_effect(program, hook, device)),
+        })
+    }
+
+    /// Attaches the gate again, before all other classifiers.
+    pub fn repair(&mut self, ebpf: &mut Ebpf, device: &Device) -> anyhow::Result<()> {
+        self.release(device);
+        self.guard(ebpf, device).inspect_err(|_| _ = self.refused.insert(device.index))
+    }
+
+    pub const fn has_pending(&self) -> bool {
+        !self.pending.is_empty() || !self.unwanted.is_empty()
+    }
+
+    /// Returns the indexes of the interfaces that should have the gate, and lack it.
+    pub fn unguarded(&self) -> impl Iterator<Item = u32> {
+        self.refused.iter().chain(&self.pending).copied()
+    }
+
     /// Whether the kernel guards anything.
-    pub const fn guards(&self) -> bool {
+    pub fn guards(&self) -> bool {
         !self.guarded.is_empty()
     }
 
@@ -239,20 +344,20 @@ impl GateLifecycle {
     }
 
     /// Whether some interface refused the gate.
-    pub const fn has_refusals(&self) -> bool {
+    pub fn has_refusals(&self) -> bool {
         !self.refused.is_empty()
     }
 
     /// The interface is gone.
     pub fn forget(&mut self, device: &Device) {
-        self.guarded.retain(|on| on != device);
+        self.guarded.remove(&device.index);
         self.obstructed.remove(&device.index);
         self.attachments.forget(device);
     }
 
     /// Removes the gate from an interface.
     fn release(&mut self, device: &Device) {
-        self.guarded.retain(|on| on != device);
+        self.guarded.remove(&device.index);
         Hook::GATE.iter().for_each(|hook| self.attachments.detach(*hook, device));
     }
 
@@ -290,6 +395,10 @@ fn write_addresses(ebpf: &mut Ebpf, settings: &Settings, guarded: bool) -> anyho
         (Address::from(placed.address.address), gate)
     };
     let wanted: Vec<_> = addresses::own(settings).filter(|_| guarded).map(entry).collect();
+    let failed = || format!("map {} of the eBPF object", name::GATE_FILTER);
+    let filter = ebpf.map_mut(name::GATE_FILTER).with_context(failed)?;
+    let mut filter: Array<_, GateFilter> = Array::try_from(filter).with_context(failed)?;
+    filter.set(0, GateFilter::new(wanted.iter().map(|(address, _)| *address)), 0).with_context(failed)?;
     write_map(ebpf, name::GATE_ADDRESSES, &wanted)
 }
 

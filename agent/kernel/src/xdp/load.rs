@@ -8,6 +8,7 @@ use agent_common::NodeId;
 use agent_common::ids::{MAX_NODES, NodeSet};
 use agent_common::maps::{ClusterConfig, Gap, LinkConfig, LinkTable, PeerSlot, RIVALS, Rival, name};
 use agent_config::keys::Keyring;
+use agent_config::receive_mode::{self, ModeReason};
 use agent_config::settings::{ReceiveMode, Settings, XdpSetting};
 use anyhow::Context as _;
 use aya::maps::{Array, Map, MapData, MapError, RingBuf};
@@ -16,10 +17,13 @@ use nix::errno::Errno;
 
 use crate::clock;
 use crate::net::arrival::Arrival;
+use crate::net::link;
+use crate::xdp::attachments::Attachments;
 use crate::xdp::counters::{KernelMaps, KernelView as _};
 use crate::xdp::gate::GateLifecycle;
 use crate::xdp::mapped::{Gates, MappedRivals, MappedSlots};
-use crate::xdp::object::{Hook, OBJECT, classifier, load_receivers};
+use crate::xdp::object::{self, Hook, OBJECT, classifier, load_receivers};
+use crate::xdp::receive::Reception;
 use crate::xdp::refused::{self, RefusedLog};
 use crate::xdp::{Device, pins, receive};
 
@@ -71,6 +75,18 @@ impl Programs {
         self.links.set(0, table, 0)
     }
 
+    /// Returns whether the program that receives heartbeats in `mode` is still in effect.
+    pub fn receives(&mut self, mode: ReceiveMode, device: &Device) -> bool {
+        match mode {
+            ReceiveMode::Native | ReceiveMode::Generic => {
+                link::describe(device.index).map_or(true, |link| link.xdp_program.is_some())
+            }
+            ReceiveMode::Tcx => classifier(&mut self.ebpf, Hook::HeartbeatsTc)
+                .map_or(true, |program| Attachments::is_in_effect(program, Hook::HeartbeatsTc, device)),
+            ReceiveMode::Socket => true,
+        }
+    }
+
     /// Puts the program that receives heartbeats on an interface. Adds to `remarks` what failed.
     pub fn attach(
         &mut self,
@@ -78,7 +94,7 @@ impl Programs {
         device: &Device,
         gate: &mut GateLifecycle,
         remarks: &mut Vec<String>,
-    ) -> ReceiveMode {
+    ) -> Reception {
         receive::attach(&mut self.ebpf, device, wanted, &mut gate.attachments, remarks)
     }
 }
@@ -102,7 +118,7 @@ pub struct Loaded {
 pub struct Attached {
     pub loaded: anyhow::Result<Loaded>,
     /// How each interface with a link receives heartbeats.
-    pub modes: BTreeMap<String, ReceiveMode>,
+    pub modes: BTreeMap<String, Reception>,
     /// The gates, if there are addresses to guard; or why the kernel guards none.
     pub gates: anyhow::Result<Option<Gates>>,
     /// For the operator: what failed on single interfaces, and what to do about it.
@@ -141,14 +157,15 @@ pub fn attach(
                 let device = Device { name: device.clone(), index: *index };
                 let is_anywhere = arrivals.iter().any(|at| at.index == *index && at.is_anywhere());
                 let mode = if is_anywhere {
-                    ReceiveMode::Socket
+                    (ReceiveMode::Socket, ModeReason::AnyInterface)
                 } else {
-                    programs.attach(settings.runtime.xdp, &device, gate, &mut remarks)
+                    programs.attach(receive_mode::setting(settings, interface), &device, gate, &mut remarks)
                 };
                 modes.insert(interface.clone(), mode);
             }
         }
-        let by_program = |at: &&Arrival| modes.get(&at.interface) != Some(&ReceiveMode::Socket);
+        let by_program =
+            |at: &&Arrival| modes.get(&at.interface).is_some_and(|(mode, _)| *mode != ReceiveMode::Socket);
         programs.serve(&arrivals.iter().filter(by_program).cloned().collect::<Vec<_>>())?;
         Ok(loaded)
     });
@@ -160,11 +177,17 @@ pub fn attach(
             gates
         }
         Err(_) => {
-            modes = arrivals.iter().map(|at| (at.interface.clone(), ReceiveMode::Socket)).collect();
+            modes = arrivals.iter().map(|at| (at.interface.clone(), without_programs(settings))).collect();
             gate.give_up()
         }
     };
     Attached { loaded, modes, gates, remarks }
+}
+
+/// Returns how every interface receives if the object is not loaded.
+pub fn without_programs(settings: &Settings) -> Reception {
+    let is_off = settings.runtime.xdp == XdpSetting::Off;
+    (ReceiveMode::Socket, if is_off { ModeReason::Configured } else { ModeReason::NoBpf })
 }
 
 fn load(
@@ -182,13 +205,12 @@ fn load(
     gate.prepare(&mut loader);
     let log_refused = settings.runtime.log_refused;
     refused::switch(&mut loader, log_refused);
-    let mut ebpf = loader.load(OBJECT).map_err(explain)?;
+    let mut ebpf = object::load(&mut loader).map_err(explain)?;
     // Before the maps are taken: a program that is loaded refers to them by descriptors that `ebpf` still holds.
     if !log_refused {
         gate.adopt_programs(&mut ebpf);
     }
-    load_receivers(&mut ebpf, settings.runtime.xdp)
-        .context("the kernel refused the program (is it older than 5.10?)")?;
+    load_receivers(&mut ebpf, settings).context("the kernel refused the program (is it older than 5.10?)")?;
     let mut view = KernelMaps::new(
         take(&mut ebpf, name::COUNTERS)?,
         take(&mut ebpf, name::REFUSED)?,
@@ -223,10 +245,11 @@ pub fn prepare(settings: &Settings) -> anyhow::Result<()> {
     let mut loader = EbpfLoader::new();
     pins::load_onto(directory, &mut loader).context("the maps cannot be pinned")?;
     refused::switch(&mut loader, false);
-    let mut ebpf = loader.load(OBJECT).context("the eBPF object of this version could not be loaded")?;
+    let mut ebpf =
+        object::load(&mut loader).context("the eBPF object of this version could not be loaded")?;
     pins::adopt_programs(&mut ebpf, directory);
     let refused = "the kernel refused the programs of this version";
-    load_receivers(&mut ebpf, settings.runtime.xdp).context(refused)?;
+    load_receivers(&mut ebpf, settings).context(refused)?;
     for hook in Hook::GATE {
         classifier(&mut ebpf, hook).context(refused)?;
     }

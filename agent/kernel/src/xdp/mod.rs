@@ -2,7 +2,7 @@
 //!
 //! - `object`: the object file that is built in, and its programs;
 //! - `pins`, in `bpffs`: what outlives this process;
-//! - `attachments`: programs on interfaces, and how they are removed;
+//! - `attachments`: programs on interfaces, and how they are removed; `chain` reads them back;
 //! - `receive`: a program that receives heartbeats; `gate`: the gate on all interfaces;
 //! - `load`: all of it, at the start of an agent.
 //!
@@ -11,6 +11,7 @@
 
 pub mod attachments;
 pub mod bpffs;
+mod chain;
 pub mod counters;
 pub mod gate;
 pub mod load;

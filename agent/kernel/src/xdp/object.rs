@@ -1,8 +1,12 @@
 //! The eBPF object that is built into this binary, and the programs in it. What they do is in `agent-ebpf`.
 
-use agent_config::settings::XdpSetting;
-use aya::Ebpf;
+use std::borrow::Cow;
+
+use agent_config::receive_mode;
+use agent_config::settings::{Settings, XdpSetting};
 use aya::programs::{ProgramError, SchedClassifier, Xdp};
+use aya::util::KernelVersion;
+use aya::{Ebpf, EbpfError, EbpfLoader};
 
 /// The object that `cargo xtask build-ebpf` made. It is for little-endian machines; others have an empty one, and receive through
 /// sockets alone.
@@ -58,16 +62,33 @@ pub fn classifier(ebpf: &mut Ebpf, hook: Hook) -> Result<&mut SchedClassifier, P
 }
 
 /// Loads the programs that may receive heartbeats on some interface, now or later.
-pub fn load_receivers(ebpf: &mut Ebpf, wanted: XdpSetting) -> Result<(), ProgramError> {
-    match wanted {
-        XdpSetting::Auto => {
-            xdp(ebpf)?;
-            // If an interface needs it in the end, attaching it reports the error.
-            let _ = classifier(ebpf, Hook::HeartbeatsTc);
-        }
-        XdpSetting::Native | XdpSetting::Generic => drop(xdp(ebpf)?),
-        XdpSetting::Tcx => drop(classifier(ebpf, Hook::HeartbeatsTc)?),
-        XdpSetting::Off => {}
+pub fn load_receivers(ebpf: &mut Ebpf, settings: &Settings) -> Result<(), ProgramError> {
+    classifier(ebpf, Hook::HeartbeatsTc)?;
+    let mut wanted = settings.link_interfaces().into_iter().map(|name| receive_mode::setting(settings, name));
+    if wanted.any(|setting| !matches!(setting, XdpSetting::Tcx | XdpSetting::Off)) {
+        // If an interface needs it in the end, attaching it reports the error.
+        let _ = xdp(ebpf);
     }
     Ok(())
+}
+
+/// Loads the object's maps.
+pub fn load(loader: &mut EbpfLoader<'_>) -> Result<Ebpf, EbpfError> {
+    loader.load(&for_this_kernel(OBJECT))
+}
+
+/// The XDP program declares multi-buffer support, so that drivers accept it with jumbo frames. Linux before 5.18 refuses that flag
+/// (`BPF_F_XDP_HAS_FRAGS`), and aya takes it from the section's name alone. So this cuts the name in the string tables of ELF and BTF.
+pub fn for_this_kernel(object: &[u8]) -> Cow<'_, [u8]> {
+    const SECTION: &[u8] = b"xdp.frags\0";
+    if KernelVersion::current().is_ok_and(|version| version >= KernelVersion::new(5, 18, 0)) {
+        return Cow::Borrowed(object);
+    }
+    let mut patched = object.to_vec();
+    for (at, _) in object.windows(SECTION.len()).enumerate().filter(|(_, window)| *window == SECTION) {
+        if let Some(dot) = patched.get_mut(at + "xdp".len()) {
+            *dot = 0;
+        }
+    }
+    Cow::Owned(patched)
 }

@@ -17,6 +17,7 @@
 //! [`Pins`] is the directory as this process uses it: locked, and with everything in it held. The functions below it say where each map and
 //! program lies, and read the directory without the lock.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
 use std::os::fd::OwnedFd;
@@ -31,7 +32,7 @@ use agent_config::settings::Settings;
 use anyhow::Context as _;
 use aya::maps::{Array, HashMap, Map, MapData, MapError};
 use aya::programs::links::{FdLink, LinkError, PinnedLink};
-use aya::programs::{Program, ProgramError, SchedClassifier, Xdp};
+use aya::programs::{Program, ProgramError, ProgramInfo, SchedClassifier, Xdp};
 use aya::{Ebpf, EbpfLoader};
 use aya_obj::programs::XdpAttachType;
 use nix::errno::Errno;
@@ -71,18 +72,26 @@ pub const GATE_LAYOUT: u64 = directory_number(FIRST_HEARTBEATS);
 const PREDECESSOR_LOOKS: u32 = 50;
 const PREDECESSOR_WAIT_MS: u8 = 20;
 
+/// Number of links up to which a stopping agent waits until they are detached.
+const SYNCHRONOUS_DETACH_MAX: usize = 64;
+
 /// The directory of pins, locked for this process. It also holds what is pinned: programs stay attached when somebody removes
 /// the pins, and can be pinned again.
 pub struct Pins {
     directory: PathBuf,
-    links: Vec<HeldLink>,
+    /// By the path of the pin, which may have been removed meanwhile.
+    links: BTreeMap<PathBuf, HeldLink>,
+    /// The links that [`Pins::remove_all`] leaves.
+    until_reboot: Vec<PathBuf>,
+    /// Set if the programs that are attached write the heartbeat maps that this process reads.
+    shares_heartbeat_maps: bool,
+    /// The ids of the programs that earlier agents pinned here.
+    earlier_programs: Vec<u32>,
     held_maps: Vec<(PathBuf, MapData)>,
     lock: Option<Flock<File>>,
 }
 
-/// A link that is pinned at `path`, or was until somebody removed the pin.
 struct HeldLink {
-    path: PathBuf,
     /// Keeps the program attached.
     _link: FdLink,
     /// The same link once more, to pin it again: aya closes a link that it cannot pin. `None` if the kernel gave no second descriptor.
@@ -90,9 +99,9 @@ struct HeldLink {
 }
 
 impl HeldLink {
-    fn pin_again(&self) -> io::Result<()> {
+    fn pin_again(&self, path: &Path) -> io::Result<()> {
         match &self.descriptor {
-            Some(descriptor) => bpffs::pin(descriptor, &self.path),
+            Some(descriptor) => bpffs::pin(descriptor, path),
             None => Err(io::Error::other("restart the agent to pin it again (`xbeat restart`)")),
         }
     }
@@ -109,13 +118,27 @@ impl Pins {
                 directory.display()
             );
         }
-        let (links, held_maps) = (Vec::new(), Vec::new());
-        Ok(Self { directory: directory.to_owned(), links, held_maps, lock: Some(lock) })
+        let found = entries(directory);
+        let ours = [heartbeat_layout(), GATE_LAYOUT].map(|layout| maps_directory(directory, layout));
+        let has_other_layout = found.iter().any(|path| named(path, MAPS_PREFIX) && !ours.contains(path));
+        let programs = found.iter().filter(|path| named(path, PROGRAMS_PREFIX)).flat_map(|path| files(path));
+        Ok(Self {
+            directory: directory.to_owned(),
+            links: BTreeMap::new(),
+            until_reboot: Vec::new(),
+            shares_heartbeat_maps: !has_other_layout && map_path(directory, name::SLOTS).exists(),
+            earlier_programs: programs
+                .filter_map(|path| Some(ProgramInfo::from_pin(path).ok()?.id()))
+                .collect(),
+            held_maps: Vec::new(),
+            lock: Some(lock),
+        })
     }
 
     /// For a start without the state of an earlier agent. Shuts the gates that it left open, because its leases do not count for this one. Removes
     /// the heartbeats' maps, with the programs that use them.
-    pub fn begin(&self) -> anyhow::Result<()> {
+    pub fn begin(&mut self) -> anyhow::Result<()> {
+        self.shares_heartbeat_maps = false;
         let path = map_path(&self.directory, name::GATES);
         if path.exists() {
             shut(&path).with_context(|| format!("the gates found in {} cannot be shut", path.display()))?;
@@ -144,8 +167,7 @@ impl Pins {
     /// Pins again what somebody has removed: pins, directory or the whole bpffs. Returns whether something was missing.
     pub fn restore(&mut self) -> anyhow::Result<bool> {
         let maps = self.held_maps.iter().map(|(path, _)| path);
-        let links = self.links.iter().map(|link| &link.path);
-        if maps.chain(links).all(|path| path.exists()) {
+        if maps.chain(self.links.keys()).all(|path| path.exists()) {
             return Ok(false);
         }
         // If somebody has made the directory anew, the lock is on the old one, so it is locked again. In case it is still the same one, the lock
@@ -157,10 +179,10 @@ impl Pins {
             map.pin(path)?;
         }
         let mut restored = Ok(true);
-        for link in self.links.iter().filter(|link| !link.path.exists()) {
-            if let Err(error) = link.pin_again() {
+        for (path, link) in self.links.iter().filter(|(path, _)| !path.exists()) {
+            if let Err(error) = link.pin_again(path) {
                 // The others may be pinned all the same.
-                restored = Err(error).with_context(|| format!("{} is missing", link.path.display()));
+                restored = Err(error).with_context(|| format!("{} is missing", path.display()));
             }
         }
         restored
@@ -175,9 +197,35 @@ impl Pins {
     /// Holds a link that is pinned already. From now on [`Pins::tidy`] leaves its pin, and [`Pins::restore`] pins it again if somebody removes that.
     pub fn keep(&mut self, hook: Hook, device: &Device, link: FdLink) {
         let path = self.path(hook, device);
-        self.links.retain(|known| known.path != path);
         let descriptor = bpffs::open(&path).ok();
-        self.links.push(HeldLink { path, _link: link, descriptor });
+        self.links.insert(path, HeldLink { _link: link, descriptor });
+    }
+
+    /// Moves the pin of a link whose interface has another name now.
+    pub fn rename(&mut self, hook: Hook, from: &Device, to: &Device) {
+        let [from, to] = [from, to].map(|device| self.path(hook, device));
+        if let Some(link) = self.links.remove(&from) {
+            // If this fails, `restore` makes the new pin.
+            let _ = fs::rename(&from, &to);
+            self.links.insert(to, link);
+        }
+    }
+
+    /// Leaves a link attached when the agent stops, because detaching it could reset the interface.
+    pub fn keep_until_reboot(&mut self, hook: Hook, device: &Device) {
+        self.until_reboot.push(self.path(hook, device));
+    }
+
+    pub fn is_pinned(&self, hook: Hook, device: &Device) -> bool {
+        self.path(hook, device).exists()
+    }
+
+    pub const fn shares_heartbeat_maps(&self) -> bool {
+        self.shares_heartbeat_maps
+    }
+
+    pub fn is_earlier_program(&self, id: u32) -> bool {
+        self.earlier_programs.contains(&id)
     }
 
     pub fn pin(&mut self, hook: Hook, device: &Device, link: FdLink) -> Result<(), aya::pin::PinError> {
@@ -190,7 +238,7 @@ impl Pins {
     pub fn unpin(&mut self, hook: Hook, device: &Device) {
         let path = self.path(hook, device);
         let _ = fs::remove_file(&path);
-        self.links.retain(|known| known.path != path);
+        self.links.remove(&path);
     }
 
     /// Pins the programs that are loaded. What cannot be pinned, the next process loads again.
@@ -211,7 +259,7 @@ impl Pins {
                 files(&path).filter(|file| !maps.contains(file)).for_each(|file| remove(&file));
                 // The directory stays if a map is left in it.
                 let _ = fs::remove_dir(&path);
-            } else if path != programs && !self.links.iter().any(|used| used.path == path) {
+            } else if path != programs && !self.links.contains_key(&path) {
                 remove(&path);
             }
         }
@@ -219,7 +267,12 @@ impl Pins {
 
     /// Removes everything. Links that are not pinned last until this process ends.
     pub fn remove_all(&mut self) {
-        self.entries().iter().for_each(|path| remove(path));
+        // Closing a link's last descriptor waits for an RCU grace period, while removing its last pin does not.
+        let is_large = self.links.len() > SYNCHRONOUS_DETACH_MAX;
+        if is_large {
+            self.links.clear();
+        }
+        self.entries().iter().filter(|path| !self.until_reboot.contains(path)).for_each(|path| remove(path));
         self.links.clear();
         self.held_maps.clear();
         // Fails for a mount point, which stays.
@@ -303,7 +356,7 @@ fn entries(directory: &Path) -> Vec<PathBuf> {
     files(directory).filter(is_ours).collect()
 }
 
-fn files(directory: &Path) -> impl Iterator<Item = PathBuf> {
+fn files(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
     fs::read_dir(directory).into_iter().flatten().filter_map(Result::ok).map(|entry| entry.path())
 }
 
@@ -319,7 +372,7 @@ fn remove(path: &Path) {
 }
 
 fn pinned_maps() -> impl Iterator<Item = &'static str> {
-    HEARTBEAT_MAPS.into_iter().chain(GATE_MAPS)
+    HEARTBEAT_MAPS.into_iter().chain(GATE_MAPS).chain([name::GATE_FILTER])
 }
 
 /// Has an object loaded onto the maps that are pinned in `directory`, whoever holds its lock.
@@ -338,7 +391,7 @@ fn make_maps_directories(directory: &Path) -> io::Result<()> {
 }
 
 fn map_path(directory: &Path, map: &str) -> PathBuf {
-    let layout = if GATE_MAPS.contains(&map) { GATE_LAYOUT } else { heartbeat_layout() };
+    let layout = if HEARTBEAT_MAPS.contains(&map) { heartbeat_layout() } else { GATE_LAYOUT };
     maps_directory(directory, layout).join(map)
 }
 

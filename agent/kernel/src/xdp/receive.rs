@@ -1,6 +1,7 @@
-//! Puts a program that receives heartbeats on an interface: native XDP, else generic XDP, else a classifier. An earlier agent's
-//! program is replaced through its pinned link, without a gap. Nobody else's program is ever replaced.
+//! Attaches the program that receives heartbeats: XDP or a classifier, as [`receive_mode::choose`] decides. An earlier agent's
+//! program is replaced through its pinned link, without a gap. A foreign program is never replaced.
 
+use agent_config::receive_mode::{self, ModeReason, Nic};
 use agent_config::settings::{ReceiveMode, XdpSetting};
 use anyhow::Context as _;
 use aya::Ebpf;
@@ -20,101 +21,116 @@ use crate::xdp::pins::Pins;
 /// How often, and how many milliseconds apart, to look whether a killed predecessor's program has gone.
 const PREDECESSOR_LOOKS: u32 = 10;
 const PREDECESSOR_WAIT_MS: u8 = 30;
+/// Drivers that swap one native program for another without a reset, by their source in Linux 6.12. `bnxt_en` and `igc` do reset.
+const SWAPS_WITHOUT_RESET: [&str; 9] =
+    ["veth", "virtio_net", "vmxnet3", "igb", "ixgbe", "i40e", "ice", "mlx5_core", "ena"];
 
-/// Tries what `wanted` allows, in order, and adds to `remarks` what failed. Once a mode works, removes what an earlier mode
-/// left on the interface, so that no packet is judged twice for long.
+/// How an interface receives heartbeats, and why.
+pub type Reception = (ReceiveMode, ModeReason);
+
+/// Attaches the best program that `wanted` allows, and adds to `remarks` what failed. Then removes what another mode left on the
+/// interface, so that no packet is validated twice.
 pub fn attach(
     ebpf: &mut Ebpf,
     device: &Device,
     wanted: XdpSetting,
     attachments: &mut Attachments,
     remarks: &mut Vec<String>,
-) -> ReceiveMode {
+) -> Reception {
     let name = &device.name;
-    if interface::look_up(name).is_ok_and(|found| found.is_some_and(|found| !found.has_ethernet)) {
-        remarks.push(format!(
-            "{name}: its packets have no Ethernet headers: heartbeats are received through a socket"
-        ));
-        return ReceiveMode::Socket;
-    }
-    if let Some(mode) = attach_xdp(ebpf, device, wanted, &mut attachments.pins, remarks) {
-        attachments.detach(Hook::HeartbeatsTc, device);
-        return mode;
-    }
-    if !matches!(wanted, XdpSetting::Auto | XdpSetting::Tcx) {
-        return ReceiveMode::Socket;
-    }
-    let program = object::classifier(ebpf, Hook::HeartbeatsTc).context("the kernel refused the program");
-    match program.and_then(|program| attachments.attach(program, Hook::HeartbeatsTc, device)) {
-        Ok(()) => {
-            attachments.detach(Hook::HeartbeatsXdp, device);
-            ReceiveMode::Tcx
+    let driver = link::driver(name);
+    let earlier = attachments.pins.as_ref().and_then(|pins| earlier_link(pins, device));
+    let nic = Nic {
+        driver: driver.as_deref(),
+        has_ethernet: !interface::look_up(name)
+            .is_ok_and(|found| found.is_some_and(|found| !found.has_ethernet)),
+        attached: earlier.as_ref().map(|(_, mode)| *mode),
+    };
+    let (mode, mut reason) = receive_mode::choose(wanted, nic);
+    if matches!(mode, ReceiveMode::Native | ReceiveMode::Generic) {
+        let may_reset = mode == ReceiveMode::Native
+            && !nic.driver.is_some_and(|driver| SWAPS_WITHOUT_RESET.contains(&driver));
+        let earlier = earlier.filter(|(_, attached)| *attached == mode).map(|(link, _)| link);
+        match attach_xdp(ebpf, device, mode, earlier, may_reset, &mut attachments.pins, remarks) {
+            Ok(()) => {
+                if let Some(pins) = attachments.pins.as_mut().filter(|_| reason == ModeReason::Inherited) {
+                    pins.keep_until_reboot(Hook::HeartbeatsXdp, device);
+                }
+                attachments.detach(Hook::HeartbeatsTc, device);
+                return (mode, reason);
+            }
+            Err(failure) => reason = failure,
         }
-        Err(error) => {
-            remarks.push(format!("{name}: no classifier: {error:#}: receiving through a socket"));
-            ReceiveMode::Socket
-        }
     }
+    if mode != ReceiveMode::Socket {
+        let program = object::classifier(ebpf, Hook::HeartbeatsTc).context("the kernel refused the program");
+        match program.and_then(|program| attachments.attach(program, Hook::HeartbeatsTc, device)) {
+            Ok(()) => {
+                attachments.detach(Hook::HeartbeatsXdp, device);
+                return (ReceiveMode::Tcx, reason);
+            }
+            Err(error) => {
+                remarks.push(format!("{name}: no classifier: {error:#}: receiving through a socket"))
+            }
+        }
+        reason = ModeReason::Refused;
+    }
+    attachments.detach(Hook::HeartbeatsXdp, device);
+    attachments.detach(Hook::HeartbeatsTc, device);
+    (ReceiveMode::Socket, reason)
 }
 
+/// Returns the pinned XDP link and its mode, unless the link belonged to a former interface with this name and index.
+fn earlier_link(pins: &Pins, device: &Device) -> Option<(FdLink, ReceiveMode)> {
+    let pinned = pins.link(Hook::HeartbeatsXdp, device).ok()??;
+    let found = link::describe(device.index).ok()?;
+    let is_attached = found.xdp_program == Some(pinned.info().ok()?.program_id());
+    is_attached.then_some((pinned, found.xdp_mode?))
+}
+
+/// `may_reset`: whether the driver may reset the link when its program is replaced.
 fn attach_xdp(
     ebpf: &mut Ebpf,
     device: &Device,
-    wanted: XdpSetting,
+    mode: ReceiveMode,
+    earlier: Option<FdLink>,
+    may_reset: bool,
     pins: &mut Option<Pins>,
     remarks: &mut Vec<String>,
-) -> Option<ReceiveMode> {
-    let modes = modes(wanted, link::driver(&device.name).as_deref());
-    if modes.is_empty() {
-        return None;
-    }
-    let program = object::xdp(ebpf)
-        .inspect_err(|error| remarks.push(format!("{}: no XDP: {error}", device.name)))
-        .ok()?;
-    if let Some(pins) = pins
-        && let Some(mode) = replace(program, device, modes, pins, remarks)
-    {
-        return Some(mode);
+) -> Result<(), ModeReason> {
+    let name = &device.name;
+    let program = object::xdp(ebpf).map_err(|error| {
+        remarks.push(format!("{name}: no XDP: {error}"));
+        ModeReason::Refused
+    })?;
+    if let Some(pins) = pins {
+        // The earlier program writes the same maps, so it can stay.
+        let stays = may_reset && pins.shares_heartbeat_maps();
+        match earlier.map(|link| if stays { Ok(link) } else { replace(program, link) }) {
+            Some(Ok(link)) => {
+                pins.keep(Hook::HeartbeatsXdp, device, link);
+                return Ok(());
+            }
+            Some(Err(error)) => {
+                remarks.push(format!("{name}: the link of an earlier agent cannot be used: {error:#}"))
+            }
+            None => {}
+        }
+        pins.unpin(Hook::HeartbeatsXdp, device);
     }
     if !is_free(device, remarks) {
-        return None;
+        return Err(ModeReason::Occupied);
     }
-    for mode in modes {
-        match attach_new(program, device, *mode, pins, remarks) {
-            Ok(()) => return Some(receive_mode(*mode)),
-            Err(error) => remarks.push(explain(&device.name, *mode, &error)),
-        }
-    }
-    None
+    let flag = if mode == ReceiveMode::Generic { XdpMode::Skb } else { XdpMode::Driver };
+    attach_new(program, device, flag, pins, remarks).map_err(|error| {
+        remarks.push(explain(name, mode, &error));
+        ModeReason::Refused
+    })
 }
 
-/// Puts the program on the link that an earlier agent left. Unpins the link if it cannot be used.
-fn replace(
-    program: &mut Xdp,
-    device: &Device,
-    modes: &[XdpMode],
-    pins: &mut Pins,
-    remarks: &mut Vec<String>,
-) -> Option<ReceiveMode> {
-    let link = pins.link(Hook::HeartbeatsXdp, device).transpose()?;
-    let replaced = link.map_err(anyhow::Error::from).and_then(|link| {
-        let id = program.attach_to_link(XdpLink::try_from(link)?)?;
-        Ok(FdLink::try_from(program.take_link(id)?)?)
-    });
-    let found = foreign::program_on(device.index).ok().flatten().and_then(|found| found.mode);
-    match (replaced, found) {
-        (Ok(link), Some(mode)) if modes.iter().any(|wanted| receive_mode(*wanted) == mode) => {
-            pins.keep(Hook::HeartbeatsXdp, device, link);
-            return Some(mode);
-        }
-        // Another mode is wanted now, or the link was on an earlier interface with this name and index.
-        (Ok(_), Some(_) | None) => {}
-        (Err(error), _) => {
-            remarks.push(format!("{}: the link of an earlier agent cannot be used: {error:#}", device.name))
-        }
-    }
-    pins.unpin(Hook::HeartbeatsXdp, device);
-    None
+fn replace(program: &mut Xdp, link: FdLink) -> anyhow::Result<FdLink> {
+    let id = program.attach_to_link(XdpLink::try_from(link)?)?;
+    Ok(FdLink::try_from(program.take_link(id)?)?)
 }
 
 fn attach_new(
@@ -142,13 +158,13 @@ fn is_free(device: &Device, remarks: &mut Vec<String>) -> bool {
     match settled_program(device.index) {
         Ok(None) => return true,
         Ok(Some(program)) => remarks.push(format!(
-            "{name}: another XDP program is on it, {program}, and is left alone: the next mode is used \
+            "{name}: another XDP program is on it, {program}, and is left alone: TC is used \
              (to have XDP, end what put it there, or {})",
             program.removal(name)
         )),
-        Err(error) => remarks.push(format!(
-            "{name}: cannot see whether an XDP program is on it ({error}): the next mode is used"
-        )),
+        Err(error) => {
+            remarks.push(format!("{name}: cannot see whether an XDP program is on it ({error}): TC is used"))
+        }
     }
     false
 }
@@ -169,30 +185,9 @@ fn settled_program(index: u32) -> std::io::Result<Option<Foreign>> {
     Ok(found)
 }
 
-/// What to try, in order.
-/// Some drivers hand a native program down to their ports, where it does not see on which of the agent's interfaces a frame arrived.
-fn modes(wanted: XdpSetting, driver: Option<&str>) -> &'static [XdpMode] {
-    let hands_down = matches!(driver, Some("bonding" | "hv_netvsc"));
-    match wanted {
-        XdpSetting::Auto if hands_down => &[XdpMode::Skb],
-        XdpSetting::Native if hands_down => &[],
-        XdpSetting::Auto => &[XdpMode::Driver, XdpMode::Skb],
-        XdpSetting::Native => &[XdpMode::Driver],
-        XdpSetting::Generic => &[XdpMode::Skb],
-        XdpSetting::Tcx | XdpSetting::Off => &[],
-    }
-}
-
-const fn receive_mode(mode: XdpMode) -> ReceiveMode {
-    match mode {
-        XdpMode::Skb => ReceiveMode::Generic,
-        XdpMode::Driver | XdpMode::Default | XdpMode::Hardware => ReceiveMode::Native,
-    }
-}
-
 /// One line for the operator: what was tried, why it failed, what to do.
-fn explain(interface: &str, mode: XdpMode, error: &ProgramError) -> String {
-    let mode = receive_mode(mode).label();
+fn explain(interface: &str, mode: ReceiveMode, error: &ProgramError) -> String {
+    let mode = mode.label();
     let errno = if let ProgramError::SyscallError(error) = error {
         error.io_error.raw_os_error()
     } else if let ProgramError::XdpError(XdpError::NetlinkError(error)) = error {
@@ -209,7 +204,7 @@ fn explain(interface: &str, mode: XdpMode, error: &ProgramError) -> String {
 fn remedy(errno: Errno) -> &'static str {
     const KNOWN: [(&[Errno], &str); 6] = [
         (&[Errno::EBUSY, Errno::EEXIST], "another XDP program is on the interface; it is left alone"),
-        (&[Errno::EOPNOTSUPP], "the driver has no such XDP; the next mode is used"),
+        (&[Errno::EOPNOTSUPP], "the driver has no such XDP; TC is used"),
         (
             &[Errno::EINVAL, Errno::ERANGE],
             "the driver refuses it as the interface is set up; often the MTU is above a page (jumbo frames), or LRO is on",
@@ -229,8 +224,8 @@ fn remedy(errno: Errno) -> &'static str {
 
 #[cfg(test)]
 mod tests {
-    use super::explain;
-    use aya::programs::{ProgramError, XdpMode};
+    use super::{ReceiveMode, explain};
+    use aya::programs::ProgramError;
     use nix::errno::Errno;
 
     #[test]
@@ -239,9 +234,9 @@ mod tests {
             let io_error = std::io::Error::from_raw_os_error(errno as i32);
             ProgramError::SyscallError(aya::sys::SyscallError { call: "bpf_link_create", io_error })
         };
-        let busy = explain("eth0", XdpMode::Driver, &refused(Errno::EBUSY));
+        let busy = explain("eth0", ReceiveMode::Native, &refused(Errno::EBUSY));
         assert!(busy.starts_with("eth0: native XDP: EBUSY") && busy.contains("left alone"), "{busy}");
-        let jumbo = explain("eth0", XdpMode::Skb, &refused(Errno::EINVAL));
+        let jumbo = explain("eth0", ReceiveMode::Generic, &refused(Errno::EINVAL));
         assert!(jumbo.contains("generic") && jumbo.contains("MTU"), "{jumbo}");
     }
 }

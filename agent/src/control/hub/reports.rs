@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use agent_api::problem::{Code, Problem};
 use agent_api::status::Status;
+use agent_api::words::Word::Known;
 use agent_common::{NodeId, Remark, Topic};
 use agent_core::Instant;
 use agent_kernel::clock;
@@ -38,6 +39,15 @@ impl Hub {
             self.side.agent.pieces.send(topic, &lines);
         }
         self.flush_pieces();
+        let AgentInfo { settings, outside, .. } = &mut self.side.agent;
+        for problem in
+            status.problem_details.iter().filter(|problem| problem.code == Known(Code::PortsAdmitOnlyClients))
+        {
+            let groups = settings
+                .listed_groups()
+                .filter(|(_, group)| problem.subject.group.as_ref() == Some(&group.name));
+            groups.for_each(|(id, _)| outside.forget_closed_ports(id));
+        }
         status
     }
 

@@ -93,8 +93,10 @@ impl Moves {
         let is_stalled = statement.grounds.cause == Cause::Stalled;
         let lost_network = (is_stalled || is_cut_off(&statement.grounds, group, settings))
             && self.evidence.reachable_until(from, settings).is_none();
+        if statement.grounds.cause == Cause::Interface && hands_over_early(group, settings) {
+            until = until.before(2 * settings.timing.keepalive);
         // What stalls a realtime thread stalls the services, too, even if the kernel still answers.
-        if lost_network || is_stalled && has_processes(group, settings) {
+        } else if lost_network || is_stalled && has_processes(group, settings) {
             until = until.before(settings.timing.deadtime);
         }
         (record.held_since < until && until <= now).then_some(until)
@@ -299,6 +301,16 @@ fn has_processes(group: &str, settings: &Settings) -> bool {
     groups.any(|(_, listed)| {
         listed.name == group && !(listed.services.services.is_empty() && listed.services.checks.is_empty())
     })
+}
+
+/// Returns whether a holder that loses its carrier gives the group up after two keepalives: it has no services, and another link remains.
+fn hands_over_early(group: &str, settings: &Settings) -> bool {
+    let Some((_, group)) = settings.listed_groups().find(|(_, listed)| listed.name == group) else {
+        return false;
+    };
+    let mut links = settings.links.iter().filter_map(LinkSettings::network);
+    group.services.services.is_empty()
+        && links.any(|link| group.addresses.iter().all(|address| address.interface != link.interface))
 }
 
 /// Whether a node was cut off from the clients of a group: where heartbeats are lost, answers are, too. Its lease went on for a deadtime since the last

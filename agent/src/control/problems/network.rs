@@ -2,13 +2,23 @@
 
 use std::io;
 use std::net::IpAddr;
+use std::sync::atomic::AtomicU32;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use agent_api::problem::{Details, Problem};
 use agent_api::status::{InterfaceStatus, Status};
 use agent_api::words::Word::{Known, Other};
 use agent_api::words::{InterfaceState, LineState};
+use agent_config::settings::Settings;
+use agent_core::Instant;
+use nix::net::if_::if_indextoname;
 
 use crate::channels::notes::AddressGuard;
+use crate::channels::stats::Stats;
+
+/// Time for which a heartbeat that arrived on another interface is reported.
+const REROUTED_REPORTED: Duration = Duration::from_secs(10);
 
 /// Why this node cannot send heartbeats on a link.
 #[derive(Debug)]
@@ -40,6 +50,29 @@ pub(super) fn detect(status: &Status) -> Vec<Problem> {
     let lost = status.lines.iter().filter(|line| line.state == Known(LineState::Lost));
     found.extend(lost.map(|line| Details::SerialLineLost { device: line.device.clone() }.into()));
     found.into_iter().map(|problem| problem.on(&status.node)).collect()
+}
+
+/// Returns the problems that the links thread and the realtime thread count.
+pub(in crate::control) fn from_stats(stats: &Stats, settings: &Settings, now: Instant) -> Vec<Details> {
+    let mut found = Vec::new();
+    let count = u64::from(stats.ungated.load(Relaxed));
+    if count > 0 {
+        found.push(Details::GateIncomplete { interface: interface_name(&stats.ungated_index), count });
+    }
+    for ((link, at), index) in settings.links.iter().zip(&stats.rerouted_ns).zip(&stats.rerouted_index) {
+        let at = Instant(at.load(Relaxed));
+        if at != Instant::ZERO && now.since(at) < REROUTED_REPORTED {
+            found.push(Details::HeartbeatsRerouted {
+                link: settings.link_name(link.id),
+                interface: interface_name(index),
+            });
+        }
+    }
+    found
+}
+
+fn interface_name(index: &AtomicU32) -> String {
+    if_indextoname(index.load(Relaxed)).map(|name| name.to_string_lossy().into_owned()).unwrap_or_default()
 }
 
 fn check_interface(status: &InterfaceStatus) -> Vec<Problem> {

@@ -56,6 +56,7 @@ pub(super) fn healthy() -> Status {
         state: Known(InterfaceState::Up),
         index: Some(2),
         receives: None,
+        receives_reason: None,
         gate: Some("kernel".to_owned()),
         links: names(["ucast:eth0"]),
         set_down: false,

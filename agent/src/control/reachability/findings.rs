@@ -11,7 +11,7 @@ use agent_api::problem::{Details, Problem};
 use agent_common::GroupId;
 
 /// So often in a row something must be wrong.
-const IN_A_ROW: u8 = 3;
+pub(super) const IN_A_ROW: u8 = 3;
 
 /// What a look is about. Its group is the one whose status shows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -63,6 +63,8 @@ pub enum Wrong {
     },
     Unanswered {
         holder: String,
+        /// Where this node would serve the address. There it must see the address from the start.
+        interface: Option<String>,
     },
     Closed {
         holder: String,
@@ -85,7 +87,8 @@ struct Record {
 
 impl Record {
     fn counts(&self, subject: Subject) -> bool {
-        self.wrong > 0 && (self.was_well || !subject.needs_proof())
+        let is_expected = matches!(self.last, Some(Wrong::Unanswered { interface: Some(_), .. }));
+        self.wrong > 0 && (self.was_well || is_expected || !subject.needs_proof())
     }
 }
 
@@ -109,26 +112,39 @@ impl Outside {
 
     /// Returns the confirmed faults of the group with this id and name. Addresses with the same fault are one problem.
     pub fn problems(&self, id: GroupId, group: &str, me: &str) -> Vec<Problem> {
-        let mut by_fault: BTreeMap<&Wrong, Vec<String>> = BTreeMap::new();
+        let mut by_fault: BTreeMap<(&Wrong, bool), Vec<String>> = BTreeMap::new();
         for (subject, record) in self.records.iter().filter(|(subject, _)| subject.group() == id) {
             if let Some(fault) =
                 record.last.as_ref().filter(|_| record.wrong >= IN_A_ROW && record.counts(*subject))
             {
-                by_fault.entry(fault).or_default().push(subject.address());
+                by_fault
+                    .entry((fault, record.was_well || !subject.needs_proof()))
+                    .or_default()
+                    .push(subject.address());
             }
         }
-        let problems = by_fault.into_iter().map(|(fault, addresses)| {
+        let problems = by_fault.into_iter().map(|((fault, is_proven), addresses)| {
             let mut problem = match fault.clone() {
                 Wrong::Duplicate { owner, macs } => {
                     Details::DuplicateAddress { addresses, owner, macs }.on(me)
                 }
-                Wrong::Unanswered { holder } => Details::VipUnreachable { addresses }.on(&holder),
+                Wrong::Unanswered { holder, interface: Some(interface) } if !is_proven => {
+                    Details::VipNotVisible { addresses, interface, holder }.on(me)
+                }
+                Wrong::Unanswered { holder, .. } => Details::VipUnreachable { addresses }.on(&holder),
                 Wrong::Closed { holder } => Details::PortUnreachable { addresses }.on(&holder),
             };
             problem.reporters = vec![me.to_owned()];
             problem.in_group(group)
         });
         problems.collect()
+    }
+
+    /// Forgets that the group's closed ports were ever open to this node, because clients still get through.
+    pub fn forget_closed_ports(&mut self, group: GroupId) {
+        self.records.retain(
+            |subject, record| !matches!(subject, Subject::Open(id, _) if *id == group && record.wrong > 0),
+        );
     }
 
     /// Returns the same as texts.
@@ -204,7 +220,7 @@ mod tests {
             (Subject::Open(WEB, "[fd00::1]:80".parse().unwrap()), closed()),
             (
                 Subject::Answered(WEB, "10.0.0.2".parse().unwrap()),
-                Wrong::Unanswered { holder: "alpha".to_owned() },
+                Wrong::Unanswered { holder: "alpha".to_owned(), interface: None },
             ),
             (Subject::Unique(WEB, "10.0.0.3".parse().unwrap()), duplicate),
         ];

@@ -6,9 +6,9 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
-use agent_common::GroupId;
+use agent_common::{GroupId, NodeId};
 use agent_config::machine::{self, ThisMachine};
-use agent_config::settings::Settings;
+use agent_config::settings::{Cast, Settings};
 use agent_kernel::clock;
 use agent_kernel::net::interface::{self, Interface};
 use agent_kernel::net::who_has::{Answers, Mac, own_macs, who_has};
@@ -38,8 +38,21 @@ pub(super) struct Question {
 pub(super) enum About {
     /// This node has it, on an interface with this name in the configuration.
     Own { interface: String },
-    /// Another node serves it, with these ports.
-    Served { by: String, ports: Vec<u16> },
+    /// Another node serves it, with these ports. `interface` is where this node would serve it, if ARP or NDP must find it there.
+    Served { by: String, ports: Vec<u16>, interface: Option<String> },
+}
+
+/// Returns the addresses that a node has on the unicast links, each with the interface of its first link.
+pub(super) fn link_addresses(node: NodeId, settings: &Settings) -> BTreeMap<IpAddr, &str> {
+    let mut addresses = BTreeMap::new();
+    for link in settings.links.iter().filter_map(|link| link.network()) {
+        if let Cast::Unicast { .. } = link.cast
+            && let Some(address) = link.cast.address_of(node)
+        {
+            addresses.entry(address).or_insert(link.interface.as_str());
+        }
+    }
+    addresses
 }
 
 /// Returns whether the machine of another node answers for one of its own addresses.
@@ -53,7 +66,7 @@ pub(super) fn machine_answers(addresses: &[IpAddr], settings: &Settings) -> io::
             continue;
         }
         // An interface may have no IPv6 address to ask from.
-        if who_has(&[*address], &on, sender).is_ok_and(|answers| !answers.is_empty()) {
+        if who_has(&[*address], &on, |_| sender).is_ok_and(|answers| !answers.is_empty()) {
             return Ok(true);
         }
     }
@@ -92,11 +105,15 @@ pub(super) fn look(questions: &[Question], settings: &Settings) -> io::Result<Ve
     let mut sights = Vec::new();
     for (on, asked) in networks.values() {
         // Without a cable, everybody seems to be away. An interface may also have no address to ask from.
-        let Some(answers) = on.carries.then(|| who_has(asked, on, None)).and_then(Result::ok) else {
+        let Some(answers) = on
+            .carries
+            .then(|| who_has(asked, on, |target| arp_sender(target, &on.name, &machine, settings)))
+            .and_then(Result::ok)
+        else {
             continue;
         };
         for question in questions.iter().filter(|question| asked.contains(&question.address)) {
-            sights.extend(question.judge(&answers, &own, on, &machine));
+            sights.extend(question.judge(&answers, &own, on, &machine, settings));
         }
     }
     for question in questions {
@@ -114,8 +131,14 @@ impl Question {
     /// The interface to the network with the address. A machine that is in no such network can only try the ports.
     fn interface(&self, machine: &ThisMachine, settings: &Settings) -> Option<Interface> {
         let found = match &self.about {
-            About::Own { interface } => named::look_up(interface, settings),
-            About::Served { .. } => interface::look_up(machine.interface_near(self.address)?.0),
+            // The node may be checking the address for conflicts itself, before it adds it.
+            About::Own { interface } => {
+                named::look_up(interface, settings).map(|found| found.filter(|found| found.has(self.address)))
+            }
+            About::Served { interface: Some(interface), .. } => named::look_up(interface, settings),
+            About::Served { interface: None, .. } => {
+                interface::look_up(machine.interface_near(self.address)?.0)
+            }
         };
         found.ok().flatten().filter(|found| found.has_ethernet && found.mac.is_some())
     }
@@ -126,6 +149,7 @@ impl Question {
         own: &BTreeSet<Mac>,
         on: &Interface,
         machine: &ThisMachine,
+        settings: &Settings,
     ) -> Option<Sight> {
         let answering = answers.get(&self.address).cloned().unwrap_or_default();
         let (subject, wrong) = match &self.about {
@@ -133,15 +157,17 @@ impl Question {
                 let mut others: BTreeSet<Mac> = answering.difference(own).copied().collect();
                 if !others.is_empty() {
                     // Routers and clouds may answer for every address. That does no harm.
-                    let proxies = answer_for_all(self.address, on, machine)?;
+                    let proxies = proxies(self.address, on, machine, settings)?;
                     others.retain(|mac| !proxies.contains(mac));
                 }
                 let macs: Vec<String> = others.into_iter().map(show).collect();
                 let wrong = (!macs.is_empty()).then(|| Wrong::Duplicate { owner: self.whose.clone(), macs });
                 (Subject::Unique(self.group, self.address), wrong)
             }
-            About::Served { by, .. } => {
-                let wrong = answering.is_empty().then(|| Wrong::Unanswered { holder: by.clone() });
+            About::Served { by, interface, .. } => {
+                let wrong = answering
+                    .is_empty()
+                    .then(|| Wrong::Unanswered { holder: by.clone(), interface: interface.clone() });
                 (Subject::Answered(self.group, self.address), wrong)
             }
         };
@@ -150,7 +176,7 @@ impl Question {
 
     /// Tries the ports of the service.
     fn knock(&self) -> Vec<Sight> {
-        let About::Served { by, ports } = &self.about else { return Vec::new() };
+        let About::Served { by, ports, .. } = &self.about else { return Vec::new() };
         let knock = |port: &u16| {
             let to = SocketAddr::new(self.address, *port);
             let is_open = knock::is_open(to).ok()?;
@@ -163,17 +189,41 @@ impl Question {
     }
 }
 
-/// The machines that answer for any address in the network of this one. `None` if that cannot be found out.
-fn answer_for_all(address: IpAddr, on: &Interface, machine: &ThisMachine) -> Option<BTreeSet<Mac>> {
+/// Returns the machines that do proxy ARP or NDP in the network of `address`, which this node has: they answer for unused addresses, or
+/// for several nodes, as a router of a private VLAN does. `None` if that cannot be found out.
+fn proxies(
+    address: IpAddr,
+    on: &Interface,
+    machine: &ThisMachine,
+    settings: &Settings,
+) -> Option<BTreeSet<Mac>> {
     let here = machine.interfaces.iter().find(|known| known.name == on.name)?;
     let is_near = |(own, prefix): &&(IpAddr, u8)| machine::is_near(*own, *prefix, address);
     // The address itself may be there as a network of its own.
     let (_, prefix) = here.addresses.iter().filter(is_near).min_by_key(|(_, prefix)| *prefix)?;
     let free = free_addresses(address, *prefix)?;
-    let answers = who_has(&free, on, None).ok()?;
-    let mut all = free.iter().map(|address| answers.get(address).cloned().unwrap_or_default());
-    let first = all.next()?;
-    Some(all.fold(first, |all, next| all.intersection(&next).copied().collect()))
+    let of_nodes = settings.known_nodes().filter_map(|(node, _)| {
+        link_addresses(node, settings).into_keys().find(|other| machine::is_near(address, *prefix, *other))
+    });
+    let of_nodes: Vec<IpAddr> = of_nodes.collect();
+    // A probe without a sender would look like a conflict to a machine that is about to take its target.
+    let answers = who_has(&[&free[..], &of_nodes].concat(), on, |target| {
+        let held = if let IpAddr::V4(v4) = address { Some(v4) } else { None };
+        arp_sender(target, &on.name, machine, settings).or(held.filter(|_| !on.has(target)))
+    });
+    let answers = answers.ok()?;
+    let macs = answers.values().flatten().copied();
+    Some(
+        macs.filter(|mac| {
+            answered(&answers, &free, mac) == free.len() || answered(&answers, &of_nodes, mac) > 1
+        })
+        .collect(),
+    )
+}
+
+/// Counts the `addresses` for which `mac` has answered.
+fn answered(answers: &Answers, addresses: &[IpAddr], mac: &Mac) -> usize {
+    addresses.iter().filter(|address| answers.get(address).is_some_and(|macs| macs.contains(mac))).count()
 }
 
 /// Addresses of the same network that probably nobody has.

@@ -14,7 +14,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 use tracing::debug;
 
-use super::findings::{Outside, Sight};
+use super::findings::{IN_A_ROW, Outside, Sight};
 use super::{prober, targets};
 
 /// Delay of the first round, in which the peers are heard.
@@ -26,6 +26,11 @@ const RETRY: Duration = Duration::from_secs(5);
 const STACK: usize = 256 * 1024;
 /// Results that may wait. Several nodes may fall silent at once.
 const RESULTS: usize = 8;
+
+/// Returns the least time for which probes have failed when that is reported.
+pub(in crate::control) fn confirmation_time() -> Duration {
+    scaled(RETRY) * u32::from(IN_A_ROW - 1)
+}
 
 /// The holder of a group, and its epoch.
 type Holder = (Option<NodeId>, u64);
@@ -101,8 +106,8 @@ impl Schedule {
     ) {
         // A drill holds the reboot lock. Its machine answers, although it plays dead.
         let is_drill = snapshot.turn.node(settings.me) == Some(silent);
-        let addresses: Vec<IpAddr> = targets::link_addresses(silent, settings).into_keys().collect();
-        if !is_drill && !addresses.is_empty() {
+        let addresses: Vec<IpAddr> = prober::link_addresses(silent, settings).into_keys().collect();
+        if settings.runtime.probes && !is_drill && !addresses.is_empty() {
             self.spawn(settings, move |settings| {
                 Ok(prober::machine_answers(&addresses, settings)?
                     .then_some(ProbeEvent::MachineAnswers(silent)))

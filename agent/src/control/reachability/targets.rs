@@ -1,17 +1,16 @@
 //! Chooses what to probe: the virtual IPs that other nodes serve, and this node's own addresses, which no other machine may have.
 
-use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use agent_common::{GroupId, NodeId, Progress};
+use agent_common::{GroupId, Progress};
 use agent_config::ports;
-use agent_config::settings::{AddressSettings, Cast, GroupSettings, Settings};
+use agent_config::settings::{AddressSettings, GroupSettings, Settings};
 use agent_core::{GroupState, GroupView, Snapshot};
 use agent_kernel::clock;
 use agent_kernel::time_scale::scaled;
 
-use super::prober::{About, Question};
+use super::prober::{About, Question, link_addresses};
 
 /// Time after a failover or switchover in which a group is not probed.
 const SETTLED: Duration = Duration::from_secs(5);
@@ -20,7 +19,7 @@ const ADDRESSES_MAX: usize = 64;
 
 /// None in maintenance: people work on the machines then.
 pub(super) fn questions(snapshot: &Snapshot, settings: &Settings) -> Vec<Question> {
-    if snapshot.maintenance || snapshot.leaving {
+    if snapshot.maintenance || snapshot.leaving || !settings.runtime.probes {
         return Vec::new();
     }
     // A node that is cut off does not know who serves. But a clone of it may be the reason.
@@ -44,7 +43,7 @@ fn group_targets(id: GroupId, group: &GroupSettings, view: &GroupView, settings:
     if is_mine && view.state != GroupState::Serving || !is_whole {
         return Vec::new();
     }
-    let ports = ports(group);
+    let ports = ports::probed(group);
     let away = if is_mine { view.not_addable | view.held_back } else { 0 };
     let addresses = (0..64).zip(&group.addresses).filter(|(index, _)| away & 1 << index == 0);
     let question = |(_, address): (u32, &AddressSettings)| Question {
@@ -54,7 +53,11 @@ fn group_targets(id: GroupId, group: &GroupSettings, view: &GroupView, settings:
         about: if is_mine {
             About::Own { interface: address.interface.clone() }
         } else {
-            About::Served { by: settings.node_name(owner).to_owned(), ports: ports.clone() }
+            // An address without a network is routed to its holder, as in clouds.
+            let is_on_link = address.prefix < if address.address.is_ipv4() { 32 } else { 128 };
+            let interface =
+                (is_on_link && group.prefer.contains(&settings.me)).then(|| address.interface.clone());
+            About::Served { by: settings.node_name(owner).to_owned(), ports: ports.clone(), interface }
         },
     };
     addresses.map(question).collect()
@@ -72,25 +75,6 @@ fn local_targets(settings: &Settings) -> Vec<Question> {
     link_addresses(settings.me, settings).into_iter().map(question).collect()
 }
 
-/// Returns the addresses that a node has on the unicast links, each with the interface of its first link.
-pub(super) fn link_addresses(node: NodeId, settings: &Settings) -> BTreeMap<IpAddr, &str> {
-    let mut addresses = BTreeMap::new();
-    for link in settings.links.iter().filter_map(|link| link.network()) {
-        if let Cast::Unicast { .. } = link.cast
-            && let Some(address) = link.cast.address_of(node)
-        {
-            addresses.entry(address).or_insert(link.interface.as_str());
-        }
-    }
-    addresses
-}
-
-/// The ports that the health checks of a group name, on the machine that serves it.
-fn ports(group: &GroupSettings) -> Vec<u16> {
-    let is_served = |address| group.addresses.iter().any(|served| served.address == address);
-    ports::checked(&group.services.checks, is_served)
-}
-
 #[cfg(test)]
 mod tests {
     use super::ports;
@@ -104,6 +88,6 @@ mod tests {
             + &check("type = \"http\"\nurl = \"http://localhost:8080/\"")
             + &check("type = \"tcp\"\naddress = \"10.0.5.5:5432\"");
         let (settings, _) = agent_config::parse("m.toml", &file, "alpha").unwrap();
-        assert_eq!(ports(&settings.groups[0]), [80, 443, 8080]);
+        assert_eq!(ports::probed(&settings.groups[0]), [80, 443, 8080]);
     }
 }

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use agent_api::event::time_of;
-use agent_api::problem::Problem;
+use agent_api::problem::{Code, Details, Problem};
 use agent_api::silences::LateStatus;
 use agent_api::status::{
     BothServedStatus, GateDrops, GroupStatus, InterfaceStatus, LineStatus, LinkStatus, NodeStatus,
@@ -30,6 +30,7 @@ use agent_kernel::net::interface::own_addresses;
 use crate::channels::stats::Stats;
 use crate::control::problems::network::SendFault;
 use crate::control::problems::{self, peer_reports};
+use crate::control::reachability::schedule::confirmation_time;
 use crate::control::status::inputs::{AgentInfo, StatusInputs};
 use crate::control::status::{addresses as unserved, databases, reason, services, stop_impact};
 use crate::control::voters;
@@ -43,7 +44,8 @@ impl StatusInputs<'_> {
     /// Returns the status, and the problems that this node observes itself.
     pub(in crate::control) fn diagnose(&self) -> (Status, Vec<Problem>) {
         let mut status = self.facts();
-        let (observed, reported) = (self.observed(&status), self.reported(&status));
+        let (mut observed, reported) = (self.observed(&status), self.reported(&status));
+        observed.extend(self.refuted_probes(&reported));
         let own = problems::complete(&mut status, observed, reported);
         (status, own)
     }
@@ -54,6 +56,8 @@ impl StatusInputs<'_> {
         let me = &status.node;
         let mut found = Vec::from_iter(maintenance.problem(me).filter(|_| status.maintenance));
         found.extend(settings.links.iter().filter_map(|link| self.send_problem(link)));
+        let of_host = problems::network::from_stats(&self.agent.stats, settings, self.now);
+        found.extend(of_host.into_iter().map(|details| details.on(me)));
         for (id, group) in settings.listed_groups() {
             found.extend(outside.problems(id, &group.name, me));
             if let Some(report) = self.services.groups.get(&group.name) {
@@ -66,6 +70,20 @@ impl StatusInputs<'_> {
             }
         }
         found
+    }
+
+    /// Returns a problem for each group whose ports the peers find closed, although clients have just connected to all of them.
+    fn refuted_probes(&self, reported: &[Problem]) -> Vec<Problem> {
+        let AgentInfo { settings, stats, .. } = self.agent;
+        let groups = settings.listed_groups().filter(|(id, group)| {
+            let connected = Instant(stats.clients_connected_ns.get(*id).load(Ordering::Relaxed));
+            let mut closed = reported.iter().filter(|problem| problem.code() == Code::PortUnreachable);
+            connected != Instant::ZERO
+                && self.now.since(connected) < confirmation_time()
+                && closed.any(|problem| problem.subject.group.as_ref() == Some(&group.name))
+        });
+        let me = settings.node_name(settings.me);
+        groups.map(|(_, group)| Details::PortsAdmitOnlyClients {}.on(me).in_group(&group.name)).collect()
     }
 
     /// Returns the problems that the peers report, as far as they are up.
@@ -395,6 +413,7 @@ impl StatusInputs<'_> {
                 state: Known(state),
                 index: (view.index != 0).then_some(view.index),
                 receives: view.mode.map(|mode| mode.label().to_owned()),
+                receives_reason: view.mode.map(|_| view.mode_reason.label().to_owned()),
                 gate: view.guard.label().map(str::to_owned),
                 links: view.usable.iter().map(|link| settings.link_name(link)).collect(),
                 set_down: view.is_set_down,

@@ -6,6 +6,7 @@
 
 pub mod monitor;
 pub mod setup;
+mod verify;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

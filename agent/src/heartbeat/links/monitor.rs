@@ -19,12 +19,13 @@ use tracing::{info, warn};
 
 use crate::heartbeat::links::LinkChange;
 use crate::heartbeat::links::setup::{InterfaceSetup, MonitoredInterface};
+use crate::heartbeat::links::verify::Damage;
 
 /// Changes come many at a time, so the interfaces are looked at only this long after the first of them.
 const LOOK_AFTER: Duration = Duration::from_millis(5);
 /// What has failed on an interface that is there is tried again after this.
 const RETRY_AFTER: Duration = Duration::from_secs(2);
-/// Nobody reports that pins were removed: they are looked for this often.
+/// Interval at which pins and attachments are read back. The kernel reports no change of pins or links.
 const PINS_EVERY: Duration = Duration::from_secs(1);
 /// Between two attempts to read the configuration again.
 const RELOAD_PAUSE: Duration = Duration::from_secs(10);
@@ -82,8 +83,12 @@ impl Monitor {
             }
             // Refused only when the realtime thread is about to end, and this loop with it.
             if look_at.min(self.retry_at) <= now && self.setup.queues.rt.begin_work() {
-                look_at = Instant::NEVER;
                 self.follow_interfaces();
+                look_at = if self.setup.gate.has_pending() {
+                    clock::now().after(LOOK_AFTER)
+                } else {
+                    Instant::NEVER
+                };
                 self.setup.queues.rt.end_work();
             }
             self.setup.neighbours.look(clock::now());
@@ -91,6 +96,7 @@ impl Monitor {
             if self.pins_at <= now {
                 self.pins_at = now.after(PINS_EVERY);
                 self.restore_pins();
+                self.verify();
             }
             let until = look_at.min(self.retry_at).min(self.setup.neighbours.due()).min(self.pins_at);
             self.setup.queues.rt.bell.wait([self.changes.as_fd()], until);
@@ -117,6 +123,15 @@ impl Monitor {
             }
             Change::DefaultRoute => false,
         })
+    }
+
+    fn verify(&mut self) {
+        let damage = Damage::find(&mut self.setup, &self.interfaces);
+        if !damage.is_empty() && self.setup.queues.rt.begin_work() {
+            damage.repair(&mut self.setup, &mut self.interfaces);
+            self.follow_interfaces();
+            self.setup.queues.rt.end_work();
+        }
     }
 
     fn restore_pins(&mut self) {

@@ -7,11 +7,13 @@
 
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use agent_api::words::InterfaceChange;
 use agent_common::LinkId;
 use agent_config::machine;
+use agent_config::receive_mode::{self, ModeReason};
 use agent_config::settings::{LinkSettings, ReceiveMode, Settings};
 use agent_core::config::GateKind;
 use agent_kernel::clock;
@@ -159,7 +161,7 @@ impl InterfaceSetup {
             self.hand_sockets(interface, None);
             self.set_up(interface, found);
         } else if retries && !self.is_settled(interface) {
-            self.retry(interface, found);
+            self.retry(interface, found, before.mode);
         }
         if has_moved || interface.view != before {
             self.note(interface, InterfaceChange::Renewed);
@@ -182,8 +184,12 @@ impl InterfaceSetup {
     }
 
     /// Tries again what has failed. Sockets that work stay open until another link can join them.
-    fn retry(&mut self, interface: &mut MonitoredInterface, found: &Interface) {
-        let mode_before = interface.view.mode;
+    pub(super) fn retry(
+        &mut self,
+        interface: &mut MonitoredInterface,
+        found: &Interface,
+        mode_before: Option<ReceiveMode>,
+    ) {
         self.attach_missing(interface, found, log_again);
         let is_missing = |arrival: &Arrival| !interface.view.usable.contains(arrival.link);
         let can_join = || InterfaceSockets::can_open(&self.settings, &interface.arrivals, is_missing);
@@ -199,7 +205,7 @@ impl InterfaceSetup {
         let was_anywhere = interface.is_heard_anywhere();
         interface.arrivals = arrivals;
         if interface.is_heard_anywhere() {
-            interface.view.mode = Some(ReceiveMode::Socket);
+            interface.view.set_reception(Some((ReceiveMode::Socket, ModeReason::AnyInterface)));
         } else if was_anywhere {
             // The address has come, so a program can receive.
             interface.view.mode = None;
@@ -230,10 +236,15 @@ impl InterfaceSetup {
         let device = Device { name: found.name.clone(), index: found.index };
         let is_link = !interface.arrivals.is_empty();
         let mut remarks = Vec::new();
-        let mode = self.programs.as_mut().filter(|_| is_link).map(|programs| {
-            programs.attach(self.settings.runtime.xdp, &device, &mut self.gate, &mut remarks)
+        let reception = is_link.then(|| match &mut self.programs {
+            _ if interface.is_heard_anywhere() => (ReceiveMode::Socket, ModeReason::AnyInterface),
+            Some(programs) => {
+                let wanted = receive_mode::setting(&self.settings, &interface.name);
+                programs.attach(wanted, &device, &mut self.gate, &mut remarks)
+            }
+            None => load::without_programs(&self.settings),
         });
-        interface.view.mode = is_link.then_some(mode.unwrap_or(ReceiveMode::Socket));
+        interface.view.set_reception(reception);
         interface.view.guard = self.guard(&interface.name, &device, &mut remarks);
         interface.view.has_ingress_qdisc = self.gate.is_obstructed(device.index);
         remarks.iter().for_each(|remark| log(remark));
@@ -264,6 +275,9 @@ impl InterfaceSetup {
     pub(super) fn guard_others(&mut self) {
         let Some(programs) = &mut self.programs else { return };
         self.gate.guard_others(&mut programs.ebpf).iter().for_each(|remark| warn!("{remark}"));
+        let count = u32::try_from(self.gate.unguarded().count()).unwrap_or(u32::MAX);
+        self.stats.ungated_index.store(self.gate.unguarded().next().unwrap_or(0), Ordering::Relaxed);
+        self.stats.ungated.store(count, Ordering::Relaxed);
     }
 
     /// Brings the programs' table of links in line with the interface.
@@ -351,7 +365,7 @@ impl InterfaceSetup {
         }
     }
 
-    fn note(&mut self, interface: &MonitoredInterface, change: InterfaceChange) {
+    pub(super) fn note(&mut self, interface: &MonitoredInterface, change: InterfaceChange) {
         let place = u8::try_from(interface.place).unwrap_or(u8::MAX);
         let note = Note::Interface { at: clock::now(), place, change, view: interface.view };
         self.queues.notes.put(note, &self.stats);

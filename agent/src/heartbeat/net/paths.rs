@@ -9,6 +9,7 @@ use agent_common::ids::MAX_LINKS;
 use agent_common::{Addresses, LinkId, LinkSet, NodeId};
 use agent_config::settings::{Cast, NetworkLink, ReceiveMode, Settings};
 use agent_core::Instant;
+use agent_kernel::net::address::LOOPBACK;
 use agent_kernel::net::arrival::{Arrival, PathError};
 use agent_kernel::net::channel::{Channel, Place, socket_address};
 use socket2::SockAddr;
@@ -33,8 +34,10 @@ struct Destination {
 
 pub struct Socket {
     pub channel: Channel,
-    /// False where a program receives on its interface.
-    pub receives: bool,
+    /// Set if every heartbeat is expected elsewhere: at a program, or on the link's own interface.
+    pub is_fallback: bool,
+    /// Set if the socket wakes the realtime thread, and is read in every round. A fallback becomes active with its first heartbeat.
+    pub is_active: bool,
     /// Where the frames arrive of the links that share it.
     pub arrivals: Vec<Arrival>,
     /// Everything that arrived before this moment has been read.
@@ -54,6 +57,33 @@ pub struct Paths {
     interfaces: [Option<Box<InterfaceSockets>>; MAX_LINKS],
 }
 
+impl Socket {
+    const fn new(channel: Channel, place: Place, is_fallback: bool) -> Self {
+        Self {
+            channel,
+            is_fallback,
+            is_active: !is_fallback,
+            arrivals: Vec::new(),
+            read_until: Instant::ZERO,
+            place,
+        }
+    }
+
+    /// Opens the socket for this one's heartbeats that arrive on other interfaces. The links work without it, and another program may have
+    /// the port there.
+    fn catch_all(&self, settings: &Settings) -> Option<Self> {
+        let arrival = self.arrivals.first()?;
+        if !may_arrive_elsewhere(settings, network_of(settings, arrival)?, arrival) {
+            return None;
+        }
+        let channel = self.channel.open_catch_all(&self.place).ok()?;
+        let mut catch_all = Self::new(channel, Place { interface: None, ..self.place.clone() }, true);
+        catch_all.arrivals =
+            self.arrivals.iter().map(|arrival| Arrival { is_routed: true, ..arrival.clone() }).collect();
+        Some(catch_all)
+    }
+}
+
 impl InterfaceSockets {
     /// Opens the sockets of `arrivals`, which are all on one interface. Leaves out a link that fails, and returns why.
     pub fn open(
@@ -71,6 +101,9 @@ impl InterfaceSockets {
                 errors.push((arrival.link, error));
             }
         }
+        let catch_alls: Vec<Socket> =
+            sockets.sockets.iter().filter_map(|socket| socket.catch_all(settings)).collect();
+        sockets.sockets.extend(catch_alls);
         (sockets, errors)
     }
 
@@ -101,9 +134,8 @@ impl InterfaceSockets {
         let socket = match known {
             Some(known) => known,
             None => {
-                let channel = Channel::open(&place, receives, shared)?;
-                let (arrivals, read_until) = (Vec::new(), Instant::ZERO);
-                self.sockets.push(Socket { channel, receives, arrivals, read_until, place });
+                let channel = Channel::open(&place, true, shared)?;
+                self.sockets.push(Socket::new(channel, place, !receives));
                 self.sockets.len() - 1
             }
         };
@@ -128,7 +160,7 @@ impl InterfaceSockets {
     }
 
     pub fn receiving(&self) -> impl Iterator<Item = &Socket> {
-        self.sockets.iter().filter(|socket| socket.receives)
+        self.sockets.iter().filter(|socket| socket.is_active)
     }
 
     fn has(&self, link: LinkId) -> bool {
@@ -170,9 +202,8 @@ impl Paths {
         self.interfaces.iter().flatten().flat_map(|interface| interface.receiving())
     }
 
-    pub fn receiving_mut(&mut self) -> impl Iterator<Item = &mut Socket> {
-        let sockets = self.interfaces.iter_mut().flatten().flat_map(|interface| interface.sockets.iter_mut());
-        sockets.filter(|socket| socket.receives)
+    pub fn sockets_mut(&mut self) -> impl Iterator<Item = &mut Socket> {
+        self.interfaces.iter_mut().flatten().flat_map(|interface| interface.sockets.iter_mut())
     }
 
     /// `node` says that it hears its links at these addresses. Its file may be newer than this node's, or older: frames go to both places.
@@ -220,6 +251,16 @@ impl Paths {
     }
 }
 
+/// Returns whether the link gets a socket for the other interfaces. That would keep a link with a wildcard address from binding its port.
+fn may_arrive_elsewhere(settings: &Settings, link: &NetworkLink, arrival: &Arrival) -> bool {
+    let mut on_port =
+        settings.links.iter().filter_map(|other| other.network()).filter(|other| other.port == link.port);
+    let is_exact = on_port
+        .all(|other| matches!(other.cast, Cast::Unicast { .. }) && (other == link || !settings.is_witness()));
+    let is_link_local = matches!(arrival.destination, IpAddr::V6(v6) if v6.is_unicast_link_local());
+    is_exact && !is_link_local && !arrival.is_anywhere() && arrival.index != LOOPBACK
+}
+
 /// Whether the kernel would refuse to bind both sockets beside each other.
 fn overlap(one: &Place, other: &Place) -> bool {
     one != other
@@ -261,7 +302,7 @@ mod tests {
     #[test]
     fn unicast_and_broadcast_of_one_interface_and_port_overlap() {
         let place = |local: &str, index, port| Place {
-            interface: "eth0".to_owned(),
+            interface: Some("eth0".to_owned()),
             index,
             local: local.parse().expect("an address"),
             port,

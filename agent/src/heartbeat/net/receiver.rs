@@ -4,6 +4,7 @@
 use std::collections::VecDeque;
 use std::os::fd::AsFd as _;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use agent_common::frame::SliceFrame;
 use agent_common::maps::connections::is_message;
@@ -27,10 +28,13 @@ use crate::heartbeat::net::paths::{Paths, Socket};
 const BATCHES_MAX: usize = 8;
 /// Gaps that are kept until the end of a round.
 const GAPS_MAX: usize = 256;
+const FALLBACKS_EVERY: Duration = Duration::from_secs(1);
 
 pub struct FrameReceiver {
     validator: Validator,
     batch: Batch,
+    /// When the sockets that are not active are read next.
+    fallbacks_at: Instant,
     /// For the messages about connections that arrive among heartbeats; `None` if nobody reads them.
     pub messages: Option<Sender<Frame>>,
 }
@@ -60,7 +64,8 @@ impl FrameReceiver {
             rivals: Rivals::default(),
             gaps: VecDeque::with_capacity(GAPS_MAX),
         };
-        let mut receiver = Self { validator, batch: Batch::default(), messages: None };
+        let mut receiver =
+            Self { validator, batch: Batch::default(), fallbacks_at: Instant::ZERO, messages: None };
         receiver.set_keys(keyring);
         receiver
     }
@@ -89,13 +94,28 @@ impl FrameReceiver {
         self.validator.gaps.pop_front()
     }
 
-    /// Reads every receiving socket. Returns the moment up to which nothing is left unread. Datagrams are read in order of
+    /// Reads the active sockets. Returns the moment up to which nothing is left unread in them. Datagrams are read in order of
     /// arrival, so for a socket that still has some it is the arrival of the last one read.
-    pub fn read_sockets(&mut self, paths: &mut Paths, stats: &Stats) -> Instant {
+    ///
+    /// The other sockets get heartbeats only on unusual hosts: inside IPsec, or on a second NIC. They are read once a second, and
+    /// whenever a peer `is_overdue`, so that a flood on them wakes nobody.
+    pub fn read_sockets(
+        &mut self,
+        paths: &mut Paths,
+        is_overdue: bool,
+        now: Instant,
+        stats: &Stats,
+    ) -> Instant {
+        let reads_all = is_overdue || now >= self.fallbacks_at;
+        if reads_all {
+            self.fallbacks_at = now.after(FALLBACKS_EVERY);
+        }
         let mut complete = Instant::NEVER;
-        for socket in paths.receiving_mut() {
+        for socket in paths.sockets_mut().filter(|socket| socket.is_active || reads_all) {
             socket.read_until = self.read_socket(socket, stats);
-            complete = complete.min(socket.read_until);
+            if socket.is_active {
+                complete = complete.min(socket.read_until);
+            }
         }
         complete
     }
@@ -109,13 +129,14 @@ impl FrameReceiver {
         stats: &Stats,
     ) -> Result<Accepted, Reject> {
         let from = Origin { stamp_ns: at.0, source: Address::default(), ifindex: 0 };
-        let outcome = self.validator.take(frame, link, from, stats);
+        let outcome = self.validator.take(frame, link, from);
+        count(outcome, stats);
         // A slow line may end a silence of its node although it keeps its own pace.
         self.validator.keep(outcome.ok().and_then(|accepted| accepted.gap));
         outcome
     }
 
-    fn read_socket(&mut self, socket: &Socket, stats: &Stats) -> Instant {
+    fn read_socket(&mut self, socket: &mut Socket, stats: &Stats) -> Instant {
         let mut until = socket.read_until;
         for _ in 0..BATCHES_MAX {
             let emptied = clock::now();
@@ -135,7 +156,16 @@ impl FrameReceiver {
                 };
                 let link = link_seen(&socket.arrivals, &datagram);
                 // The stamp is in its slot, or it is counted.
-                let accepted = self.validator.take(datagram.payload, link, from, stats).ok();
+                let outcome = self.validator.take(datagram.payload, link, from);
+                // A program has counted what it refused and passed on.
+                if !(socket.is_fallback && outcome.is_err_and(Reject::passes)) {
+                    count(outcome, stats);
+                }
+                let accepted = outcome.ok();
+                if socket.is_fallback && accepted.is_some() {
+                    socket.is_active = true;
+                    note_interface(&socket.arrivals, link, from, stats);
+                }
                 self.validator.keep(accepted.and_then(|accepted| accepted.gap).filter(Gap::is_overdue));
             }
             if !full {
@@ -153,10 +183,9 @@ impl Validator {
         }
     }
 
-    fn take(&mut self, frame: &[u8], link: LinkId, from: Origin, stats: &Stats) -> Result<Accepted, Reject> {
+    fn take(&mut self, frame: &[u8], link: LinkId, from: Origin) -> Result<Accepted, Reject> {
         let Self { config, keys, windows, slots, rivals, .. } = self;
         let outcome = receive(frame, link, config, keys, windows, slots, from.stamp_ns);
-        count(outcome, stats);
         let frame = SliceFrame(frame);
         if outcome == Err(Reject::OwnNode)
             && let Some(entry) = rivals.get_mut(rival::entry(frame, config.incarnation))
@@ -164,6 +193,17 @@ impl Validator {
             rival::note(entry, frame, config.incarnation, &from);
         }
         outcome
+    }
+}
+
+/// Records a heartbeat that arrived on another interface than its link's.
+fn note_interface(arrivals: &[Arrival], link: LinkId, from: Origin, stats: &Stats) {
+    let is_expected = arrivals.iter().any(|arrival| arrival.index == from.ifindex);
+    if let (false, Some(index), Some(at)) =
+        (is_expected, stats.rerouted_index.get(link.index()), stats.rerouted_ns.get(link.index()))
+    {
+        index.store(from.ifindex, Ordering::Relaxed);
+        at.store(from.stamp_ns, Ordering::Relaxed);
     }
 }
 
@@ -227,6 +267,7 @@ mod tests {
             port: 694,
             destination: own,
             source: None,
+            is_routed: false,
         }];
         let mut payload = [0; 64];
         payload[at::LINK] = 3;

@@ -14,6 +14,8 @@ use crate::heartbeat::ping::packet::{REPLY_V4, REPLY_V6, without_ip_header};
 
 /// Room for answers that wait to be read, as the kernel accounts for it.
 const RECEIVE_BUFFER: usize = 128 * 1024;
+/// More than the queue of one unresolved neighbour (`unres_qlen_bytes`, 208 KiB).
+const SEND_BUFFER_EACH: usize = 256 * 1024;
 /// linux/icmp.h: of SOL_RAW, a mask of the types that are not received.
 const ICMP_FILTER: i32 = 1;
 /// linux/icmpv6.h: of SOL_ICMPV6, the same with 256 bits.
@@ -78,6 +80,13 @@ impl Socket {
             }
         }
         Ok(Self { socket: socket.into(), family, kind })
+    }
+
+    /// Makes room for the requests to silent targets, which are charged to the socket while they wait for ARP or neighbour discovery.
+    pub fn reserve(&self, targets: usize) -> Result<(), Errno> {
+        let size = targets.saturating_mul(SEND_BUFFER_EACH);
+        setsockopt(&self.socket, sockopt::SndBufForce, &size)
+            .or_else(|_| setsockopt(&self.socket, sockopt::SndBuf, &size))
     }
 
     pub fn send(&self, target: &PingTarget, message: &[u8]) -> io::Result<()> {

@@ -60,7 +60,10 @@ impl Pinger {
             let mut targets = settings.pings.iter().flat_map(|ping| &ping.targets);
             targets.any(|target| Family::of(target.address) == *family)
         };
-        let sockets = [Family::V4, Family::V6].into_iter().filter(is_used).filter_map(open).collect();
+        let sockets: Vec<Socket> =
+            [Family::V4, Family::V6].into_iter().filter(is_used).filter_map(open).collect();
+        let targets = settings.pings.iter().map(|ping| ping.targets.len()).sum();
+        sockets.iter().try_for_each(|socket| socket.reserve(targets))?;
         let groups = PingGroups::new(&settings.pings, clock::now());
         view.write(groups.view());
         Ok(Self { settings, stats, findings, bell, rt, notes, view, sockets, mark, groups })

@@ -381,7 +381,10 @@ impl Rt {
             }
         }
         let now = clock::now();
-        let complete = parts.receiver.read_sockets(&mut parts.paths, &parts.stats);
+        let soon = now.after(parts.config.timing.deadtime / 3);
+        let mut peers = NodeId::all().take(parts.config.nodes.len());
+        let is_overdue = peers.any(|peer| self.node.peer_deadline(peer).is_some_and(|at| at <= soon));
+        let complete = parts.receiver.read_sockets(&mut parts.paths, is_overdue, now, &parts.stats);
         let lines = parts.serial.as_mut();
         let read = lines.map_or(now, |serial| serial.receive(&mut parts.receiver, now, &parts.stats));
         now.min(complete).min(read)

@@ -1,0 +1,39 @@
+//! Reads back which classifiers run on one side of an interface, in their order.
+
+use std::io;
+
+use aya::programs::{ProgramError, SchedClassifier, TcAttachType};
+use aya::sys::SyscallError;
+
+use crate::net::qdisc::{self, Filter};
+use crate::xdp::Device;
+
+/// The names of all agents' programs begin so. They pass on what is not theirs, so their order does not matter.
+const OURS: &str = "xbeat";
+
+/// Returns whether the program sees every packet: it is attached, and no foreign classifier can decide before it.
+///
+/// TCX programs run before all filters, so a filter cannot be moved before them, and they are not considered then.
+pub(super) fn is_in_effect(program: u32, device: &Device, side: TcAttachType) -> io::Result<bool> {
+    let mut chain = tcx(device, side)?;
+    if !chain.iter().any(|filter| filter.program == Some(program)) {
+        chain = qdisc::filters(device.index, matches!(side, TcAttachType::Egress))?;
+    }
+    let mut ours = chain.iter().take_while(|filter| filter.name.starts_with(OURS));
+    Ok(ours.any(|filter| filter.program == Some(program)))
+}
+
+/// Empty before Linux 6.6. Without CAP_SYS_ADMIN, only an empty chain can be read.
+fn tcx(device: &Device, side: TcAttachType) -> io::Result<Vec<Filter>> {
+    let programs = match SchedClassifier::query_tcx(&device.name, side) {
+        Ok((_, programs)) => programs,
+        Err(ProgramError::SyscallError(SyscallError { call: "bpf_prog_query", .. })) => Vec::new(),
+        Err(error) => return Err(io::Error::other(error)),
+    };
+    let filters = programs.iter().map(|program| Filter {
+        handle: 0,
+        program: Some(program.id()),
+        name: program.name_as_str().unwrap_or_default().to_owned(),
+    });
+    Ok(filters.collect())
+}
