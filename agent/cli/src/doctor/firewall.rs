@@ -39,15 +39,17 @@ pub(super) fn read(ports: &[u16]) -> Firewall {
     firewall.is_strict =
         text("/proc/sys/net/netfilter/nf_conntrack_tcp_loose").is_some_and(|it| it.trim() == "0");
     let older = text("/proc/net/ip_tables_names").unwrap_or_default();
-    if older.lines().any(|table| table == "filter") {
-        firewall.filters.push("iptables (legacy) table filter".to_owned());
-        (firewall.names_ports, firewall.unknown) = (false, None);
+    if older.lines().any(|table| table == "filter") && firewall.filters.is_empty() {
+        firewall.unknown =
+            Some("iptables-legacy has them; they must accept heartbeats in both directions".to_owned());
     }
     firewall
 }
 
 fn read_rules(rules: &str, ports: &[u16]) -> Firewall {
-    let words: Vec<&str> = rules.split(|c: char| !c.is_ascii_alphanumeric() && c != '-').collect();
+    let of_udp = rules.lines().filter(|rule| rule::may_match(rule, Protocol::Udp, |_, _| true));
+    let words: Vec<&str> =
+        of_udp.flat_map(|rule| rule.split(|c: char| !c.is_ascii_alphanumeric() && c != '-')).collect();
     let hits_heartbeats = |rule: &str| {
         let is_ours = |from, to| ports.iter().any(|port| (from..=to).contains(port));
         // No connection tracking calls a heartbeat invalid.
@@ -55,15 +57,19 @@ fn read_rules(rules: &str, ports: &[u16]) -> Firewall {
     };
     let hits_clients = |rule: &str| rule::may_match(rule, Protocol::Tcp, |_, to| to >= CLIENT_PORTS);
     Firewall {
-        filters: filters(rules, ["hook input", "hook prerouting"], hits_heartbeats),
+        filters: filters(
+            rules,
+            &["hook input", "hook prerouting", "hook output", "hook postrouting"],
+            hits_heartbeats,
+        ),
         names_ports: ports.iter().all(|port| is_named(*port, &words)),
-        output_filters: filters(rules, ["hook output", "hook postrouting"], hits_clients),
+        output_filters: filters(rules, &["hook output", "hook postrouting"], hits_clients),
         ..Firewall::default()
     }
 }
 
 /// The tables that drop some of the packets that pass these hooks and matter here.
-fn filters(rules: &str, hooks: [&str; 2], matters: impl Fn(&str) -> bool) -> Vec<String> {
+fn filters(rules: &str, hooks: &[&str], matters: impl Fn(&str) -> bool) -> Vec<String> {
     let (mut table, mut is_hooked, mut filters) = (String::new(), false, Vec::new());
     for line in rules.lines().map(str::trim) {
         if let Some(name) = line.strip_prefix("table ") {
@@ -121,13 +127,13 @@ impl Firewall {
         } else if filters.is_empty() {
             report.ok("firewall", "no rule drops heartbeats");
         } else if self.names_ports {
-            report.ok("firewall", format!("{filters}: incoming packets are filtered, and {ports} is named"));
+            report.ok("firewall", format!("{filters}: packets are filtered, and {ports} is named"));
         } else {
             report.warn(
                 "firewall",
-                format!("{filters}: incoming packets are dropped, and no rule names {ports}"),
+                format!("{filters}: packets are dropped, and no rule names {ports}"),
                 format!(
-                    "accept {ports} from the other nodes. Only XDP and classifiers receive before the filter"
+                    "accept {ports} from and to the other nodes. Only XDP and classifiers receive before the filter"
                 ),
             );
         }
@@ -193,6 +199,17 @@ mod tests {
             (firewall.filters.len(), &*firewall.output_filters),
             (0, &["nft table inet f".to_owned()][..])
         );
+    }
+
+    #[test]
+    fn heartbeats_need_a_rule_for_udp_in_either_direction() {
+        for hook in ["input", "output"] {
+            let rules = format!(
+                "table inet f {{\n chain c {{\n type filter hook {hook} priority 0; policy drop;\n tcp dport 694 accept"
+            );
+            let firewall = super::read_rules(&rules, &[694]);
+            assert_eq!((firewall.filters.len(), firewall.names_ports), (1, false), "{hook}");
+        }
     }
 
     #[test]

@@ -3,22 +3,19 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::Path;
+use std::time::Duration;
 
-use agent_config::machine::{self, is_near};
-use agent_config::settings::{AddressSettings, Cast, Settings, XdpSetting};
+use agent_config::machine::{self, ThisMachine, is_near};
+use agent_config::receive_mode::{self, ModeReason, Nic};
+use agent_config::settings::{AddressSettings, Cast, ReceiveMode, Settings, XdpSetting};
 use agent_kernel::net::link::{self, Link};
-use agent_kernel::net::{foreign, interface};
+use agent_kernel::net::{foreign, interface, named};
 use aya::programs::{SchedClassifier, TcAttachType};
 
 use crate::doctor::agent::Agent;
 use crate::doctor::system::{last_value, number, setting, text};
 use crate::doctor::{Facts, Report};
 
-/// Drivers that run XDP programs themselves. Others get the generic kind, which costs a copy.
-const NATIVE: &str = "veth virtio_net tun ixgbe ixgbevf i40e iavf ice igb igc mlx4_en mlx5_core bnxt_en ena gve \
-    mana nfp qede sfc vmxnet3 atlantic mvneta mvpp2 stmmac dpaa2-eth fsl_enetc nicvf xen_netfront";
-/// Drivers that take the link down for a moment when a program is attached.
-const DISTURBED: &str = "ixgbe i40e ice igb igc bnxt_en mlx4_en mlx5_core qede";
 /// Largest packet that fits a buffer of one page, which native XDP needs with most drivers.
 const MTU_NATIVE: u32 = 3498;
 /// The largest heartbeat with its UDP header.
@@ -43,12 +40,18 @@ pub(super) struct Interface {
     pub(super) missing: Vec<IpAddr>,
     /// Whether heartbeats on it are IPv6.
     pub(super) ipv6: bool,
+    pub(super) xdp: XdpSetting,
+    /// See [`receive_mode::is_dedicated`].
+    pub(super) is_dedicated: bool,
+    pub(super) deadtime: Duration,
 }
 
 /// An interface that is there.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Device {
     pub(super) link: Link,
+    /// The number of its ports, if it is a bridge or a bond.
+    pub(super) ports: usize,
     pub(super) driver: Option<String>,
     /// Whether its packets lack Ethernet headers.
     pub(super) is_tunnel: bool,
@@ -57,6 +60,8 @@ pub(super) struct Device {
     /// Classifiers of others on TCX.
     pub(super) foreign_tcx: Vec<String>,
     pub(super) rp_filter: Option<u8>,
+    /// The bond that it is, or that lies below it.
+    pub(super) bond: Option<Link>,
     /// If networkd configures it, the file, and its `KeepConfiguration`.
     pub(super) networkd: Option<(String, Option<String>)>,
     /// Whether NetworkManager manages it, if that runs.
@@ -84,9 +89,14 @@ pub(super) fn read(settings: &Settings) -> Vec<Interface> {
     }
     // Of links and addresses that are not for this node.
     interfaces.remove("");
+    let machine = ThisMachine::read().unwrap_or_default();
     let look = |(name, mut interface): (&str, Interface)| {
         interface.name = name.to_owned();
-        if let Ok(Some(found)) = interface::look_up(name) {
+        interface.xdp = receive_mode::setting(settings, name);
+        interface.is_dedicated = receive_mode::is_dedicated(settings, name, &machine);
+        interface.deadtime = settings.timing.deadtime;
+        // The agent uses the bridge or bond of which the named interface is a port.
+        if let Ok(Some(found)) = named::look_up(name, settings) {
             interface.missing.retain(|address| !found.has(*address));
             interface.device = Some(device(&found));
         }
@@ -99,13 +109,16 @@ fn device(found: &interface::Interface) -> Device {
     let (name, index) = (found.name.as_str(), found.index);
     let program = foreign::program_on(index).ok().flatten();
     let program = program.map(|program| program.name.unwrap_or_else(|| format!("id {}", program.id)));
+    let links = link::list().unwrap_or_default();
     Device {
-        link: link::describe(index).unwrap_or_default(),
+        link: Link { carrier: found.carries, ..link::describe(index).unwrap_or_default() },
+        ports: links.iter().filter(|port| port.master == Some(index)).count(),
         driver: link::driver(name),
         is_tunnel: !found.has_ethernet,
         foreign_xdp: program.filter(|name| !name.starts_with(OURS)),
         foreign_tcx: foreign_tcx(name),
         rp_filter: conf(name, "rp_filter"),
+        bond: link::bond_below(index, &links).cloned(),
         networkd: networkd(index),
         network_manager: text(format!("/run/NetworkManager/devices/{index}"))
             .map(|state| last_value(&state, "managed").as_deref() == Some("true")),
@@ -165,6 +178,7 @@ impl Interface {
         self.judge_presence(device, facts.configuration.witness.is_some(), report);
         if self.carries {
             self.judge_xdp(device, facts, report);
+            self.judge_bond(device, report);
         }
         self.judge_mtu(device.link.mtu, report);
         if self.serves {
@@ -196,24 +210,29 @@ impl Interface {
                 "add the address, or correct `peers`; nothing is heard on the link until then",
             );
         }
-        if link.master.is_some() {
+        let is_named_bridge = link.kind.as_deref() == Some("bridge") && link.name == *name;
+        if self.serves && is_named_bridge && device.ports > 1 {
             report.warn(
                 "interface",
-                format!("{name} belongs to a bridge or bond, which takes its packets"),
-                "name the bridge or bond itself as the `interface`",
+                format!("{name} is a bridge, and keeps its carrier while any port has one: a pulled cable may cause no failover"),
+                "name the port with the cable as the `interface` of the virtual IPs; the agent then uses the bridge, and watches that port",
             );
         }
     }
 
     fn judge_xdp(&self, device: &Device, facts: &Facts, report: &mut Report) {
-        let (name, setting) = (&self.name, facts.configuration.xdp);
-        let mode = match &facts.agent {
-            Agent::Running { modes, .. } => modes.get(name).map(String::as_str),
+        let name = &self.name;
+        let running = match &facts.agent {
+            Agent::Running { modes, .. } => modes.get(name),
             Agent::NotRunning | Agent::Denied | Agent::Silent(_) => None,
         };
+        let mode = running.map(|(mode, _)| mode.as_str());
         // An interface has one XDP program. In a container its name may be hidden.
         let is_own = matches!(mode, Some("native" | "generic"));
-        if let Some(program) = device.foreign_xdp.as_ref().filter(|_| !is_own) {
+        let nic = Nic { driver: device.driver.as_deref(), has_ethernet: !device.is_tunnel, attached: None };
+        let (expected, why) = receive_mode::choose(self.xdp, nic);
+        let wants_xdp = matches!(expected, ReceiveMode::Native | ReceiveMode::Generic);
+        if let Some(program) = device.foreign_xdp.as_ref().filter(|_| wants_xdp && !is_own) {
             let whose = if program == DISPATCHER {
                 "libxdp's dispatcher, with programs of others".to_owned()
             } else {
@@ -233,33 +252,44 @@ impl Interface {
                 format!("{name} has classifiers of others on TCX: {others}; they stay where they are"),
             );
         }
-        match (mode, setting) {
-            (Some("socket"), setting)
-                if setting != Some(XdpSetting::Off)
-                    && !device.is_tunnel
-                    && facts.configuration.witness.is_none() =>
-            {
-                report.warn(
-                    "xdp",
-                    format!("{name}: the agent receives through a socket"),
-                    "its log says at the start why it could not attach a program",
-                );
+        let runs_xdp = nic.driver.is_some_and(receive_mode::runs_xdp);
+        let suggestion = if self.is_dedicated && runs_xdp && why == ModeReason::Default {
+            "; it carries only heartbeats, so xdp = \"native\" in its [[link]] is recommended"
+        } else {
+            ""
+        };
+        match running {
+            Some((mode, Some(reason @ (ModeReason::Refused | ModeReason::NoBpf)))) if facts.configuration.witness.is_none() => report.warn(
+                "xdp",
+                format!("{name}: the agent receives by {mode} ({})", reason.text()),
+                "its log says at the start why it could not attach a program",
+            ),
+            Some((mode, reason)) => {
+                let why = reason.map_or_else(String::new, |reason| format!(" ({})", reason.text()));
+                report.ok("xdp", format!("{name}: the agent receives by {mode}{why}{suggestion}"));
             }
-            (Some(mode), _) => report.ok("xdp", format!("{name}: the agent receives by {mode}")),
-            (None, None) => {}
-            (None, Some(setting)) => {
-                let (how, why) = device.expected(setting);
-                let is_disturbed = device.driver.as_deref().is_some_and(|driver| lists(DISTURBED, driver));
-                if is_disturbed && how == "native XDP" {
-                    return report.warn(
-                        "xdp",
-                        format!("{name}: native XDP is expected, and attaching it takes the link down for a moment"),
-                        "start the agent before the node serves; a restart does not detach. Or write xdp = \"generic\" in [runtime]",
-                    );
-                }
-                report
-                    .ok("xdp", format!("{name}: {how} is expected ({why}); nothing was attached to try it"));
-            }
+            None if expected == ReceiveMode::Native && !runs_xdp => report.ok(
+                "xdp",
+                format!("{name}: its driver is not known to run XDP programs; if it does not, the agent receives by tcx"),
+            ),
+            None if expected == ReceiveMode::Native && why == ModeReason::Configured && self.serves && nic.driver != Some("veth") => report.warn(
+                "xdp",
+                format!("{name}: it has virtual IPs, and native XDP may take the link down when the agent starts or stops"),
+                "remove xdp = \"native\", or give heartbeats a link of their own",
+            ),
+            None => report.ok("xdp", format!("{name}: the agent will receive by {} ({}){suggestion}", expected.label(), why.text())),
+        }
+    }
+
+    fn judge_bond(&self, device: &Device, report: &mut Report) {
+        let Some(Link { name, miimon: Some(miimon), .. }) = &device.bond else { return };
+        if *miimon > self.deadtime {
+            let (miimon, deadtime) = (miimon.as_millis(), self.deadtime.as_millis());
+            report.warn(
+                "bond",
+                format!("{name} notices a failed port only after {miimon} ms (miimon), and the deadtime is {deadtime} ms: that causes a failover"),
+                format!("raise `deadtime`, add a second [[link]], or run `ip link set {name} type bond miimon {}`", (deadtime / 3).max(1)),
+            );
         }
     }
 
@@ -269,15 +299,15 @@ impl Interface {
             report.warn(
                 "mtu",
                 format!("{name}: the largest heartbeats have {needed} bytes, and its MTU is {mtu}"),
-                "raise the MTU; else heartbeats of many nodes or groups are fragmented, and XDP cannot receive fragments",
+                "raise the MTU; else heartbeats of many nodes or groups are fragmented, and then come through a socket",
             );
-        } else if mtu > MTU_NATIVE {
+        } else if mtu > MTU_NATIVE && self.xdp == XdpSetting::Native {
             report.warn(
                 "mtu",
                 format!(
-                    "{name}: most drivers refuse native XDP above an MTU of {MTU_NATIVE}, and this is {mtu}"
+                    "{name}: drivers without multi-buffer support refuse native XDP above an MTU of {MTU_NATIVE}, and this is {mtu}"
                 ),
-                "nothing, if generic XDP will do; or give heartbeats an interface with an MTU of 1500",
+                "nothing, if tcx will do; or give heartbeats an interface with an MTU of 1500",
             );
         } else {
             report.ok("mtu", format!("{name}: heartbeats of every size fit"));
@@ -294,7 +324,7 @@ impl Interface {
                     "{other} is in the network of the service addresses on {name}, and answers ARP requests for them \
                      (arp_ignore 0): clients that ask there do not learn when an address moves"
                 ),
-                format!("sysctl -w net.ipv4.conf.{other}.arp_ignore=1, and arp_announce=2"),
+                format!("sysctl -w net/ipv4/conf/{other}/arp_ignore=1 net/ipv4/conf/{other}/arp_announce=2 net/ipv4/conf/all/rp_filter=2"),
             );
         }
         if self.answered_by.is_empty() {
@@ -306,8 +336,10 @@ impl Interface {
         if device.rp_filter == Some(1) && self.carries {
             report.warn(
                 "rp_filter",
-                format!("{name}: the kernel drops packets that it would answer on another interface (rp_filter 1)"),
-                format!("if links share a network: sysctl -w net.ipv4.conf.{name}.rp_filter=2; XDP receives before this filter"),
+                format!(
+                    "{name}: the kernel drops packets that it would answer on another interface (rp_filter 1)"
+                ),
+                "if interfaces share a network: sysctl -w net.ipv4.conf.all.rp_filter=2",
             );
         }
     }
@@ -317,13 +349,13 @@ impl Interface {
         let (name, Some(device)) = (&self.name, self.device.as_ref().filter(|_| self.serves)) else { return };
         match &device.networkd {
             None => {}
-            Some((_, Some(keep))) if ["yes", "true", "static"].contains(&keep.as_str()) => {
+            Some((_, Some(keep))) if ["yes", "true", "on", "1"].contains(&keep.as_str()) => {
                 report.ok("networkd", format!("{name}: networkd keeps addresses that others added"));
             }
             Some((file, _)) => report.warn(
                 "networkd",
                 format!("{name}: networkd ({file}) may delete service addresses when it restarts or reconfigures the interface"),
-                "write KeepConfiguration=static under [Network] in that file (or in a drop-in), and ManageForeignRoutes=no in \
+                "write KeepConfiguration=yes under [Network] in that file (or in a drop-in), and ManageForeignRoutes=no in \
                  networkd.conf; the agent puts deleted addresses back",
             ),
         }
@@ -333,33 +365,8 @@ impl Interface {
             Some(true) => report.warn(
                 "networkmanager",
                 format!("{name}: NetworkManager manages it, and deletes service addresses when it activates a connection"),
-                format!("nmcli device set {name} managed no, or list it under unmanaged-devices; the agent puts deleted addresses back"),
+                "run `xbeat standby --all` before `nmcli connection up`; otherwise the agent puts deleted addresses back at once",
             ),
         }
     }
-}
-
-impl Device {
-    /// How heartbeats would be received, and why, as far as that is known without attaching anything.
-    fn expected(&self, setting: XdpSetting) -> (&'static str, &'static str) {
-        let driver = self.link.kind.as_deref().filter(|kind| *kind == "veth").or(self.driver.as_deref());
-        let is_native = driver.is_some_and(|driver| lists(NATIVE, driver)) && self.link.mtu <= MTU_NATIVE;
-        match (setting, is_native) {
-            _ if self.is_tunnel => ("a socket", "its packets have no Ethernet headers"),
-            (XdpSetting::Off, _) => ("a socket", "as configured"),
-            (XdpSetting::Tcx, _) => ("a classifier", "as configured"),
-            (XdpSetting::Generic, _) => ("generic XDP", "as configured"),
-            (XdpSetting::Native, true) => ("native XDP", "as configured"),
-            (XdpSetting::Native, false) => ("a socket", "the driver is not known to run XDP programs"),
-            (XdpSetting::Auto, true) => ("native XDP", "its driver runs XDP programs"),
-            (XdpSetting::Auto, false) => (
-                "generic XDP",
-                "its driver is not known to run XDP programs, or its MTU is too large for them",
-            ),
-        }
-    }
-}
-
-fn lists(drivers: &str, driver: &str) -> bool {
-    drivers.split(' ').any(|known| known == driver)
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use agent_api::problem::Details;
 use agent_api::problem_status::ProblemStatus;
 use agent_api::words::Word::Known;
+use agent_config::receive_mode::ModeReason;
 use agent_config::settings::XdpSetting;
 use agent_core::config::GateKind;
 use agent_daemon::heartbeat::ping::socket::Kind;
@@ -31,7 +32,7 @@ fn sound() -> Facts {
         link: Link { up: true, carrier: true, mtu: 1500, ..Link::default() },
         driver: text("virtio_net"),
         rp_filter: Some(0),
-        networkd: Some(("/n".to_owned(), text("static"))),
+        networkd: Some(("/n".to_owned(), text("yes"))),
         network_manager: Some(false),
         ..Device::default()
     };
@@ -127,7 +128,10 @@ fn text(text: &str) -> Option<String> {
 fn running(mode: &str, gate: GateKind) -> Agent {
     Agent::Running {
         version: "1".to_owned(),
-        modes: BTreeMap::from([("eth0".to_owned(), mode.to_owned())]),
+        modes: BTreeMap::from([(
+            "eth0".to_owned(),
+            (mode.to_owned(), (mode == "socket").then_some(ModeReason::NoBpf)),
+        )]),
         gate: Known(gate),
         others: Vec::new(),
         executor: None,
@@ -242,11 +246,24 @@ fn interfaces() {
     with(|facts| device(facts).link.carrier = false, "interface", Fail, "no carrier");
     let missing = |facts: &mut Facts| interface(facts).missing = vec!["10.0.0.1".parse().unwrap()];
     with(missing, "interface", Fail, "does not have 10.0.0.1");
-    with(|facts| device(facts).link.master = Some(7), "interface", Warn, "bridge or bond");
+    let bridge = |name: &'static str| {
+        move |facts: &mut Facts| {
+            device(facts).link.name = name.to_owned();
+            device(facts).link.kind = text("bridge");
+            device(facts).ports = 2;
+        }
+    };
+    with(bridge("eth0"), "interface", Warn, "a pulled cable may cause no failover");
+    with(bridge("br0"), "interface", Ok, "eth0 is up (bridge");
     with(|facts| device(facts).link.mtu = 1280, "mtu", Warn, "have 1443 bytes");
     let v6 = |facts: &mut Facts| (interface(facts).ipv6, device(facts).link.mtu) = (true, 1450);
     with(v6, "mtu", Warn, "have 1463 bytes");
-    with(|facts| device(facts).link.mtu = 9000, "mtu", Warn, "native XDP above");
+    with(|facts| device(facts).link.mtu = 9000, "mtu", Ok, "every size");
+    let bonded = |facts: &mut Facts| {
+        interface(facts).deadtime = Duration::from_millis(50);
+        device(facts).bond = Some(Link { miimon: Some(Duration::from_millis(100)), ..Link::default() });
+    };
+    with(bonded, "bond", Warn, "after 100 ms (miimon)");
     with(
         |facts| interface(facts).answered_by = vec!["eth1".to_owned()],
         "arp",
@@ -259,23 +276,29 @@ fn interfaces() {
 
 #[test]
 fn attachment() {
-    with(|_| (), "xdp", Ok, "native XDP is expected");
-    with(|facts| device(facts).driver = text("e1000e"), "xdp", Ok, "generic XDP is expected");
-    with(|facts| device(facts).driver = text("ixgbe"), "xdp", Warn, "takes the link down");
+    with(|_| (), "xdp", Ok, "will receive by tcx (the default");
+    with(|facts| interface(facts).is_dedicated = true, "xdp", Ok, "in its [[link]] is recommended");
+    with(|facts| device(facts).driver = text("veth"), "xdp", Ok, "will receive by native");
     with(|facts| device(facts).is_tunnel = true, "xdp", Ok, "no Ethernet headers");
-    let word = |setting| move |facts: &mut Facts| facts.configuration.xdp = Some(setting);
-    with(word(XdpSetting::Generic), "xdp", Ok, "generic XDP is expected (as configured)");
-    with(word(XdpSetting::Tcx), "xdp", Ok, "a classifier is expected");
+    let word = |setting| move |facts: &mut Facts| interface(facts).xdp = setting;
+    with(word(XdpSetting::Generic), "xdp", Ok, "by generic (as configured)");
+    with(word(XdpSetting::Native), "xdp", Warn, "may take the link down");
     let native = |facts: &mut Facts| {
-        (facts.configuration.xdp, device(facts).driver) = (Some(XdpSetting::Native), text("e1000e"));
+        interface(facts).xdp = XdpSetting::Native;
+        device(facts).driver = text("e1000e");
     };
-    with(native, "xdp", Ok, "a socket is expected");
-    let program = |name: &'static str| move |facts: &mut Facts| device(facts).foreign_xdp = text(name);
+    with(native, "xdp", Ok, "the agent receives by tcx");
+    let program = |name: &'static str| {
+        move |facts: &mut Facts| {
+            device(facts).driver = text("veth");
+            device(facts).foreign_xdp = text(name);
+        }
+    };
     with(program("cilium"), "xdp", Warn, "somebody else: cilium");
     with(program("xdp_dispatcher"), "xdp", Warn, "libxdp's dispatcher");
     let hidden = |mode: &'static str| {
         move |facts: &mut Facts| {
-            device(facts).foreign_xdp = text("id 7");
+            program("id 7")(facts);
             facts.agent = running(mode, GateKind::Kernel);
         }
     };
@@ -283,7 +306,12 @@ fn attachment() {
     with(hidden("tcx"), "xdp", Warn, "somebody else: id 7; the agent receives by tcx");
     with(|facts| device(facts).foreign_tcx = vec!["cil".to_owned()], "xdp", Ok, "stay where they are");
     with(|facts| facts.agent = running("tcx", GateKind::Kernel), "xdp", Ok, "receives by tcx");
-    with(|facts| facts.agent = running("socket", GateKind::Kernel), "xdp", Warn, "through a socket");
+    with(
+        |facts| facts.agent = running("socket", GateKind::Kernel),
+        "xdp",
+        Warn,
+        "by socket (eBPF is not available)",
+    );
 }
 
 #[test]
@@ -292,6 +320,7 @@ fn managers_and_filters() {
         move |facts: &mut Facts| device(facts).networkd = Some(("/run/x.network".to_owned(), keep))
     };
     with(keep(None), "networkd", Warn, "/run/x.network");
+    with(keep(text("static")), "networkd", Warn, "may delete");
     with(keep(text("dhcp")), "networkd", Warn, "may delete");
     with(keep(text("yes")), "networkd", Ok, "keeps addresses");
     with(|facts| device(facts).network_manager = Some(true), "networkmanager", Warn, "manages it");
