@@ -54,7 +54,7 @@ fn a_node_is_looked_at_before_and_while_its_agent_runs() -> Result<()> {
             ("interface", "eth0 is up (veth, MTU 1500)"),
             ("programs", "takes the agent's programs"),
             ("bpffs", "is in a bpffs"),
-            ("xdp", "native XDP is expected"),
+            ("xdp", "will receive by native"),
             ("keys", "one key"),
             ("state_dir", "can be written"),
             ("privileges", "may do all"),

@@ -161,7 +161,7 @@ fn a_broken_link_leaves_the_sockets_beside_it_alone() -> Result<()> {
             Ok(heartbeats.map(|columns| columns[9].to_owned()).collect())
         };
         let before = sockets()?;
-        ensure!(before.len() == 2, "the IPv4 link has a socket for each peer, not {before:?}");
+        ensure!(before.len() == 3, "the IPv4 link has a receiver, a sender and a catch-all, not {before:?}");
         // What does not work is tried again every 2 s.
         clock::pause(Duration::from_secs(5))?;
         let after = sockets()?;

@@ -309,3 +309,62 @@ fn an_ingress_qdisc_whose_filter_has_the_first_priority_keeps_it_and_the_node_se
         Ok(())
     })
 }
+
+fn tc(host: &Netns, line: &str) -> Result<String> {
+    let output = host.command("tc").args(line.split(' ')).output()?;
+    ensure!(output.status.success(), "tc {line}: {}", String::from_utf8_lossy(&output.stderr));
+    Ok(String::from_utf8(output.stdout)?)
+}
+
+/// Damages the first node's gate, waits for the repair, and kills its agent.
+fn holds_after(cluster: &mut Cluster, damage: impl FnOnce(&Netns) -> Result<()>) -> Result<()> {
+    let observer = cluster.observer()?;
+    cluster.start_on(0)?;
+    damage(cluster.host(0)?)?;
+    clock::wait_until("the repair", || Ok(cluster.agent(0)?.has_logged("the gate was removed or bypassed")))?;
+    let watched = Watched { cluster, observer, from_ns: clock::now_ns() };
+    watched.wait_turn(0)?;
+    watched.cluster.kill_agent(0)?;
+    watched.wait_turn(1)?;
+    ensure!(watched.cluster.holders()?.contains(&0), "the address is gone, so the gate was not tested");
+    watched.expect_turns(&[0, 1]).map(drop)
+}
+
+#[test]
+fn a_gate_whose_qdisc_was_deleted_is_attached_again() -> Result<()> {
+    scenario(Spec { xdp: Xdp::Tcx, ..three(0) }, |cluster| {
+        bpf::refuse_links()?;
+        holds_after(cluster, |host| tc(host, "qdisc del dev eth0 clsact").map(drop))
+    })
+}
+
+#[test]
+fn a_gate_that_another_filter_bypasses_is_put_first_again() -> Result<()> {
+    scenario(Spec { xdp: Xdp::Tcx, ..three(HEARTBEATS) }, |cluster| {
+        bpf::refuse_links()?;
+        holds_after(cluster, |host| {
+            let accept =
+                |side| format!("filter add dev eth0 {side} prio 1 handle 7 bpf da bytecode 1,6\t0\t0\t0");
+            ["ingress", "egress"].into_iter().try_for_each(|side| tc(host, &accept(side)).map(drop))
+        })
+    })
+}
+
+#[test]
+fn an_interface_that_loses_its_gate_for_good_is_reported_on_every_node() -> Result<()> {
+    scenario(Spec { xdp: Xdp::Tcx, watched: false, ..three(HEARTBEATS) }, |cluster| {
+        let host = cluster.host(0)?;
+        host.ip("link add guest type veth peer name tap")?;
+        tc(host, "qdisc add dev guest ingress")?;
+        tc(host, "filter add dev guest parent ffff: protocol ip prio 1 bpf bytecode 1,6\t0\t0\t0")?;
+        bpf::refuse_links()?;
+        cluster.start()?;
+        let has_problem = |cluster: &Cluster| -> Result<bool> {
+            let problems = cluster.agent(WITNESS)?.status()?["problem_details"].take();
+            Ok(problems[0]["code"] == "gate_incomplete" && problems[0]["details"]["interface"] == "guest")
+        };
+        clock::wait_until("the problem", || has_problem(cluster))?;
+        tc(cluster.host(0)?, "qdisc del dev guest ingress")?;
+        clock::wait_until("the gate", || Ok(!has_problem(cluster)?))
+    })
+}

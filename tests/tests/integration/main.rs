@@ -25,6 +25,7 @@ mod gate;
 mod gate_routes;
 mod gate_verdict;
 mod group;
+mod hosts;
 mod init;
 mod interfaces;
 mod join;

@@ -2,9 +2,9 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
-use agent_tests::lab::connections::Service;
+use agent_tests::lab::connections::{Service, connect_from};
 use agent_tests::lab::executor::Background;
-use agent_tests::lab::{Cluster, Port, Spec, TIMEOUT, clock, scenario};
+use agent_tests::lab::{Cluster, LinkSpec, Port, Spec, TIMEOUT, clock, scenario};
 use anyhow::{Context as _, Result, ensure};
 
 const ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 77, 0, 100));
@@ -136,6 +136,103 @@ fn a_silent_node_gets_no_arp_probe_for_its_own_address() -> Result<()> {
         };
         clock::wait_until("a question whether the machine is up", || has_counted("requests"))?;
         ensure!(!has_counted("probes")?, "RFC 5227 calls that a conflict");
+        Ok(())
+    })
+}
+
+fn codes(cluster: &Cluster, node: usize) -> Result<Vec<String>> {
+    let status = cluster.agent(node)?.status()?;
+    let problems = status["problem_details"].as_array().context("no problems are listed")?;
+    Ok(problems.iter().filter_map(|problem| Some(problem["code"].as_str()?.to_owned())).collect())
+}
+
+/// Counts the ARP packets that arrive at the client's host and match `rule`.
+fn count_arp(cluster: &Cluster, name: &str, rule: &str) -> Result<impl Fn(&Cluster) -> Result<u64> + use<>> {
+    let table = format!("arp {name}");
+    cluster.host(cluster.spec().router())?.nft(&format!(
+        "add table {table}; add chain {table} input {{ type filter hook input priority 0; }}; add rule {table} input {rule} counter"
+    ))?;
+    Ok(move |cluster: &Cluster| {
+        let listed = cluster
+            .host(cluster.spec().router())?
+            .command("nft")
+            .arg(format!("list table {table}"))
+            .output()?;
+        let listed = String::from_utf8(listed.stdout)?;
+        Ok(listed
+            .split_once("packets ")
+            .and_then(|(_, rest)| rest.split(' ').next())
+            .context("no counter")?
+            .parse()?)
+    })
+}
+
+#[test]
+fn a_standby_in_the_wrong_vlan_is_a_warning_and_may_still_take_over() -> Result<()> {
+    scenario(Spec { links: LinkSpec::on(&[1]), watched: false, ..spec() }, |cluster| {
+        let port = Port { host: 1, bridge: 0 }.name();
+        cluster.network().filter(&[&format!("iifname {port} drop"), &format!("oifname {port} drop")])?;
+        cluster.start_on(0)?;
+        wait_told(cluster, "beta cannot see 10.77.0.100 of web on eth0", true)?;
+        assert_eq!(codes(cluster, 0)?[0], "vip_not_visible");
+        assert_eq!(cluster.agent(0)?.status()?["groups"][0]["ready"][0], "beta");
+        cluster.network().filter(&[])?;
+        wait_told(cluster, "cannot see", false)
+    })
+}
+
+#[test]
+fn a_firewall_that_admits_only_clients_is_no_problem_once_a_client_connects() -> Result<()> {
+    scenario(Spec { group: CHECK.to_owned(), ..spec() }, |cluster| {
+        let _services = [0, 1].map(|node| Service::start(cluster.host(node)?, Ipv4Addr::UNSPECIFIED.into()));
+        let holder = cluster.start()?;
+        wait_probed(cluster, holder)?;
+        let client = Port { host: cluster.spec().nodes, bridge: 0 };
+        cluster
+            .host(holder)?
+            .nft(&DROP.replace("tcp dport", &format!("ip saddr != {} tcp dport", client.ipv4())))?;
+        wait_told(cluster, "can no longer connect", true)?;
+        let mut was_refuted = false;
+        clock::wait_until("the probes to be refuted", || {
+            connect_from(cluster.host(client.host)?, 0, ADDRESS, TIMEOUT)?;
+            let codes = codes(cluster, holder)?;
+            was_refuted |= codes == ["ports_admit_only_clients"];
+            Ok(was_refuted && codes.is_empty())
+        })?;
+        wait_told(cluster, "can no longer connect", false)
+    })
+}
+
+/// A router of a private VLAN answers for the hosts that it knows, and not for unused addresses.
+#[test]
+fn a_proxy_for_known_hosts_is_no_duplicate_and_no_probe_looks_like_a_conflict() -> Result<()> {
+    scenario(Spec { links: LinkSpec::on(&[0, 1]), watched: false, ..spec() }, |cluster| {
+        let router = cluster.host(cluster.spec().router())?;
+        (1..=3).try_for_each(|host| router.ip(&format!("address add 10.77.0.{host}/32 dev lo")))?;
+        router.sysctl("ipv4/conf/all/accept_local", "1")?;
+        let own_probes = count_arp(cluster, "own", "arp saddr ip 0.0.0.0 arp daddr ip 10.77.0.1")?;
+        let conflicts = count_arp(
+            cluster,
+            "others",
+            "iifname eth0 arp saddr ip 0.0.0.0 arp daddr ip != 10.77.0.1-10.77.0.3",
+        )?;
+        cluster.start()?;
+        clock::wait_until("more rounds than confirm a fault", || Ok(own_probes(cluster)? > 8))?;
+        ensure!(!codes(cluster, 0)?.contains(&"duplicate_address".to_owned()), "{:?}", codes(cluster, 0));
+        assert_eq!(conflicts(cluster)?, 0);
+        Ok(())
+    })
+}
+
+#[test]
+fn probes_can_be_turned_off() -> Result<()> {
+    scenario(Spec { watched: false, ..spec() }, |cluster| {
+        cluster.edit_config(0, |text| text.replace("[runtime]\n", "[runtime]\nprobes = false\n"))?;
+        let silent = count_arp(cluster, "silent", "arp saddr ip 0.0.0.0 arp daddr ip 10.77.0.1")?;
+        let probing = count_arp(cluster, "probing", "arp saddr ip 0.0.0.0 arp daddr ip 10.77.0.2")?;
+        cluster.start()?;
+        clock::wait_until("two rounds of the other node", || Ok(probing(cluster)? >= 2))?;
+        assert_eq!(silent(cluster)?, 0);
         Ok(())
     })
 }

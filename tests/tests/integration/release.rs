@@ -12,6 +12,7 @@ use agent_tests::lab::client::NOW_AND_THEN;
 use agent_tests::lab::connections::{Service, Waiting};
 use agent_tests::lab::executor::Background;
 use agent_tests::lab::failover::{Kill, mend, strike};
+use agent_tests::lab::foreign::classifiers;
 use agent_tests::lab::observer::Observer;
 use agent_tests::lab::scratch::Scratch;
 use agent_tests::lab::upgrade::{last_release, replace_binary, replace_heartbeat_maps};
@@ -268,6 +269,32 @@ fn old_and_new_nodes_show_each_other_s_problems() -> Result<()> {
         })?;
     }
     Ok(())
+}
+
+/// Detaching XDP resets most NICs.
+#[test]
+fn an_upgrade_keeps_an_interface_s_xdp_even_over_a_stop() -> Result<()> {
+    released(Spec { watched: false, ..Spec::default() }, |cluster, releases| {
+        crate::hosts::use_macvlan(cluster, 0)?;
+        cluster.start_on(0)?;
+        let gates = classifiers(cluster.host(0)?, "eth0")?;
+        change_all(cluster, &releases.this)?;
+        ensure!(cluster.wait_whole()? == 0, "the group moved");
+        ensure!(
+            classifiers(cluster.host(0)?, "eth0")? != gates,
+            "the gate is still that of the last release"
+        );
+        cluster.agent_mut(0)?.stop(TIMEOUT)?;
+        ensure!(
+            cluster.host(0)?.ip_output(&["link", "show", "eth0"])?.contains("xdp"),
+            "the stop detached XDP"
+        );
+        cluster.start_agent(0)?;
+        cluster.wait_whole()?;
+        let interface = cluster.interface(0, "eth0")?;
+        assert_eq!([&interface["receives"], &interface["receives_reason"]], ["generic", "inherited"]);
+        Ok(())
+    })
 }
 
 /// Clients hear that their node is gone, and people why the group has moved, as far as the nodes of this release know it.

@@ -199,6 +199,20 @@ pub(crate) static SUITES: &[Suite] = &[
         seconds: 25,
     },
     Suite {
+        name: "hosts",
+        about: "Unusual networks and interfaces: routed links, lone virtual IPs, bridges, thousands of interfaces",
+        tier: Tier::Ci,
+        work: Tests(Percent(35), &["integration::hosts"]),
+        needs: AGENTS,
+        guards: &[
+            "agent/kernel/src/xdp/",
+            "agent/kernel/src/net/",
+            "agent/src/addresses/",
+            "agent/src/heartbeat/",
+        ],
+        seconds: 45,
+    },
+    Suite {
         name: "monitoring",
         about: "Probes, health checks, notifications, lost clients and drills",
         tier: Tier::Ci,
@@ -460,6 +474,15 @@ pub(crate) static SUITES: &[Suite] = &[
         needs: &[Root, Installed(NetTools), Installed(Packagers), Installed(Musl), Agent, Dist],
         guards: &[],
         seconds: 600,
+    },
+    Suite {
+        name: "large-hosts",
+        about: "A node with 2,000 interfaces",
+        tier: Tier::Long,
+        work: Tests(Alone, &["integration::hosts::large"]),
+        needs: AGENTS,
+        guards: &[],
+        seconds: 150,
     },
     Suite {
         name: "true-times",
