@@ -18,8 +18,8 @@ const BINARY: &str = "xbeat";
 const EXAMPLE: &str = "none";
 
 /// Builds the binary unless it is there.
-pub(crate) fn build(workspace: &Workspace) -> Result<()> {
-    build_commit(workspace, COMMIT.trim()).map(drop)
+pub(crate) fn build(workspace: &Workspace) -> Result<PathBuf> {
+    build_commit(workspace, COMMIT.trim())
 }
 
 /// Checks that the history has the commit, and fetches it into a shallow clone.

@@ -59,7 +59,7 @@ pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
     match &args.verb {
         Verb::Samples { commit } => take_samples(workspace, commit),
         Verb::Check => full_run::require(workspace),
-        Verb::Build => last_release::find(workspace).and_then(|()| last_release::build(workspace)),
+        Verb::Build => last_release::find(workspace).and_then(|()| last_release::build(workspace)).map(drop),
         Verb::Notes { tag, url } => {
             full_run::require(workspace)?;
             println!("{}", publish::notes(workspace, tag, url.trim_end_matches('/'))?);

@@ -1,5 +1,5 @@
 //! `cargo xtask test --vm`: gets QEMU and Debian's kernels, builds the agent and its tests, and becomes `xbeat-vm`, which boots
-//! machines with them. Everything is kept in cargo's target directory; nothing is installed.
+//! machines with them. Everything is kept in cargo's target directory; only the network tools are installed.
 
 mod apt;
 mod binaries;
@@ -8,10 +8,14 @@ mod kernels;
 mod qemu;
 
 use std::ffi::OsString;
+use std::path::PathBuf;
 
 use anyhow::{Result, ensure};
 
-use crate::{build_ebpf, privilege::Privilege, processor::Processor, shell, skips, workspace::Workspace};
+use crate::setup::{self, Need};
+use crate::{
+    build_ebpf, last_release, privilege::Privilege, processor::Processor, shell, skips, workspace::Workspace,
+};
 
 #[derive(clap::Args)]
 #[group(skip)]
@@ -67,6 +71,9 @@ pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
             Err(error) => skips::skip("services", &format!("{error:#}")),
         }
     }
+    if processor == Processor::HOST && !args.services {
+        found.extend(["--last-release".into(), stripped_last_release(workspace)?.into()]);
+    }
     build_ebpf::update_all(workspace)?;
     // The machines take all objects from one directory.
     build_ebpf::copy_all(workspace, workspace.target())?;
@@ -79,4 +86,12 @@ pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
     command.args(args.services.then_some("--services"));
     command.args(args.keep.then_some("--keep")).args(args.json.then_some("--json"));
     shell::become_program(&mut command)
+}
+
+/// Returns a copy that fits into a machine's memory. The machines run it beside this machine's `ip`, `tc` and `ethtool`.
+fn stripped_last_release(workspace: &Workspace) -> Result<PathBuf> {
+    setup::ensure(workspace, &[Need::NetTools])?;
+    let stripped = workspace.machines().join("xbeat-last");
+    shell::output(shell::command("strip").arg("-o").arg(&stripped).arg(last_release::build(workspace)?))?;
+    Ok(stripped)
 }

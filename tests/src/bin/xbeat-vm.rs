@@ -42,6 +42,9 @@ struct Arguments {
     /// An image with a Debian that has PostgreSQL and DRBD's tools; without it services are not tested
     #[arg(long)]
     debian: Option<PathBuf>,
+    /// The agent of the last release, for this machine's processor; without it upgrades and NICs are not tested
+    #[arg(long)]
+    last_release: Option<PathBuf>,
     /// Test services only
     #[arg(long)]
     services: bool,
@@ -96,6 +99,19 @@ fn rows(arguments: &Arguments) -> Result<Vec<Row>> {
         if !arguments.services {
             checks::kernel(&mut row, parts, Path::new(series));
         }
+        if parts.last_release.is_none() && !arguments.services && !row.has_failed() {
+            let needs_tools = [
+                Check::Ingress,
+                Check::Deleted,
+                Check::KilledOnVlan,
+                Check::Virtio,
+                Check::Igb,
+                Check::Vmxnet3,
+            ];
+            for check in needs_tools {
+                row.note(check, Outcome::Skipped("it needs programs for this processor".to_owned()));
+            }
+        }
         let mut skip_services = |why: &str| {
             for check in [Check::Moved, Check::Died] {
                 row.note(check, Outcome::Skipped(why.to_owned()));
@@ -107,7 +123,7 @@ fn rows(arguments: &Arguments) -> Result<Vec<Row>> {
             skip_services("there is no disk image");
         } else {
             let debian = arguments.debian.as_deref();
-            checks::services(&mut row, Parts { debian, ..parts }, Path::new(series));
+            checks::services(&mut row, Parts { debian, last_release: None, ..parts }, Path::new(series));
         }
         row.skip_the_rest(if arguments.services { "not asked for" } else { "after a failure" });
         rows.push(row);
@@ -129,5 +145,6 @@ fn with_kernel<'a>(arguments: &'a Arguments, keys: &'a str, kernel: &'a Path) ->
         objects: &arguments.objects,
         keys,
         debian: None,
+        last_release: arguments.last_release.as_deref(),
     }
 }

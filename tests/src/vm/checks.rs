@@ -9,7 +9,8 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 
 use super::config::{Node, Setup};
-use super::faults;
+use super::faults::{self, Traffic};
+use super::host;
 use super::initramfs::{OBJECTS, Parts, TESTS};
 use super::load;
 use super::pair::Pair;
@@ -37,7 +38,7 @@ pub fn kernel(row: &mut Row, parts: Parts<'_>, directory: &Path) {
     });
     if let Some(mut pair) = booted {
         row.release = pair.on(Node::Alpha).release().to_owned();
-        guests(row, &mut pair);
+        guests(row, &mut pair, parts.last_release.is_some());
         if row.has_failed() {
             show_consoles(&mut pair);
         }
@@ -90,7 +91,7 @@ fn run_here(parts: Parts<'_>, test: &str) -> Result<Tested> {
     Ok(Tested { passed: output.status.success(), tail: text.lines().map(str::to_owned).collect() })
 }
 
-fn guests(row: &mut Row, pair: &mut Pair) {
+fn guests(row: &mut Row, pair: &mut Pair, has_tools: bool) {
     row.make(Check::Load, || loaded(pair.on(Node::Alpha).ask(Order::Load)?));
     // One in each machine, at once.
     let test = |pair: &mut Pair, node: Node, name: &str| {
@@ -109,12 +110,20 @@ fn guests(row: &mut Row, pair: &mut Pair) {
         pair.on(node).prioritise();
     }
     row.make(Check::Classifier, || classifier(pair));
+    if has_tools {
+        row.make(Check::Ingress, || host::beside_ingress_qdisc(pair));
+        row.make(Check::Deleted, || host::after_deleted_qdisc(pair));
+        row.make(Check::KilledOnVlan, || host::on_vlan(pair));
+        for (check, card) in [(Check::Virtio, "eth0"), (Check::Igb, "eth2"), (Check::Vmxnet3, "eth3")] {
+            row.make(check, || host::leaves_alone(pair, card));
+        }
+    }
     if !row.make(Check::Cluster, || cluster(pair)) {
         return;
     }
     row.make(Check::Receive, || receive(pair));
     row.make(Check::Egress, || egress(pair));
-    if !row.make(Check::Killed, || faults::killed(pair, CLUSTER)) {
+    if !row.make(Check::Killed, || faults::killed(pair, CLUSTER, Traffic::All)) {
         return;
     }
     row.make(Check::Serial, || faults::network_cut(pair));

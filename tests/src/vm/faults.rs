@@ -23,6 +23,13 @@ const WATCHDOG_EXPIRY: Duration = Duration::from_secs(5);
 /// The same when the host is busy.
 const WATCHDOG_LIMIT: Duration = Duration::from_secs(20);
 
+/// What a shut gate must stop.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Traffic {
+    All,
+    Answers,
+}
+
 /// What the survivor saw.
 struct Takeover {
     /// From the last heartbeat until the node was declared dead.
@@ -40,7 +47,7 @@ impl Takeover {
 }
 
 /// SIGKILL to the holder's agent: its machine lives on with the address, and must not answer for it once the other may.
-pub(super) fn killed(pair: &mut Pair, setup: Setup) -> Result<String> {
+pub(super) fn killed(pair: &mut Pair, setup: Setup, gated: Traffic) -> Result<String> {
     let holder = pair.agreed()?;
     let other = holder.peer();
     let own = other.address();
@@ -60,16 +67,19 @@ pub(super) fn killed(pair: &mut Pair, setup: Setup) -> Result<String> {
     })?;
     pair.on(other).order(Order::Quiet)?;
     pair.on(holder).order(Order::Quiet)?;
-    let last_packets = gate_shut_in_time(&watched, takeover.served_ns)?;
     pair.start(holder, setup)?;
     pair.agreed()?;
+    let last_packets = gate_shut_in_time(&watched, takeover.served_ns, gated)?;
     Ok(format!("{}; {last_packets}", takeover.summary()))
 }
 
 /// The killed node's kernel must serve until shortly before the takeover, and no longer.
-fn gate_shut_in_time(watched: &Watched, served_ns: u64) -> Result<String> {
+fn gate_shut_in_time(watched: &Watched, served_ns: u64, gated: Traffic) -> Result<String> {
     let answer = clock::ms_between(watched.last_answer_ns, served_ns);
-    let packet = clock::ms_between(watched.last_heard_ns, served_ns);
+    let packet = match gated {
+        Traffic::All => clock::ms_between(watched.last_heard_ns, served_ns),
+        Traffic::Answers => answer,
+    };
     let times = format!("last answer {answer:.0} ms and last packet {packet:.0} ms before the takeover");
     let slack = SLACK_MS as f64;
     ensure!(answer > -slack && packet > -slack, "the killed node's kernel still serves: {times}");

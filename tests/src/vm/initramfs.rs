@@ -1,8 +1,10 @@
 //! The whole of a machine's files: its first process, the agent, the objects, the tests, and the modules that it loads.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io::Write as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use anyhow::{Context as _, Result};
 use cpio::NewcBuilder;
@@ -11,7 +13,7 @@ use cpio::newc::{ModeFileType, trailer};
 use super::processor::Processor;
 
 /// What a machine loads. A kernel has some of it built in, and others not at all.
-const MODULES: [&str; 33] = [
+const MODULES: [&str; 39] = [
     "virtio",
     "virtio_ring",
     "virtio_pci_legacy_dev",
@@ -45,6 +47,12 @@ const MODULES: [&str; 33] = [
     "lru_cache",
     "drbd",
     "autofs4",
+    "igb",
+    "vmxnet3",
+    "i2c_algo_bit",
+    "dca",
+    "ptp",
+    "pps_core",
 ];
 /// Where the guest finds them.
 pub const MODULES_PLACE: &str = "modules";
@@ -52,6 +60,10 @@ pub const MODULES_PLACE: &str = "modules";
 pub const OBJECTS: [&str; 2] = ["xbeat.bpf.o", "xbeat-selftest.bpf.o"];
 /// The binary of the integration tests. A machine runs the modules that test the eBPF programs.
 pub const TESTS: &str = "integration";
+/// Programs of this machine that checks run in the guest, from `/bin`.
+const TOOLS: [&str; 3] = ["ip", "tc", "ethtool"];
+/// The agent of the last release, and a second copy of this one.
+pub const RELEASES: [&str; 2] = ["/bin/xbeat-last", "/bin/xbeat-this"];
 /// The key file's content.
 pub const KEYS: &str = "keys.toml";
 
@@ -68,6 +80,8 @@ pub struct Parts<'a> {
     pub keys: &'a str,
     /// An image with a Debian, into which the machine boots. Without it there is only the initramfs.
     pub debian: Option<&'a Path>,
+    /// The agent of the last release. With it, machines also get this machine's [`TOOLS`], and NICs of other drivers.
+    pub last_release: Option<&'a Path>,
 }
 
 /// An archive that the kernel unpacks; everything in it belongs to root. The device `/dev/console` is the kernel's own.
@@ -86,17 +100,48 @@ impl Archive {
         let content = fs::read(from).with_context(|| format!("cannot read {}", from.display()))?;
         self.add(path, ModeFileType::Regular, &content)
     }
+
+    /// Adds dynamically linked programs, each as its path in the archive and on this machine, with their libraries.
+    fn link(&mut self, programs: &[(String, PathBuf)]) -> Result<()> {
+        let listed = Command::new("ldd")
+            .args(programs.iter().map(|(_, from)| from))
+            .output()
+            .context("cannot run ldd")?;
+        let listed = String::from_utf8(listed.stdout)?;
+        let words = listed.lines().filter(|line| line.starts_with('\t')).flat_map(str::split_whitespace);
+        let libraries: BTreeSet<&Path> = words.filter(|word| word.starts_with('/')).map(Path::new).collect();
+        let directories: BTreeSet<&Path> =
+            libraries.iter().flat_map(|library| library.ancestors().skip(1)).collect();
+        for directory in directories.into_iter().filter(|directory| directory.parent().is_some()) {
+            self.add(&directory.to_string_lossy(), ModeFileType::Directory, &[])?;
+        }
+        libraries.into_iter().try_for_each(|library| self.copy(&library.to_string_lossy(), library))?;
+        programs.iter().try_for_each(|(path, from)| self.copy(path, from))
+    }
 }
 
 pub fn build(parts: Parts<'_>) -> Result<Vec<u8>> {
     let mut archive = Archive(Vec::new());
-    for directory in ["dev", "proc", "sys", "run", "tmp", "etc", "tests", MODULES_PLACE] {
+    for directory in ["dev", "proc", "sys", "run", "tmp", "bin", "etc", "tests", MODULES_PLACE] {
         archive.add(directory, ModeFileType::Directory, &[])?;
     }
     archive.copy("init", &parts.programs.join("xbeat-vm-guest"))?;
     archive.copy("xbeat", &parts.programs.join("xbeat"))?;
     if parts.debian.is_none() {
         archive.copy(&format!("tests/{TESTS}"), &parts.programs.join(TESTS))?;
+    }
+    if let Some(last) = parts.last_release {
+        let mut programs = vec![(RELEASES[0].to_owned(), last.to_owned())];
+        for tool in TOOLS {
+            let found = ["/usr/sbin", "/sbin", "/usr/bin"].map(|directory| Path::new(directory).join(tool));
+            let found = found
+                .into_iter()
+                .find(|path| path.exists())
+                .with_context(|| format!("{tool} is not installed"))?;
+            programs.push((format!("/bin/{tool}"), found));
+        }
+        archive.link(&programs)?;
+        archive.copy(RELEASES[1], &parts.programs.join("xbeat"))?;
     }
     for object in OBJECTS {
         archive.copy(object, &parts.objects.join(object))?;

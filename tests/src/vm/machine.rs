@@ -17,7 +17,7 @@ use super::config::Node;
 use super::guest::{ADDRESS, NAME, ROOT};
 use super::initramfs::Parts;
 use super::processor::Processor;
-use super::protocol::Order;
+use super::protocol::{DRIVERS, Order};
 use super::qmp::{CARD, Qmp};
 use crate::lab::{clock, realtime};
 
@@ -28,8 +28,8 @@ const BOOT_LIMIT: Duration = Duration::from_secs(180);
 /// What any short order may take.
 const ORDER_LIMIT: Duration = Duration::from_secs(45);
 const MEMORY_MIB: u32 = 224;
-/// With systemd and a database, or with the kernel for arm64, which is not compressed.
-const LARGE_MEMORY_MIB: u32 = 384;
+/// With systemd and a database, with two releases, or with the kernel for arm64, which is not compressed.
+const LARGE_MEMORY_MIB: u32 = 768;
 /// Of the disk that is replicated.
 const DISK_BYTES: u64 = 256 << 20;
 /// The initramfs in the machines' directory.
@@ -188,7 +188,8 @@ fn command(parts: Parts<'_>, directory: &Path, node: Node) -> Command {
     let mut command = Command::new(parts.qemu);
     command.current_dir(directory);
     command.args(["-name", name, "-machine", machine, "-accel", TCG, "-cpu", processor, "-smp", "1"]);
-    let is_large = parts.debian.is_some() || parts.processor == Processor::Arm64;
+    let is_large =
+        parts.debian.is_some() || parts.last_release.is_some() || parts.processor == Processor::Arm64;
     let memory = if is_large { LARGE_MEMORY_MIB } else { MEMORY_MIB };
     command.args(["-m", &memory.to_string()]);
     if let Some(debian) = parts.debian {
@@ -209,12 +210,15 @@ fn command(parts: Parts<'_>, directory: &Path, node: Node) -> Command {
     command.args(["-chardev", cable, "-chardev", &orders, "-chardev", &log]);
     command.args(parts.processor.serial_ports());
     command.args(["-qmp", &format!("unix:{name}.qmp,server=on,wait=off")]);
-    for (card, end) in [(CARD, "card"), (SECOND_CARD, "second")] {
+    let virtio = [(CARD, "card", "virtio-net-pci"), (SECOND_CARD, "second", "virtio-net-pci")];
+    let others =
+        DRIVERS.iter().filter(|_| parts.last_release.is_some()).map(|driver| (*driver, *driver, *driver));
+    for (card, end, model) in virtio.into_iter().chain(others) {
         let network = format!(
-            "dgram,id={end},local.type=unix,local.path={name}.{end},remote.type=unix,remote.path={name}.wire"
+            "dgram,id={end}-wire,local.type=unix,local.path={name}.{end},remote.type=unix,remote.path={name}.wire"
         );
         let mac = node.mac().map(|byte| format!("{byte:02x}")).join(":");
-        let device = format!("virtio-net-pci,id={card},netdev={end},mac={mac},romfile=");
+        let device = format!("{model},id={card},netdev={end}-wire,mac={mac},romfile=");
         command.args(["-netdev", &network, "-device", &device]);
     }
     command.args(["-device", "i6300esb", "-action", "watchdog=reset"]);

@@ -7,6 +7,7 @@ pub mod checks;
 pub mod config;
 pub mod faults;
 pub mod guest;
+mod host;
 pub mod initramfs;
 pub mod line;
 pub mod load;

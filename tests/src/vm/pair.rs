@@ -101,6 +101,10 @@ impl Status {
         self.receives_on(INTERFACE)
     }
 
+    pub fn receives_reason(&self) -> &str {
+        self.0["interfaces"][0]["receives_reason"].as_str().unwrap_or_default()
+    }
+
     pub fn receives_on(&self, interface: &str) -> &str {
         self.0["xdp"][interface].as_str().unwrap_or_default()
     }

@@ -8,6 +8,8 @@ use serde_json::Value;
 pub const INTERFACE: &str = "eth0";
 /// The network cards of a machine.
 pub const CARDS: [&str; 2] = [INTERFACE, "eth1"];
+/// The drivers of the further cards, which QEMU's models are named after. They become `eth2` and `eth3`.
+pub const DRIVERS: [&str; 2] = ["igb", "vmxnet3"];
 /// What [`Order::Bond`] makes of them.
 pub const BOND: &str = "bond0";
 pub const VLAN_ID: u16 = 7;
@@ -88,6 +90,20 @@ pub enum Order {
         script: String,
         limit_s: u64,
     },
+    /// Run a program without a shell; what it prints.
+    Exec {
+        line: String,
+    },
+    /// The text of a file.
+    Read {
+        path: String,
+    },
+    /// Replace the agent's binary by this one.
+    Install {
+        path: String,
+    },
+    /// Remove all pins, as a boot does.
+    Unpin,
     /// Insert rows into a database all the time, by a psql that this command starts.
     Write {
         psql: String,

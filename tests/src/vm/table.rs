@@ -21,6 +21,14 @@ pub enum Check {
     Egress,
     /// How it receives with `xdp = "tcx"`.
     Classifier,
+    /// The holder's agent is killed beside an `ingress` qdisc, after the qdisc was deleted, and on a VLAN.
+    Ingress,
+    Deleted,
+    KilledOnVlan,
+    /// With default settings, start, restart, upgrade and stop leave the NIC as it is.
+    Virtio,
+    Igb,
+    Vmxnet3,
     /// Two nodes see each other, and one serves.
     Cluster,
     /// The holder's agent is killed: its kernel shuts the gate, the other takes over.
@@ -45,7 +53,7 @@ pub enum Check {
 
 impl Check {
     /// All, in the order of the rows, as people read them.
-    pub const ALL: [(Self, &str); 17] = [
+    pub const ALL: [(Self, &str); 23] = [
         (Self::Boot, "boot"),
         (Self::Load, "object loads"),
         (Self::Frames, "XDP verdicts"),
@@ -53,6 +61,12 @@ impl Check {
         (Self::Receive, "receives by"),
         (Self::Egress, "egress by"),
         (Self::Classifier, "xdp = \"tcx\""),
+        (Self::Ingress, "killed beside an ingress qdisc"),
+        (Self::Deleted, "killed after the qdisc was deleted"),
+        (Self::KilledOnVlan, "killed on a VLAN"),
+        (Self::Virtio, "virtio left alone"),
+        (Self::Igb, "igb left alone"),
+        (Self::Vmxnet3, "vmxnet3 left alone"),
         (Self::Cluster, "two nodes"),
         (Self::Killed, "agent killed"),
         (Self::Serial, "network cut, serial left"),
@@ -238,7 +252,7 @@ mod tests {
         absent.skip_the_rest("no network");
         let table = Table::new(vec![old, absent]);
         let summary = table.summary;
-        assert_eq!(summary.to_string(), "kernels 1, checks 1 passed, 1 failed, 32 skipped");
+        assert_eq!(summary.to_string(), "kernels 1, checks 1 passed, 1 failed, 44 skipped");
         assert!(!summary.is_good());
         assert!(!Table::new(vec![Row::new("6.1")]).summary.is_good(), "nothing ran");
         let text = table.markdown();

@@ -10,6 +10,7 @@ use anyhow::{Context as _, Result};
 
 use super::config::Node;
 use super::machine::PRIORITY;
+use super::protocol::DRIVERS;
 use crate::lab::worker::{Stop, Workers};
 
 /// More than a frame of any kind.
@@ -28,8 +29,10 @@ impl Wire {
         for node in Node::ALL {
             let from = directory.join(format!("{}.wire", node.name()));
             let others = Node::ALL.into_iter().filter(|other| *other != node);
-            let ends =
-                |other: Node| ["card", "second"].map(|end| directory.join(format!("{}.{end}", other.name())));
+            let ends = |other: Node| {
+                ["card", "second", DRIVERS[0], DRIVERS[1]]
+                    .map(|end| directory.join(format!("{}.{end}", other.name())))
+            };
             let others = others.flat_map(ends).collect::<Vec<_>>();
             let socket =
                 UnixDatagram::bind(&from).with_context(|| format!("cannot make {}", from.display()))?;

@@ -17,6 +17,7 @@ pub(super) const IPROUTE: Programs = &[("ip", "iproute2")];
 pub(super) const NET_TOOLS: Programs = &[
     ("ip", "iproute2"),
     ("nft", "nftables"),
+    ("ethtool", "ethtool"),
     ("ping", "iputils-ping"),
     ("systemd-analyze", "systemd"),
     ("groff", "groff-base"),

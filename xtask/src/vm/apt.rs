@@ -20,7 +20,7 @@ const LIMIT_S: u32 = 900;
 /// For whom packages are.
 #[derive(Clone, Copy)]
 pub(super) enum Packages {
-    /// This machine: what is installed here need not be got.
+    /// This machine: what is installed here need not be got. Backports are preferred.
     Here,
     /// A machine on which nothing is installed.
     Elsewhere(Processor),
@@ -55,14 +55,17 @@ impl Suite {
              Acquire::Languages \"none\";\nAcquire::Retries \"2\";\nAcquire::http::Timeout \"20\";\n\
              Acquire::https::Timeout \"20\";\nAPT::Sandbox::User \"\";\n"
         );
+        let mut sources = sources(suite)?;
+        if matches!(packages, Packages::Here) {
+            sources += &format!("deb [signed-by={KEYRING}] {} {suite}-backports main\n", mirror()?);
+            config += &format!("APT::Default-Release \"{suite}-backports\";\n");
+        }
         if let Packages::Elsewhere(processor) = packages {
             config += &format!("Dir::State::status \"{here}/status\";\n");
             config +=
                 &format!("APT::Architecture \"{0}\";\nAPT::Architectures \"{0}\";\n", processor.debian());
         }
-        for (file, text) in
-            [("sources.list", sources(suite)?), ("status", String::new()), ("apt.conf", config)]
-        {
+        for (file, text) in [("sources.list", sources), ("status", String::new()), ("apt.conf", config)] {
             fs::write(directory.join(file), text)
                 .with_context(|| format!("cannot write {file} in {here}"))?;
         }

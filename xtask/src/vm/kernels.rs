@@ -25,7 +25,7 @@ const ALL: [Series; 3] = [
     Series { name: "6.12", suite: "bookworm", metapackage: "linux-image-6.12-" },
 ];
 /// The modules that a machine needs, and what these need.
-const MODULE_PLACES: [&str; 26] = [
+const MODULE_PLACES: [&str; 32] = [
     "/kernel/drivers/virtio/",
     "/kernel/drivers/net/virtio_net.",
     "/kernel/drivers/net/veth.",
@@ -37,6 +37,13 @@ const MODULE_PLACES: [&str; 26] = [
     "/kernel/net/sched/sch_ingress.",
     "/kernel/net/sched/cls_bpf.",
     "/kernel/lib/dim/",
+    // Server NICs.
+    "/kernel/drivers/net/ethernet/intel/igb/",
+    "/kernel/drivers/net/vmxnet3/",
+    "/kernel/drivers/i2c/algos/i2c-algo-bit.",
+    "/kernel/drivers/dca/",
+    "/kernel/drivers/ptp/ptp.",
+    "/kernel/drivers/pps/pps_core.",
     // Bonds and VLANs.
     "/kernel/drivers/net/bonding/",
     "/kernel/net/8021q/",

@@ -1,4 +1,4 @@
-//! QEMU: the one on `PATH`, else Debian's, unpacked with the libraries that this machine lacks. It is not installed, because a
+//! QEMU: the one on `PATH`, else that of Debian's backports, unpacked with the libraries that this machine lacks. It is not installed, because a
 //! newer `qemu-utils` on the machine would refuse it.
 
 use std::{
@@ -12,8 +12,8 @@ use anyhow::{Context, Result, bail};
 use super::apt::{self, Packages};
 use crate::{processor::Processor, progress, shell, workspace::Workspace};
 
-/// The first with `-netdev dgram`.
-const VERSION_MIN: (u32, u32) = (7, 2);
+/// The first that emulates an igb.
+const VERSION_MIN: (u32, u32) = (8, 0);
 
 /// Finds or gets the one for machines with this processor.
 pub(super) fn ensure(workspace: &Workspace, processor: Processor) -> Result<PathBuf> {
@@ -24,13 +24,13 @@ pub(super) fn ensure(workspace: &Workspace, processor: Processor) -> Result<Path
             if version >= VERSION_MIN {
                 return Ok(candidate);
             }
-            progress::warn(&program, &format!("{} is older than 7.2", candidate.display()));
+            progress::warn(&program, &format!("{} is older than 8.0", candidate.display()));
         }
     }
     let package = if processor == Processor::ARM64 { "qemu-system-arm" } else { "qemu-system-x86" };
     get(workspace, &own, package).with_context(|| {
         format!(
-            "there is no {program} of 7.2 or newer (Debian: apt install {package}; Fedora: dnf install /usr/bin/{program})"
+            "there is no {program} of 8.0 or newer (Debian: apt install {package}; Fedora: dnf install /usr/bin/{program})"
         )
     })?;
     match version(&own) {

@@ -17,7 +17,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use aya::programs::{ProgramInfo, SchedClassifier, TcAttachType};
+use aya::programs::{SchedClassifier, TcAttachType};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::termios::{self, SetArg};
 use serde_json::{Value, json};
@@ -28,11 +28,14 @@ use super::initramfs::{KEYS, OBJECTS, TESTS};
 use super::load;
 use super::protocol::{INTERFACE, ORDERS, Order, Reply, Request, Tested, Watched};
 use crate::lab::agent::Agent;
+use crate::lab::agent::xbeat_binary;
 use crate::lab::events::Events;
 use crate::lab::netns::Netns;
 use crate::lab::observer::{self, Answer, By, Observer};
+use crate::lab::upgrade::replace_binary;
 use crate::lab::worker::Workers;
 use crate::lab::{TIMEOUT, clock};
+use crate::vm::protocol::BPFFS;
 
 /// Lines of a test binary's output that are told.
 const TAIL_LINES: usize = 40;
@@ -143,15 +146,18 @@ impl Guest {
                 let state = fs::read_to_string("/sys/class/watchdog/watchdog0/state");
                 Ok(json!(state.context("no watchdog device")?.trim()))
             }
-            Order::Classifier { egress } => {
-                let attach = if egress { TcAttachType::Egress } else { TcAttachType::Ingress };
-                // Refused where the kernel does not know TCX; the only other way is clsact.
-                let programs =
-                    SchedClassifier::query_tcx(INTERFACE, attach).map_or(Vec::new(), |found| found.1);
-                let is_ours = |program: &ProgramInfo| program.name().starts_with(b"xbeat_");
-                Ok(json!(if programs.iter().any(is_ours) { "tcx" } else { "clsact" }))
-            }
+            Order::Classifier { egress } => Ok(json!(classifier_hook(egress))),
             Order::Run { script, limit_s } => Ok(json!(shell(&script, limit_s)?)),
+            Order::Exec { line } => Ok(json!(exec(&line)?)),
+            Order::Read { path } => Ok(json!(fs::read_to_string(&path).with_context(|| path)?)),
+            Order::Install { path } => {
+                replace_binary(&xbeat_binary()?, &fs::read(path)?).map(|()| Value::Null)
+            }
+            Order::Unpin => {
+                // An agent that stops removes the directory, unless a link stays.
+                let _ = fs::remove_dir_all(BPFFS);
+                Ok(Value::Null)
+            }
             Order::Write { psql } => {
                 self.writer = Some(Writer::start(psql)?);
                 Ok(Value::Null)
@@ -224,6 +230,21 @@ fn with_locked_memory<T>(work: impl FnOnce() -> Result<T>) -> Result<T> {
     let outcome = work();
     setrlimit(Resource::RLIMIT_MEMLOCK, soft, hard)?;
     outcome
+}
+
+/// Returns `tcx` or `clsact`.
+fn classifier_hook(egress: bool) -> &'static str {
+    let attach = if egress { TcAttachType::Egress } else { TcAttachType::Ingress };
+    // Refused where the kernel does not know TCX; the only other way is clsact.
+    let programs = SchedClassifier::query_tcx(INTERFACE, attach).map_or(Vec::new(), |found| found.1);
+    if programs.iter().any(|program| program.name().starts_with(b"xbeat_")) { "tcx" } else { "clsact" }
+}
+
+fn exec(line: &str) -> Result<String> {
+    let mut words = line.split(' ');
+    let output = Command::new(words.next().unwrap_or_default()).args(words).env("PATH", "/bin:/").output()?;
+    ensure!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr).trim());
+    Ok(String::from_utf8(output.stdout)?)
 }
 
 /// What a script prints that must succeed.

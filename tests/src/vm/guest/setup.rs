@@ -13,7 +13,7 @@ use super::debian::{self, ROOT};
 use crate::lab::network::{datagram_socket, set_interface_address, set_interface_up};
 use crate::vm::config::FILES;
 use crate::vm::initramfs::MODULES_PLACE;
-use crate::vm::protocol::{CABLE, INTERFACE};
+use crate::vm::protocol::{CABLE, DRIVERS, INTERFACE};
 
 /// On the kernel's command line: this machine's address, of a /24.
 pub const ADDRESS: &str = "xbeat.address=";
@@ -54,6 +54,9 @@ pub(super) fn run() -> Result<()> {
 fn load_modules() -> Result<()> {
     let listed = fs::read_dir(Path::new("/").join(MODULES_PLACE)).context("no modules")?;
     let mut modules = listed.map(|entry| Ok(entry?.path())).collect::<Result<Vec<_>>>()?;
+    // Interfaces are numbered in the order of their drivers.
+    let last = DRIVERS.map(|driver| Path::new("/").join(MODULES_PLACE).join(driver));
+    modules.retain(|module| !last.contains(module));
     while !modules.is_empty() {
         let mut failed = Vec::new();
         for module in &modules {
@@ -65,6 +68,10 @@ fn load_modules() -> Result<()> {
         }
         ensure!(failed.len() < modules.len(), "cannot load modules: {failed:?}");
         modules = failed.into_iter().map(|(module, _)| module).collect();
+    }
+    for module in last.iter().filter(|module| module.exists()) {
+        finit_module(&File::open(module)?, c"", ModuleInitFlags::empty())
+            .with_context(|| module.display().to_string())?;
     }
     Ok(())
 }
