@@ -102,8 +102,8 @@ pub fn run(args: &Args) -> Result<Report> {
     let stalls = Stalls::watch()?;
     let mut progress = Progress::new("failover", args.runs * faults.len());
     for fault in faults {
-        let able = setups.iter().filter(|setup| *fault != Fault::Move || setup.can_move());
-        let mut all: Vec<Series> = able.map(|setup| Series::new(*setup)).collect();
+        let mut all: Vec<Series> =
+            setups.iter().filter_map(|setup| setup.for_fault(*fault)).map(Series::new).collect();
         for number in 0..args.runs {
             progress.at(format!("{fault:?}: round {} of {}", number + 1, args.runs));
             round(&mut all, *fault, number, &stalls)?;
@@ -234,13 +234,14 @@ fn measure(rig: &mut Rig, holder: usize, fault: Fault, phase: f64, stalls: &Stal
     if newest.is_none_or(|answer| usize::from(answer.node) != holder) {
         return Ok(None);
     }
-    let seen_ns = heard_ns(rig, holder, u64::MAX)?;
+    // Only the clients' link is captured.
+    let seen_ns = if fault == Fault::Carrier { from_ns } else { heard_ns(rig, holder, u64::MAX)? };
     let fault_ns = realtime::with_fifo(PRIORITY, || {
         sleep_to_phase(seen_ns, rig.setup.interval(), phase);
         rig.strike(fault, holder)
     })?;
     let dead_ns = match fault {
-        Fault::Move => None,
+        Fault::Move | Fault::Carrier => None,
         Fault::Kill | Fault::Cut | Fault::Freeze => Some(clock::wait_for("a verdict", LIMIT, || {
             Ok(rig.verdicts(survivor, fault_ns).first().copied())
         })?),
@@ -255,7 +256,7 @@ fn measure(rig: &mut Rig, holder: usize, fault: Fault, phase: f64, stalls: &Stal
     let outage = outage_ms(&rig.cluster.client().probes(from_ns, clock::now_ns()));
     let measured = if rig.setup.is_xbeat() { measured_ms(rig, survivor)? } else { None };
     let late = dead_ns.map(|dead_ns| late_ms(rig, holder, dead_ns));
-    if matches!(fault, Fault::Cut | Fault::Freeze) {
+    if matches!(fault, Fault::Cut | Fault::Carrier | Fault::Freeze) {
         rig.give_back()?;
         clock::pause(RETURNED)?;
     }
@@ -308,6 +309,7 @@ fn add(report: &mut Report, fault: Fault, all: &[Series]) {
     let title = match fault {
         Fault::Kill => "kill -9 of the serving node's software; its link, its kernel and the service stay",
         Fault::Cut => "The serving node's link is cut",
+        Fault::Carrier => "The serving node's carrier is lost, and a second link is up",
         Fault::Freeze => "The serving node's software is frozen (SIGSTOP)",
         Fault::Move => "The operator moves the service",
     };

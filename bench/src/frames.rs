@@ -9,7 +9,7 @@ use agent_common::maps::{Direction, Gate};
 use agent_common::{Claim, NodeId, Reject, wire::at};
 use agent_tests::frames::{PEER, Packet, beat, frame, screened};
 use agent_tests::gate::{Fate, GateKernel, ethernet, ipv4};
-use agent_tests::kernel::{Kernel, Outcome};
+use agent_tests::kernel::{INGRESS, Kernel, Outcome};
 use anyhow::{Result, ensure};
 
 const OBJECT: &str = "xbeat-bench.bpf.o";
@@ -29,12 +29,15 @@ enum Expected {
     /// A new heartbeat each time.
     Accepted,
     Arriving(Outcome),
+    /// Foreign to the classifier that receives heartbeats.
+    AtClassifier,
     /// For or from an address behind a gate, which is open if the frame must pass.
     Gated(Direction, Fate),
 }
 
 pub struct Programs {
     product: GateKernel,
+    classifier: Kernel,
     accepting: Kernel,
     reference: Kernel,
 }
@@ -47,7 +50,12 @@ impl Programs {
         product.kernel.submit(&Packet::on(0, frame(&beat(PEER, 5, 1000), 0)).bytes())?;
         let mut accepting = Kernel::unconfigured(OBJECT, "bench_accepted")?;
         accepting.configure()?;
-        Ok(Self { product, accepting, reference: Kernel::unconfigured(OBJECT, "bench_reference")? })
+        Ok(Self {
+            product,
+            classifier: Kernel::product(INGRESS)?,
+            accepting,
+            reference: Kernel::unconfigured(OBJECT, "bench_reference")?,
+        })
     }
 
     /// Fails if the programs do not do with the frame what they should.
@@ -58,6 +66,7 @@ impl Programs {
                 self.accepting.submit(&frame.bytes)?;
                 self.accepting.submit(&frame.bytes)? == Outcome::Newest { news: false }
             }
+            Expected::AtClassifier => self.classifier.submit(&frame.bytes)? == Outcome::Foreign,
             Expected::Arriving(outcome) => self.product.kernel.submit(&frame.bytes)? == outcome,
             Expected::Gated(direction, fate) => {
                 self.set_gate(fate)?;
@@ -72,6 +81,7 @@ impl Programs {
     pub fn time_ns(&mut self, frame: &Frame, repeat: u32) -> Result<u64> {
         match frame.fate {
             Expected::Accepted => Ok(self.accepting.run(&frame.bytes, repeat)?.1),
+            Expected::AtClassifier => Ok(self.classifier.run(&frame.bytes, repeat)?.1),
             Expected::Arriving(_) => Ok(self.product.kernel.run(&frame.bytes, repeat)?.1),
             Expected::Gated(direction, fate) => {
                 self.set_gate(fate)?;
@@ -120,6 +130,9 @@ pub fn guarded() -> Vec<Frame> {
         new("heartbeat, forged past the screen", &past_the_screen, refused(Reject::Digest)),
         new("foreign TCP", &tcp, Expected::Arriving(Outcome::Foreign)),
         new("foreign UDP", &udp, Expected::Arriving(Outcome::Foreign)),
+        new_foreign("gate, in, foreign", Expected::Gated(Direction::Ingress, Fate::Passed)),
+        new_foreign("gate, out, foreign", Expected::Gated(Direction::Egress, Fate::Passed)),
+        new("foreign TCP at TC", &tcp, Expected::AtClassifier),
         gated("gate, in, open", Direction::Ingress, Fate::Passed),
         gated("gate, in, shut", Direction::Ingress, Fate::Dropped),
         gated("gate, out, open", Direction::Egress, Fate::Passed),
@@ -149,6 +162,15 @@ pub fn dearest() -> Vec<Frame> {
 
 fn new(name: &'static str, packet: &Packet, fate: Expected) -> Frame {
     Frame { name, bytes: packet.bytes(), fate }
+}
+
+/// Returns a TCP segment between two addresses that no gate guards.
+fn new_foreign(name: &'static str, fate: Expected) -> Frame {
+    Frame {
+        name,
+        bytes: ethernet(&[], 0x0800, &ipv4(OTHER, Ipv4Addr::new(10, 0, 0, 8), 6, 0, &[0; 40])),
+        fate,
+    }
 }
 
 fn changed(mut frame: Vec<u8>, at: usize) -> Packet {

@@ -2,6 +2,7 @@
 //! do so on the one [`rig`].
 
 pub mod backlog;
+pub mod bulk;
 pub mod busy;
 pub mod connections;
 pub mod core;
@@ -12,6 +13,7 @@ pub mod failover;
 pub mod frames;
 pub mod guard;
 pub mod load;
+pub mod minority;
 pub mod progress;
 pub mod report;
 pub mod rig;

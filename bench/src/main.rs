@@ -5,7 +5,10 @@ use std::process::ExitCode;
 
 use agent_tests::lab::clock;
 use anyhow::Result;
-use bench::{backlog, connections, core, cost, databases, etcd, failover, guard, load, services, soak, xdp};
+use bench::{
+    backlog, bulk, connections, core, cost, databases, etcd, failover, guard, load, minority, services, soak,
+    xdp,
+};
 use clap::Parser;
 
 /// Measures xbeat, some of it beside other cluster software
@@ -22,9 +25,11 @@ struct Args {
 #[derive(clap::Subcommand)]
 enum Benchmark {
     Xdp(xdp::Args),
+    Bulk(bulk::Args),
     Core(core::Args),
     Failover(failover::Args),
     Load(load::Args),
+    Minority(minority::Args),
     Cost(cost::Args),
     Etcd(etcd::Args),
     Services(services::Args),
@@ -50,9 +55,11 @@ fn run(args: &Args) -> Result<()> {
     clock::catch_interrupts()?;
     let report = match &args.benchmark {
         Benchmark::Xdp(args) => xdp::run(args),
+        Benchmark::Bulk(args) => bulk::run(args),
         Benchmark::Core(args) => core::run(args),
         Benchmark::Failover(args) => failover::run(args),
         Benchmark::Load(args) => load::run(args),
+        Benchmark::Minority(args) => minority::run(args),
         Benchmark::Cost(args) => cost::run(args),
         Benchmark::Etcd(args) => etcd::run(args),
         Benchmark::Services(args) => services::run(args),

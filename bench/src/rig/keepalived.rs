@@ -19,7 +19,11 @@ pub(super) fn prepare(place: &Place<'_>) -> Result<String> {
     let base = place.directory.join(format!("keepalived-{}", place.node));
     let base = base.display();
     let setup = place.setup;
-    let config = configuration(place.node, setup.interval(), setup.deadtime_ms / setup.interval_ms, "");
+    let mut config = configuration(place.node, setup.interval(), setup.deadtime_ms / setup.interval_ms, "");
+    if setup.has_second_link {
+        // Over the other link, a node that loses the carrier can still resign with priority 0.
+        config = config.replace("interface eth0\n", "interface eth1\n track_interface {\n  eth0\n }\n");
+    }
     fs::write(format!("{base}.conf"), config).context("cannot write keepalived's configuration")?;
     // Pid files of a killed process would be taken for a running one.
     Ok(format!(

@@ -19,7 +19,7 @@ use agent_tests::lab::capture::Direction;
 use agent_tests::lab::client::OFTEN;
 use agent_tests::lab::clock;
 use agent_tests::lab::cluster::Cluster;
-use agent_tests::lab::config::{GROUP, Policy, Spec};
+use agent_tests::lab::config::{GROUP, LinkSpec, Policy, Spec};
 use agent_tests::lab::events::Events;
 use agent_tests::lab::network::Port;
 use anyhow::Result;
@@ -40,6 +40,8 @@ pub struct Setup {
     pub interval_ms: u64,
     /// Silence after which a node is dead.
     pub deadtime_ms: u64,
+    /// Set if heartbeats also have a network that clients do not use.
+    pub has_second_link: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -71,6 +73,8 @@ pub enum Fault {
     Kill,
     /// The link loses its carrier.
     Cut,
+    /// The clients' link loses its carrier, and a second link stays up.
+    Carrier,
     /// SIGSTOP to all processes of the software.
     Freeze,
     /// The operator moves the service away.
@@ -90,7 +94,7 @@ pub struct Rig {
 
 impl Setup {
     pub const fn new(software: Software, interval_ms: u64, deadtime_ms: u64) -> Self {
-        Self { software, interval_ms, deadtime_ms }
+        Self { software, interval_ms, deadtime_ms, has_second_link: false }
     }
 
     /// Name, interval and deadtime, such as `xbeat 10/30`.
@@ -121,9 +125,14 @@ impl Setup {
         Duration::from_millis(self.deadtime_ms) + skew
     }
 
-    /// Whether the operator can move the service by the software's own means.
-    pub const fn can_move(self) -> bool {
-        !matches!(self.software, Software::Other(Competitor::Corosync | Competitor::Bfdd))
+    /// Returns the setup for a fault, or `None` if the software has no means of its own for it.
+    pub const fn for_fault(self, fault: Fault) -> Option<Self> {
+        match (fault, self.software) {
+            (Fault::Move | Fault::Carrier, Software::Other(Competitor::Corosync | Competitor::Bfdd))
+            | (Fault::Carrier, Software::Other(Competitor::Heartbeat)) => None,
+            (Fault::Carrier, _) => Some(Self { has_second_link: true, ..self }),
+            (Fault::Kill | Fault::Cut | Fault::Freeze | Fault::Move, _) => Some(self),
+        }
     }
 
     fn spec(self) -> Spec {
@@ -146,6 +155,7 @@ impl Setup {
             group: group.to_owned(),
             runtime: runtime.to_owned(),
             addresses: vec![SERVICE.into()],
+            links: LinkSpec::on(if self.has_second_link { &[0, 1] } else { &[0] }),
             pace: OFTEN,
             ..Spec::default()
         }
@@ -201,7 +211,7 @@ impl Rig {
         let fault_ns = clock::now_ns();
         match fault {
             Fault::Kill => signal(&processes, Signal::SIGKILL),
-            Fault::Cut => self.cluster.network().cut(Port { host: node, bridge: 0 })?,
+            Fault::Cut | Fault::Carrier => self.cluster.network().cut(Port { host: node, bridge: 0 })?,
             Fault::Freeze => signal(&processes, Signal::SIGSTOP),
             Fault::Move => match &self.pair {
                 Some(pair) => pair.move_away(node, &self.cluster)?,
@@ -216,7 +226,9 @@ impl Rig {
     /// Gives back the link or lets the processes go on, if that is what the last fault took.
     pub fn give_back(&self) -> Result<()> {
         match self.struck {
-            Some((Fault::Cut, node)) => self.cluster.network().heal(Port { host: node, bridge: 0 }),
+            Some((Fault::Cut | Fault::Carrier, node)) => {
+                self.cluster.network().heal(Port { host: node, bridge: 0 })
+            }
             Some((Fault::Freeze, node)) => {
                 signal(&self.processes(node), Signal::SIGCONT);
                 Ok(())
@@ -236,7 +248,7 @@ impl Rig {
                 self.cluster.agent_mut(node)?.reap(TIMEOUT)?;
                 self.cluster.start_agent(node)
             }
-            (None, Fault::Cut | Fault::Freeze | Fault::Move) => Ok(()),
+            (None, Fault::Cut | Fault::Carrier | Fault::Freeze | Fault::Move) => Ok(()),
         }
     }
 

@@ -1,0 +1,87 @@
+//! `cargo xtask bench bulk`: TCP throughput to the virtual IP of a serving node in each receive mode, beside a node without xbeat.
+
+use std::io::{Read as _, Write as _};
+use std::net::{TcpListener, TcpStream};
+use std::time::Duration;
+
+use agent_tests::lab::{Cluster, Spec, Xdp, clock};
+use anyhow::{Result, anyhow};
+
+use crate::progress::Progress;
+use crate::report::{Report, Summary, rounded};
+
+const MODES: [(&str, Option<Xdp>); 5] = [
+    ("without xbeat", None),
+    ("tcx", Some(Xdp::Tcx)),
+    ("native", Some(Xdp::Native)),
+    ("generic", Some(Xdp::Generic)),
+    ("off", Some(Xdp::Off)),
+];
+const BUFFER: usize = 256 * 1024;
+const TRANSFER: Duration = Duration::from_millis(500);
+
+/// Bulk TCP through a serving node in each receive mode; about a minute
+#[derive(clap::Args)]
+pub struct Args {
+    /// Transfers in each mode. The modes take turns
+    #[arg(long, value_name = "N", default_value_t = 15)]
+    runs: usize,
+}
+
+pub fn run(args: &Args) -> Result<Report> {
+    let mut report = Report::new("bulk");
+    report.note("One connection from a client to the virtual IP, over veth and a bridge. Native XDP on a veth turns off its peer's segmentation offload.");
+    let clusters = MODES.iter().map(|(_, xdp)| start(*xdp)).collect::<Result<Vec<_>>>()?;
+    let mut rates = vec![Vec::new(); clusters.len()];
+    let progress = Progress::new("bulk", args.runs);
+    for _ in 0..args.runs {
+        for (cluster, rates) in clusters.iter().zip(&mut rates) {
+            rates.push(transfer(cluster)?);
+        }
+        progress.step();
+    }
+    let rows = MODES.iter().zip(rates).map(|((name, _), rates)| {
+        let least = rates.iter().copied().fold(f64::INFINITY, f64::min);
+        let summary = Summary::of(rates);
+        vec![(*name).into(), rounded(least, 1), rounded(summary.median, 1), rounded(summary.max, 1)]
+    });
+    report.table("Gbit/s", &["mode", "least", "median", "max"], rows.collect());
+    Ok(report)
+}
+
+/// Returns a cluster whose first node has the virtual IP.
+fn start(xdp: Option<Xdp>) -> Result<Cluster> {
+    let mut cluster = Cluster::new(Spec { xdp: xdp.unwrap_or(Xdp::Off), watched: false, ..Spec::default() })?;
+    match xdp {
+        Some(_) => cluster.start_on(0)?,
+        None => cluster.host(0)?.ip(&format!("address add {}/24 dev eth0", cluster.address()?))?,
+    }
+    Ok(cluster)
+}
+
+/// Returns the rate in Gbit/s.
+fn transfer(cluster: &Cluster) -> Result<f64> {
+    let address = cluster.address()?;
+    let listener = cluster.host(0)?.run(|| Ok(TcpListener::bind((address, 0))?))?;
+    let server = listener.local_addr()?;
+    let mut sender = cluster.host(cluster.spec().nodes)?.run(|| Ok(TcpStream::connect(server)?))?;
+    let (mut receiver, _) = listener.accept()?;
+    let reader = std::thread::spawn(move || -> Result<usize> {
+        let mut buffer = vec![0; BUFFER];
+        let mut total = 0;
+        loop {
+            match receiver.read(&mut buffer)? {
+                0 => return Ok(total),
+                length => total += length,
+            }
+        }
+    });
+    let buffer = vec![0; BUFFER];
+    let start_ns = clock::now_ns();
+    while clock::now_ns() - start_ns < clock::ns(TRANSFER) {
+        sender.write_all(&buffer)?;
+    }
+    drop(sender);
+    let bytes = reader.join().map_err(|_| anyhow!("the receiver has panicked"))??;
+    Ok(bytes as f64 * 8.0 / (clock::now_ns() - start_ns) as f64)
+}
