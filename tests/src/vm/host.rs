@@ -84,7 +84,8 @@ pub(super) fn leaves_alone(pair: &mut Pair, card: &str) -> Result<String> {
 
 fn restart(pair: &mut Pair, node: Node) -> Result<()> {
     exec(pair, node, &format!("xbeat restart --wait --config {FILES}/xbeat.toml"))?;
-    ensure!(pair.agreed()? == node, "the group moved");
+    let log: Vec<String> = pair.on(node).ask(Order::Log)?;
+    ensure!(pair.agreed()? == node, "the group moved: {}", log.join("\n"));
     Ok(())
 }
 

@@ -45,6 +45,8 @@ pub enum Order {
         config: String,
     },
     Status,
+    /// Returns the lines of the agent's log.
+    Log,
     /// Events since a time of the guest's clock: an array of objects.
     Events {
         since_ns: u64,

@@ -112,6 +112,7 @@ impl Guest {
                 Ok(Value::Null)
             }
             Order::Status => self.agent()?.0.status(),
+            Order::Log => Ok(json!(self.agent()?.0.log())),
             Order::Events { since_ns } => {
                 Ok(self.agent()?.1.since(since_ns).into_iter().map(|event| event.value).collect())
             }
@@ -134,8 +135,7 @@ impl Guest {
                 Ok(Value::Null)
             }
             Order::Bond { address, address_in_vlan } => {
-                bond::make(address, address_in_vlan)?;
-                Ok(Value::Null)
+                bond::make(address, address_in_vlan).map(|()| Value::Null)
             }
             Order::ActiveCard => Ok(json!(bond::active_card()?)),
             Order::Quiet => {
