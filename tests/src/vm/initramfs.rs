@@ -80,7 +80,7 @@ pub struct Parts<'a> {
     pub keys: &'a str,
     /// An image with a Debian, into which the machine boots. Without it there is only the initramfs.
     pub debian: Option<&'a Path>,
-    /// The agent of the last release. With it, machines also get this machine's [`TOOLS`], and NICs of other drivers.
+    /// The agent of the last release. With it, machines also get `ip`, `tc` and `ethtool` of this machine, and NICs of other drivers.
     pub last_release: Option<&'a Path>,
 }
 
