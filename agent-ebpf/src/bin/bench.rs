@@ -16,6 +16,7 @@ mod messages;
 #[path = "../min_epoch.rs"]
 mod min_epoch;
 #[path = "../parse.rs"]
+#[expect(dead_code, reason = "the TC receiver is not benchmarked here")]
 mod parse;
 #[path = "../runtime.rs"]
 mod runtime;

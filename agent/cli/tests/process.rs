@@ -266,7 +266,7 @@ fn after_one_that_was_killed_an_agent_has_its_programs_where_they_were() {
 
 #[test]
 fn programs_stay_when_their_pins_are_removed_and_are_pinned_again() {
-    let Some(node) = Node::with_address("auto") else { return };
+    let Some(node) = Node::with_address("generic") else { return };
     let agent = node.run(Stdio::inherit());
     let before = node.interface();
     let bpffs = node.path().join("pins");
