@@ -25,7 +25,7 @@ const TEST_LIMIT: Duration = Duration::from_secs(480);
 /// TCX came with 6.6.
 const TCX_SINCE: (u32, u32) = (6, 6);
 /// The cluster of the checks that follow.
-const CLUSTER: Setup = Setup { xdp: Xdp::Native, watchdog: false, serial: true };
+const CLUSTER: Setup = Setup { xdp: Xdp::Native, serial: true, ..Setup::DEFAULTS };
 
 pub fn kernel(row: &mut Row, parts: Parts<'_>, directory: &Path) {
     let mut booted = None;
@@ -165,7 +165,7 @@ fn failure(lines: &[String]) -> String {
 
 /// Both nodes receive by a classifier, and hear each other by it.
 fn classifier(pair: &mut Pair) -> Result<String> {
-    let setup = Setup { xdp: Xdp::Tcx, watchdog: false, serial: false };
+    let setup = Setup { xdp: Xdp::Tcx, ..Setup::DEFAULTS };
     for node in Node::BOTH {
         pair.start(node, setup)?;
     }

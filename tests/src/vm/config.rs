@@ -61,16 +61,20 @@ pub struct Setup {
     pub watchdog: bool,
     /// Whether the serial line is a second link.
     pub serial: bool,
+    pub initdead: Duration,
 }
 
 impl Setup {
+    pub const DEFAULTS: Self =
+        Self { xdp: Xdp::Auto, watchdog: false, serial: false, initdead: DEADTIME.saturating_mul(2) };
+
     pub fn toml(self, node: Node) -> String {
         let serial = SerialSpec { shape: Shape::Chain, baud: 115_200 };
         let spec = Spec {
             cluster: "machines".to_owned(),
             keepalive: Duration::from_millis(250),
             deadtime: DEADTIME,
-            initdead: 2 * DEADTIME,
+            initdead: self.initdead,
             xdp: self.xdp,
             serial: self.serial.then_some(serial),
             ..Spec::default()

@@ -10,9 +10,9 @@ use super::initramfs::RELEASES;
 use super::machine::until;
 use super::pair::Pair;
 use super::protocol::{INTERFACE, Order, VLAN_ID};
-use crate::lab::Xdp;
 
-const DEFAULTS: Setup = Setup { xdp: Xdp::Auto, watchdog: false, serial: false };
+/// A restart must be shorter than `initdead`, and takes about 4 s on an emulated processor.
+const DEFAULTS: Setup = Setup { initdead: Duration::from_secs(12), ..Setup::DEFAULTS };
 const LIMIT: Duration = Duration::from_secs(30);
 
 /// What attaching XDP may change about a NIC.
