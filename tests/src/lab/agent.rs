@@ -154,6 +154,11 @@ impl Agent {
             .map_err(|error| anyhow!("xbeat {} for {}: {error:#}", args.join(" "), self.name))
     }
 
+    /// Waits for the control socket, as `systemctl start` does. An agent may serve before it listens.
+    pub fn wait_listening(&self) -> Result<()> {
+        clock::wait_for("the control socket", clock::TIMEOUT, || Ok(self.status().ok())).map(drop)
+    }
+
     pub fn status(&self) -> Result<Value> {
         control::status(&self.socket()).with_context(|| format!("status of {}", self.name))
     }

@@ -234,6 +234,7 @@ mod timing {
                 let new = std::fs::read_to_string(&keys)?;
 
                 cluster.start_agent(0)?;
+                cluster.agent(0)?.wait_listening()?;
                 cluster.wait_service_from(0, TIMEOUT)?;
                 let began = clock::now_ns();
                 for (node, voters) in [(1, 2), (2, 3)] {

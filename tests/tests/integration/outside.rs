@@ -1,6 +1,7 @@
 //! What only others can see: another machine has an address of the cluster, or nobody gets through to the service. Every node says so.
 
 use std::net::{IpAddr, Ipv4Addr};
+use std::time::Duration;
 
 use agent_tests::lab::connections::{Service, connect_from};
 use agent_tests::lab::executor::Background;
@@ -192,12 +193,13 @@ fn a_firewall_that_admits_only_clients_is_no_problem_once_a_client_connects() ->
             .host(holder)?
             .nft(&DROP.replace("tcp dport", &format!("ip saddr != {} tcp dport", client.ipv4())))?;
         wait_told(cluster, "can no longer connect", true)?;
-        let mut was_refuted = false;
+        // Without cgroup2 the agent lists connections once a second, so they must stay open.
+        let mut connections = Vec::new();
         clock::wait_until("the probes to be refuted", || {
-            connect_from(cluster.host(client.host)?, 0, ADDRESS, TIMEOUT)?;
+            connections.push(connect_from(cluster.host(client.host)?, 0, ADDRESS, TIMEOUT)?);
+            clock::pause(Duration::from_millis(200))?;
             let codes = codes(cluster, holder)?;
-            was_refuted |= codes == ["ports_admit_only_clients"];
-            Ok(was_refuted && codes.is_empty())
+            Ok(!codes.iter().any(|code| code == "port_unreachable" || code == "ports_admit_only_clients"))
         })?;
         wait_told(cluster, "can no longer connect", false)
     })

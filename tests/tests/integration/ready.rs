@@ -67,8 +67,9 @@ fn an_address_that_a_node_cannot_add_is_told_in_peace_and_takes_no_other_away() 
         cluster.wait_service_from(standby, TIMEOUT)?;
         wait_told(cluster, GAMMA, &format!("{name} {why}"))?;
         cluster.start_agent(holder)?;
+        cluster.agent(holder)?.wait_listening()?;
         cluster.wait_service_from(holder, TIMEOUT)?;
-        ensure!(cluster.host(holder)?.has_address(ADDRESS_6)?);
+        clock::wait_until("the second address", || cluster.host(holder)?.has_address(ADDRESS_6))?;
 
         cluster.host(standby)?.sysctl("ipv6/conf/eth0/disable_ipv6", "0")?;
         wait_ready(cluster, holder, name)
