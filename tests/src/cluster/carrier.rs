@@ -50,6 +50,19 @@ fn a_pulled_cable_costs_about_two_keepalives() {
 }
 
 #[test]
+fn a_second_cable_costs_no_more_once_the_first_is_back() {
+    let mut world = cluster(3, Policy::Majority, 2, 1);
+    let (keepalive, mut down) = (nanos(world.plan.timing.keepalive), Vec::new());
+    for (node, next) in [(0, 1), (1, 0)] {
+        set_carrier(&mut world, &mut down, node, false);
+        world.pass(5 * keepalive);
+        assert_eq!(world.served_by(), [next]);
+        set_carrier(&mut world, &mut down, node, true);
+        world.pass(SECOND);
+    }
+}
+
+#[test]
 fn a_holder_that_hears_nobody_does_not_hand_over_early() {
     let mut world = cluster(3, Policy::Majority, 1, 1);
     let mut down = Vec::new();

@@ -54,8 +54,14 @@ impl CarrierLoss {
     pub(super) fn observe(&mut self, context: &GroupContext<'_>) {
         let now = context.cluster.now;
         if context.here.carrier == Carrier::Up {
+            // Once every port is up again, the next loss has a cause of its own.
+            let is_over = context.facts.last_resort.is_empty();
             *self = Self {
-                correlated_until: self.correlated_until,
+                correlated_until: if is_over {
+                    Instant::ZERO
+                } else {
+                    self.correlated_until
+                },
                 ..Self::NONE
             };
             return;
