@@ -52,27 +52,13 @@ impl CarrierLoss {
     }
 
     pub(super) fn observe(&mut self, context: &GroupContext<'_>) {
-        let now = context.cluster.now;
         if context.here.carrier == Carrier::Up {
-            // Once every port is up again, the next loss has a cause of its own.
-            let is_over = context.facts.last_resort.is_empty();
-            *self = Self {
-                correlated_until: if is_over {
-                    Instant::ZERO
-                } else {
-                    self.correlated_until
-                },
-                ..Self::NONE
-            };
+            self.reset(context);
             return;
         }
+        let now = context.cluster.now;
         let has_candidate = !context.facts.ready().is_empty();
-        let is_switch_going_down = self.since.is_none() && now < self.correlated_until;
-        let is_switch_coming_up = self.lacks_candidate && has_candidate;
-        if is_switch_going_down || is_switch_coming_up {
-            self.hold_until = self.hold_until.max(now.after(SWITCH_SETTLE));
-        }
-        self.lacks_candidate = !has_candidate;
+        self.wait_for_switch(has_candidate, now);
         let since = *self.since.get_or_insert(now);
 
         let may_be_early = has_candidate && context.group.services == ServicesKind::None;
@@ -88,6 +74,25 @@ impl CarrierLoss {
         } else {
             Instant::NEVER
         };
+    }
+
+    fn reset(&mut self, context: &GroupContext<'_>) {
+        let correlated_until = self.correlated_until;
+        *self = Self::NONE;
+        // Once every port is up again, the next loss has a cause of its own.
+        if !context.facts.last_resort.is_empty() {
+            self.correlated_until = correlated_until;
+        }
+    }
+
+    /// Delays the handover while the ports of a switch may be going down, or coming up.
+    fn wait_for_switch(&mut self, has_candidate: bool, now: Instant) {
+        let is_going_down = self.since.is_none() && now < self.correlated_until;
+        let is_coming_up = self.lacks_candidate && has_candidate;
+        if is_going_down || is_coming_up {
+            self.hold_until = self.hold_until.max(now.after(SWITCH_SETTLE));
+        }
+        self.lacks_candidate = !has_candidate;
     }
 }
 
