@@ -182,18 +182,23 @@ const ANNOUNCED: Duration = Duration::from_millis(5500);
 
 #[test]
 fn an_address_is_announced_again_where_the_carrier_returns() -> Result<()> {
-    // The group moves where a carrier is away for longer than this.
     let deadtime = Duration::from_secs(3);
     scenario(Spec { links: LinkSpec::on(&[0, 1]), deadtime, ..Spec::default() }, |cluster| {
         let holder = cluster.start()?;
         let port = Port { host: holder, bridge: 0 };
+        let standby_port = Port { host: cluster.other(holder), bridge: 0 };
+        let standby_events = cluster.events(standby_port.host)?;
         let address = cluster.address()?;
         let (events, capture) = (cluster.events(holder)?, cluster.capture(holder)?);
         clock::wait_for("the first announcement", TIMEOUT, || Ok(capture.first_announcement_ns(address, 0)))?;
         clock::pause(ANNOUNCED)?;
         let cut_ns = clock::now_ns();
+        // A standby with a carrier would get the group after two keepalives.
+        cluster.network().cut(standby_port)?;
+        wait_interface(&standby_events, cut_ns, "eth0", "down")?;
         cluster.network().cut(port)?;
         wait_interface(&events, cut_ns, "eth0", "down")?;
+        clock::pause(cluster.spec().keepalive * 4)?;
         ensure!(cluster.interface(holder, "eth0")?["state"] == "down");
         let healed_ns = clock::now_ns();
         ensure!(capture.first_announcement_ns(address, cut_ns).is_none(), "it was announced meanwhile");
@@ -204,6 +209,7 @@ fn an_address_is_announced_again_where_the_carrier_returns() -> Result<()> {
         let announced = [("event", "address"), ("address", "10.77.0.100"), ("to", "announced")];
         events.wait(healed_ns, &announced, TIMEOUT)?;
         wait_interface(&events, healed_ns, "eth0", "up")?;
+        cluster.network().heal(standby_port)?;
         assert_eq!(cluster.wait_whole()?, holder);
         ensure!(events.find(cut_ns, &[("event", "group")]).is_none(), "one link of two moved something");
         Ok(())
