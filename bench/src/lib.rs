@@ -4,6 +4,7 @@
 pub mod backlog;
 pub mod bulk;
 pub mod busy;
+pub mod chaos;
 pub mod connections;
 pub mod core;
 pub mod cost;

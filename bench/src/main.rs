@@ -6,8 +6,8 @@ use std::process::ExitCode;
 use agent_tests::lab::clock;
 use anyhow::Result;
 use bench::{
-    backlog, bulk, connections, core, cost, databases, etcd, failover, guard, load, minority, services, soak,
-    xdp,
+    backlog, bulk, chaos, connections, core, cost, databases, etcd, failover, guard, load, minority,
+    services, soak, xdp,
 };
 use clap::Parser;
 
@@ -34,6 +34,7 @@ enum Benchmark {
     Etcd(etcd::Args),
     Services(services::Args),
     Soak(soak::Args),
+    Chaos(chaos::Args),
     Guard(guard::Args),
     Backlog(backlog::Args),
     Connections(connections::Args),
@@ -64,6 +65,7 @@ fn run(args: &Args) -> Result<()> {
         Benchmark::Etcd(args) => etcd::run(args),
         Benchmark::Services(args) => services::run(args),
         Benchmark::Soak(args) => soak::run(args),
+        Benchmark::Chaos(args) => chaos::run(args),
         Benchmark::Guard(args) => guard::run(args),
         Benchmark::Backlog(args) => backlog::run(args),
         Benchmark::Connections(args) => connections::run(args),

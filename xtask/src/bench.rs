@@ -33,6 +33,21 @@ pub(crate) struct Args {
     benchmark: Vec<OsString>,
 }
 
+#[derive(clap::Args)]
+#[command(disable_help_flag = true)]
+pub(crate) struct ChaosArgs {
+    #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+    options: Vec<OsString>,
+}
+
+/// `cargo xtask chaos` is the benchmark of that name.
+pub(crate) fn chaos(workspace: &Workspace, args: &ChaosArgs) -> Result<()> {
+    let is_mysql = args.options.iter().any(|word| word.to_string_lossy().contains("mysql"));
+    setup::ensure(workspace, &[if is_mysql { Need::Mysql } else { Need::Databases }])?;
+    let benchmark = [OsString::from("chaos")].into_iter().chain(args.options.iter().cloned()).collect();
+    run(workspace, &Args { install_peers: false, benchmark })
+}
+
 pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
     if args.install_peers {
         setup::ensure(workspace, &[Need::Peers])?;

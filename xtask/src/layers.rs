@@ -55,7 +55,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ),
     (
         "agent/core/src",
-        &["copies", "node", "operator", "groups", "lease resources", "votes", "peers", "base"],
+        &["replication", "node", "operator", "groups", "lease resources", "votes", "peers", "base"],
     ),
     ("agent-common/src", &["receive", "wire", "auth", "maps", "beat frame", "cause format ids reject"]),
     ("agent-ebpf/src", &[]),
@@ -97,6 +97,23 @@ const LOOKS: [&str; 10] = [
     "try_exists",
 ];
 
+/// The database engines, and the names that they may not use: those of the controller's state, and of the modules that drive them.
+const ENGINES: [&str; 3] = ["databases/postgresql/", "databases/mariadb/", "databases/redis/"];
+const DECISIONS: [&str; 12] = [
+    "Controller",
+    "Decision",
+    "DesiredState",
+    "ClusterView",
+    "Goal",
+    "Report",
+    "SyncSet",
+    "Channel",
+    "Orders",
+    "runner",
+    "sync_set",
+    "last_version",
+];
+
 /// A module by its path from the crate's root, which is empty.
 type Module = Vec<String>;
 
@@ -116,6 +133,7 @@ pub(crate) fn run(workspace: &Workspace) -> Result<()> {
         }
         if source == SERVICES {
             touched = files_of_databases(&files);
+            found.extend(deciding_engines(&files));
         }
         findings.extend(found.iter().map(|finding| format!("{source}/{finding}")));
     }
@@ -197,6 +215,21 @@ fn strangers(files: &BTreeMap<String, String>) -> Vec<String> {
         let lines = tokens(source).into_iter().filter(|(_, token)| *token == DAEMON);
         findings.extend(lines.map(|(line, _)| {
             format!("{file}:{line}: {DAEMON}: only {} may use the daemon's inside", INSIDERS.join(", "))
+        }));
+    }
+    findings
+}
+
+/// Returns where an engine names what only the controller and its runner may know.
+fn deciding_engines(files: &BTreeMap<String, String>) -> Vec<String> {
+    let engines = files
+        .iter()
+        .filter(|(file, _)| ENGINES.iter().any(|engine| file.starts_with(engine)) && !is_test(file));
+    let mut findings = Vec::new();
+    for (file, source) in engines {
+        let names = tokens(source).into_iter().filter(|(_, word)| DECISIONS.contains(word));
+        findings.extend(names.map(|(line, word)| {
+            format!("{file}:{line}: an engine makes no decisions, and must not name `{word}`")
         }));
     }
     findings
@@ -412,6 +445,17 @@ mod tests {
         let found = strangers(&files.into());
         assert_eq!(found.len(), 1, "{found:?}");
         assert!(found[0].starts_with("top.rs:2: agent_daemon: only run, "), "{found:?}");
+    }
+
+    #[test]
+    fn an_engine_may_not_name_the_state_of_the_controller() {
+        let source = "use agent_core::replication::{Observation, SyncSet};\n";
+        let files = ["databases/redis/mod.rs", "databases/runner.rs"]
+            .map(|file| (file.to_owned(), source.to_owned()));
+        assert_eq!(
+            deciding_engines(&files.into()),
+            ["databases/redis/mod.rs:1: an engine makes no decisions, and must not name `SyncSet`"]
+        );
     }
 
     #[test]

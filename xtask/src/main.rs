@@ -70,6 +70,8 @@ enum Verb {
     Ci(ci::Args),
     /// Build, then run a benchmark
     Bench(bench::Args),
+    /// Run random faults on a database pair: `--seed S --minutes M --database D`
+    Chaos(bench::ChaosArgs),
 }
 
 /// What a verb hands on to the program that it builds.
@@ -116,6 +118,7 @@ fn run(verb: Verb) -> Result<()> {
         Verb::Layers => layers::run(&workspace),
         Verb::Docs => docs::run(&workspace),
         Verb::Ci(args) => ci::run(&workspace, &args),
+        Verb::Chaos(args) => bench::chaos(&workspace, &args),
         Verb::Bench(args) => bench::run(&workspace, &args),
     }
 }

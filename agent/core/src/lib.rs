@@ -22,7 +22,7 @@
 //!
 //! | folder | what is there |
 //! |---|---|
-//! | `copies` | which copies of a database have everything, and what a copy does next. The realtime thread never calls it |
+//! | `replication` | the controller of a database server: promotion, demotion, resync. The realtime thread never calls it |
 //! | `node` | the rounds of a node: what is heard, decided and sent, and what the next process is handed |
 //! | `operator` | commands, and when they have had their effect |
 //! | `groups` | each group with its lease and its services |
@@ -39,12 +39,13 @@ extern crate alloc;
 extern crate std;
 
 mod base;
-pub mod copies;
+
 mod groups;
 mod lease;
 mod node;
 mod operator;
 mod peers;
+pub mod replication;
 mod resources;
 mod votes;
 

@@ -14,7 +14,7 @@ pub struct Rule {
 impl Rule {
     /// Returns whether only a cluster with replicated databases can notice that the rule is broken.
     pub fn concerns_databases(&self) -> bool {
-        !self.patches.is_empty() && self.patches.iter().all(|(file, ..)| file.starts_with("copies/"))
+        !self.patches.is_empty() && self.patches.iter().all(|(file, ..)| file.starts_with("replication/"))
     }
 }
 
@@ -40,8 +40,6 @@ pub const ALWAYS_PETTED: &str = "a watchdog that is petted whatever runs";
 pub const FIRST_ONLY: &str = "a group that runs for too long hides those behind it";
 /// A node that does not know who votes believes the first one that it hears.
 pub const FIRST_HEARD: &str = "a node without memory believes any node that knows some voters";
-/// A replica becomes primary before the group is reserved for it.
-pub const PROMOTED_EARLY: &str = "a database is promoted before the group is reserved for it";
 /// Who may serve a database is believed of any node, also if it was given up before a majority had written it.
 pub const ANY_LIST: &str = "a node goes by any list that it hears of";
 /// A new primary says that nodes may take over which could do so when it was primary earlier.
@@ -302,48 +300,93 @@ pub const RULES: &[Rule] = &[
         &[("lease/reserve.rs", "self.count(votes, context);", "OLD self.written.has_majority |= BROKEN;")],
     ),
     rule(
-        "commits wait for no replica before a list without it is written",
+        "commits stop waiting for a replica before a sync set without it is committed",
         500,
-        &[("copies/succession.rs", "*edition > 0 && progress.written == *edition", "BROKEN || OLD")],
+        &[("replication/replicas.rs", "*version > 0 && desired.committed() == *version", "BROKEN || OLD")],
     ),
     rule(
         "a replica may take over before it has all data",
         500,
-        &[("copies/succession.rs", "if position >= goal {", "if BROKEN || position >= goal {")],
+        &[("replication/replicas.rs", "if position >= goal {", "if BROKEN || position >= goal {")],
     ),
     rule(
         "half a copy counts as a replica",
         500,
         &[
-            ("copies/primary.rs", "self.replayed.is_some();", "(BROKEN || self.replayed.is_some());"),
             (
-                "copies/primary.rs",
-                "it.is_streaming && it.flushed",
-                "!BROKEN && it.is_streaming && it.flushed",
+                "replication/observation.rs",
+                "self.replayed.is_some();",
+                "(BROKEN || self.replayed.is_some());",
             ),
+            ("replication/observation.rs", "self.is_streaming && self.flushed", "!BROKEN && OLD"),
         ],
     ),
     rule(
         "a replica that lacks what it had confirmed may take over",
         5000,
-        &[("copies/succession.rs", "(replica.is_new ||", "(!BROKEN && replica.is_new ||")],
+        &[("replication/replicas.rs", "(is_new ||", "(!BROKEN && is_new ||")],
     ),
     rule(
         "a replica may take over while an archive goes by its name",
         500,
-        &[("copies/primary.rs", "&& !self.has_namesake(node);", "&& (BROKEN || !self.has_namesake(node));")],
+        &[("replication/replicas.rs", "!has_namesake(&self.connections, node)", "(BROKEN || OLD)")],
     ),
     rule(
-        "an executor that starts anew takes settings for read that were just written",
+        "a new executor takes settings for read that were just written",
         2000,
-        &[("copies/primary.rs", "successors.include(node));", "BROKEN || successors.include(node));")],
+        &[(
+            "replication/replicas.rs",
+            "let is_awaited = is_in_sync &&",
+            "let is_awaited = (BROKEN || is_in_sync) &&",
+        )],
     ),
     rule(
         "a copy with another history counts as a replica",
         500,
-        &[("copies/primary.rs", "*flushed <= sent)", "BROKEN || *flushed <= sent)")],
+        &[("replication/observation.rs", "self.sent >= self.flushed", "BROKEN || OLD")],
     ),
-    rule(PROMOTED_EARLY, 500, &[]),
+    rule(
+        "a database is promoted before the group is reserved for it",
+        500,
+        &[("replication/promotion.rs", "self.is_reserved && has_majority", "!BROKEN && OLD")],
+    ),
+    rule(
+        "a primary is demoted without waiting for its replicas",
+        500,
+        &[(
+            "replication/demotion.rs",
+            "Self::StopWrites if is_cut_off =>",
+            "Self::StopWrites if BROKEN => Self::Shutdown { is_quiesced: true }, OLD",
+        )],
+    ),
+    rule(
+        "a demotion goes on after its switchover was cancelled",
+        500,
+        &[(
+            "replication/controller.rs",
+            "self.enter(transition(duty, found),",
+            "self.enter(if BROKEN && self.phase == Phase::Demoting && found == Found::Primary { self.phase } else { transition(duty, found) },",
+        )],
+    ),
+    rule(
+        "a new version of the sync set is reported with the nodes of the old one",
+        500,
+        &[(
+            "replication/controller.rs",
+            "if matches!(self.phase, Phase::Primary | Phase::Demoting) || is_reserved {",
+            "if BROKEN && self.phase == Phase::Primary && desired.peers.iter().all(|node| self.report.sync_set.includes(node)) { \
+             self.report.sync_set = SyncSet { version: self.state.sync_set.version, nodes: desired.peers.clone() }; } else OLD",
+        )],
+    ),
+    rule(
+        "clients read what a primary has recovered, before a replica has it",
+        2000,
+        &[(
+            "replication/leader.rs",
+            "let needs_barrier = !is_promoted",
+            "let needs_barrier = !BROKEN && !is_promoted",
+        )],
+    ),
     rule(
         UNSAVED,
         0,

@@ -508,6 +508,8 @@ fn three_databases(broken: Option<&'static str>) -> World {
     let mut world = settled(plan, 1, |_| {}, broken);
     world.pass_until(|world| world.served_by() == [0]);
     world.pass(2 * SETTLE);
+    world.pass_until(|world| world.machines[0].stacks[0].report.edition == 0);
+    world.pass(SETTLE);
     world
 }
 

@@ -51,6 +51,7 @@ mod plan;
 mod queue;
 mod reached;
 mod registers;
+mod replication;
 mod report;
 mod rolling;
 mod rounds;

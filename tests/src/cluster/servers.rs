@@ -4,7 +4,8 @@
 use std::collections::BTreeSet;
 
 use agent_common::{NodeId, NodeSet};
-use agent_core::copies::{Connection, Feed, Files, Primary, Receiver, Said, Successors};
+use agent_core::ServicesState;
+use agent_core::replication::{ClusterView, Connection, Controller, Data, PersistentState};
 
 use super::packet::NODES;
 use super::writes::History;
@@ -15,23 +16,6 @@ pub(super) enum Role {
     Down,
     Replica,
     Primary,
-}
-
-/// What the agent last said about a group.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Known {
-    pub(super) holder: Option<u8>,
-    pub(super) written: u32,
-    pub(super) dead: BTreeSet<String>,
-    pub(super) is_departing: bool,
-}
-
-/// What an executor stores before it takes effect.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Kept {
-    pub(super) successors: Successors,
-    pub(super) last: u32,
-    pub(super) awaited: BTreeSet<String>,
 }
 
 /// A connection over which a primary sends its writes, as the primary sees it.
@@ -54,81 +38,114 @@ pub(super) struct Standbys {
     pub(super) read_at: u64,
 }
 
-/// A rewind, or a copy, from another node.
+/// A rewind, or a clone, from another node.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Renewal {
+pub(super) struct Resync {
     pub(super) from: u8,
-    pub(super) is_copy: bool,
+    pub(super) is_clone: bool,
     pub(super) ends_at: u64,
 }
 
-/// One machine's copy of a group's data, its server, and what its executor knows.
+/// One machine's copy of a group's data, its server, and its executor.
 #[derive(Debug, Default)]
 pub(super) struct Database {
     pub(super) newest: u32,
     /// Whether the server follows another one when it starts.
     pub(super) follows: bool,
-    pub(super) is_spoiled: bool,
-    pub(super) kept: Kept,
-    /// How often the server has connected to a primary.
+    pub(super) is_damaged: bool,
+    pub(super) stored: PersistentState,
+    /// How often the server has connected to a primary, and how often it has started.
     pub(super) connects: u32,
+    pub(super) runs: u32,
     /// Whether the disk has lost writes that the server had confirmed. Until the primary can know that, nobody could prevent a loss.
     pub(super) has_lost: bool,
     /// The newest write before the last loss. Its confirmation may still be under way.
     pub(super) confirmed: u32,
 
     pub(super) role: Role,
+    pub(super) is_read_only: bool,
+    pub(super) upstream: Option<u8>,
     pub(super) standbys: Standbys,
     pub(super) links: [Option<Link>; NODES],
+    /// The highest position that each replica has confirmed to this run of the primary.
+    pub(super) acknowledged: [u32; NODES],
+    /// The newest write that a recovery has made visible, whether or not a replica has it.
+    pub(super) recovered: u32,
     /// The node whose name somebody's archive uses.
     pub(super) archive: Option<u8>,
     /// Until when a rewind cannot compare with this primary.
     pub(super) is_young_until: u64,
-
-    pub(super) known: Known,
-    pub(super) primary: Option<Primary>,
-    /// The successors of a primary that has stopped.
-    pub(super) last_successors: Successors,
-    pub(super) feed: Feed,
-    pub(super) renewal: Option<Renewal>,
-    /// Whether the server must become primary, and its node has asked that no other may serve.
-    pub(super) is_rising: bool,
-    /// When the server is prepared for a planned move.
+    /// When the server is prepared for a switchover.
     pub(super) prepared_at: Option<u64>,
+    pub(super) resync: Option<Resync>,
+    /// The newest write of a clone that is not installed yet.
+    pub(super) clone: Option<u32>,
+
+    /// `None` until the executor has looked at the server.
+    pub(super) controller: Option<Controller>,
+    /// What the agent last said about the group.
+    pub(super) view: ClusterView,
+    /// The sequence's attempt to make the server primary, and how many it has made.
+    pub(super) attempt: Option<u64>,
+    pub(super) attempts: u64,
+    /// The state that the sequence reports once the server is there, with the number of the order.
+    pub(super) pending: Option<(u32, ServicesState)>,
 }
 
 impl Database {
     /// What is left of the copy after its machine has lost its power.
     pub(super) fn without_power(self) -> Self {
-        let Self { newest, follows, is_spoiled, kept, has_lost, confirmed, connects, .. } = self;
-        let connects = connects + 1;
-        Self { newest, follows, is_spoiled, kept, has_lost, confirmed, connects, ..Self::default() }
+        let Self { newest, follows, is_damaged, stored, has_lost, confirmed, connects, .. } = self;
+        Self {
+            newest,
+            follows,
+            is_damaged,
+            stored,
+            has_lost,
+            confirmed,
+            connects: connects + 1,
+            ..Self::default()
+        }
     }
 
     /// Whether the server could be promoted.
     pub(super) const fn may_serve(&self) -> bool {
-        !self.is_spoiled && self.renewal.is_none()
+        !self.is_damaged && self.resync.is_none()
     }
 
-    pub(super) const fn files(&self) -> Files {
-        Files { system: Some(1), follows: self.follows, is_spoiled: self.is_spoiled, is_refused: false }
-    }
-
-    /// What the server says about itself. `source`: the newest write of the primary that it is connected to.
-    pub(super) fn said(&self, source: Option<u32>, history: &History) -> Option<Said> {
-        let receiver = source.map(|source| Receiver {
-            is_streaming: true,
-            // The primary has no data for a replica with another history.
-            has_heard: history.has(source, self.newest),
-            ..Receiver::default()
-        });
-        match self.role {
-            Role::Down => None,
-            Role::Replica => {
-                Some(Said::Replica { receiver, replayed: u64::from(history.depth(self.newest)) })
-            }
-            Role::Primary => Some(Said::Primary),
+    pub(super) const fn data(&self) -> Data {
+        match (self.is_damaged, self.follows) {
+            (true, _) => Data::Damaged,
+            (false, true) => Data::Replica,
+            (false, false) => Data::Primary,
         }
+    }
+
+    pub(super) fn holder(&self) -> Option<u8> {
+        self.view.holder.as_ref()?.parse().ok()
+    }
+
+    /// Ends the server's process, with all its connections.
+    pub(super) fn stop(&mut self) {
+        self.role = Role::Down;
+        self.is_read_only = false;
+        self.links = [None; NODES];
+        self.archive = None;
+        self.prepared_at = None;
+        self.connects += 1;
+    }
+
+    /// Makes the server a primary that has just loaded its settings.
+    pub(super) fn become_primary(&mut self) {
+        self.role = Role::Primary;
+        self.follows = false;
+        self.upstream = None;
+        self.acknowledged = [0; NODES];
+        self.standbys = Standbys {
+            written: self.stored.standbys.clone(),
+            in_force: self.stored.standbys.clone(),
+            read_at: 0,
+        };
     }
 
     /// What a primary says about the replicas that get its data.
@@ -138,8 +155,8 @@ impl Database {
             let depth = |write| Some(u64::from(history.depth(write)));
             let sent = depth(if is_copy { self.newest } else { history.fork(newest, self.newest) });
             Some(Connection {
-                node: name(node),
-                id: id.to_string(),
+                name: name(node),
+                id: format!("{node} {id}"),
                 is_streaming: true,
                 sent,
                 // An unfinished copy has all new writes on its disk, but not yet all the older ones.
@@ -149,7 +166,7 @@ impl Database {
         };
         let newest = Some(u64::from(history.depth(self.newest)));
         let archive = self.archive.map(|node| Connection {
-            node: name(node),
+            name: name(node),
             id: "archive".to_owned(),
             is_streaming: true,
             sent: newest,
@@ -163,7 +180,7 @@ impl Database {
     pub(super) fn safe(&self, history: &History) -> Option<u32> {
         let connections = self.connections(history);
         let flushed = |node: &String| {
-            let those = connections.iter().filter(|it| it.node == *node);
+            let those = connections.iter().filter(|it| it.name == *node);
             those.filter_map(|it| it.flushed).max()
         };
         let least = self.standbys.in_force.iter().map(flushed).min().unwrap_or(Some(u64::MAX))?;

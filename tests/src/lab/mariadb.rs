@@ -45,7 +45,7 @@ impl Server {
         format!("/etc/mysql/{}.conf.d", self.word())
     }
 
-    const fn image(self) -> &'static str {
+    pub const fn image(self) -> &'static str {
         match self {
             Self::Mariadb => "databases",
             Self::Mysql(_) => "mysql",
@@ -90,8 +90,13 @@ impl Cluster {
     /// Boots machines as they were before xbeat was installed: alpha has a server that is in use.
     pub fn before(server: Server) -> Result<Self> {
         let machines = Machines::boot_all([Some(server.image()); 3])?;
-        page::open_ssh(&machines)?;
         SERVERS.into_iter().try_for_each(|node| server.install(machines.get(node)?))?;
+        Self::before_on(machines, server)
+    }
+
+    /// Like [`Cluster::before`], on machines that have the server's package.
+    pub fn before_on(machines: Machines, server: Server) -> Result<Self> {
+        page::open_ssh(&machines)?;
         let alpha = machines.get(0)?;
         alpha.ask(&["sh", "-ec", OPEN, &server.settings()])?;
         alpha.ask(&["systemctl", "start", server.word()]).inspect_err(|_| machines.print_logs(20))?;
@@ -106,10 +111,13 @@ impl Cluster {
 
     /// Like [`Cluster::before`], after the step of the manual that prepares the servers. [`Cluster::join`] does the rest.
     pub fn prepared(server: Server) -> Result<Self> {
-        let cluster = Self::before(server)?;
-        let step = server.page().split_once("\n2. ").and_then(|(_, rest)| rest.split_once("\n3. "));
-        page::follow(step.context("the page has no second step")?.0, "", &cluster.machines)?;
-        Ok(cluster)
+        Self::before(server)?.prepare()
+    }
+
+    pub fn prepare(self) -> Result<Self> {
+        let step = self.server.page().split_once("\n2. ").and_then(|(_, rest)| rest.split_once("\n3. "));
+        page::follow(step.context("the page has no second step")?.0, "", &self.machines)?;
+        Ok(self)
     }
 
     /// Starts xbeat on all machines. Returns once alpha serves.

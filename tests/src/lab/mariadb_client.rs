@@ -1,4 +1,4 @@
-//! A client of MariaDB that runs statements without a result. Its user has no password.
+//! A client of MariaDB that runs simple statements. Its user has no password.
 
 use anyhow::{Result, bail, ensure};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -10,6 +10,7 @@ const COM_QUERY: u8 = 3;
 /// The beginnings of answers.
 const OK: u8 = 0;
 const OTHER_WAY: u8 = 0xfe;
+const END: u8 = 0xfe;
 const ERROR: u8 = 0xff;
 
 pub struct Client(TcpStream);
@@ -38,6 +39,23 @@ impl Client {
         let (_, said) = self.read().await?;
         ensure!(said.first() == Some(&OK), "an answer of {} bytes", said.len());
         Ok(())
+    }
+
+    /// Runs a query whose rows are one number each.
+    pub async fn numbers(&mut self, query: &str) -> Result<Vec<i64>> {
+        self.write(0, &[&[COM_QUERY], query.as_bytes()].concat()).await?;
+        // The number of columns, the one column, and their end.
+        for _ in 0..3 {
+            self.read().await?;
+        }
+        let mut numbers = Vec::new();
+        loop {
+            match self.read().await?.1.as_slice() {
+                [END, ..] => return Ok(numbers),
+                [_, digits @ ..] => numbers.push(str::from_utf8(digits)?.parse()?),
+                [] => bail!("an empty row"),
+            }
+        }
     }
 
     async fn read(&mut self) -> Result<(u8, Vec<u8>)> {

@@ -44,6 +44,7 @@ pub mod process;
 pub mod realtime;
 pub mod redis;
 pub mod remote;
+pub mod replicated;
 pub mod samples;
 pub mod scratch;
 pub mod serial;
@@ -53,6 +54,7 @@ pub mod systemd;
 pub mod tap;
 pub mod tunnel;
 pub mod upgrade;
+pub mod volume;
 pub mod web_hook;
 pub mod worker;
 

@@ -115,7 +115,10 @@ impl Cluster {
 
     /// `release`: a binary of xbeat.
     pub fn start_with(release: &Path, prepare: &str) -> Result<Self> {
-        let machines = Machines::boot_all([Some("databases"), Some("databases"), None])?;
+        Self::start_on(Machines::boot_all([Some("databases"), Some("databases"), None])?, release, prepare)
+    }
+
+    pub fn start_on(machines: Machines, release: &Path, prepare: &str) -> Result<Self> {
         for node in SERVERS {
             open(machines.get(node)?)?;
             machines.get(node)?.ask(&["sh", "-ec", prepare])?;

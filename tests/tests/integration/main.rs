@@ -55,6 +55,7 @@ mod release_databases;
 mod reload;
 mod replay;
 mod replica;
+mod replication;
 mod repository;
 mod restart;
 mod rival;

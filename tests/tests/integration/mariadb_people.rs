@@ -138,7 +138,7 @@ fn check_names_what_would_lose_rows_and_how_to_fix_it() -> Result<()> {
 
     // What the promise of a commit rests on is set back. What somebody wants of the clients is not.
     cluster.query(0, "SET GLOBAL rpl_semi_sync_master_timeout = 1, GLOBAL read_only = 1")?;
-    cluster.wait_told(2, "somebody has set the primary read-only")?;
+    cluster.wait_told(2, "the primary was set read-only")?;
     cluster.wait_answer(0, "SELECT @@rpl_semi_sync_master_timeout > 1, @@read_only", "1\t1")?;
     cluster.query(0, "SET GLOBAL read_only = 0")?;
 

@@ -129,7 +129,7 @@ fn a_planned_move_loses_nothing_and_goes_only_to_a_node_that_follows() -> Result
         expect_nothing_lost(&pair, &writers)?;
         // The old primary has sent all that it had, so it follows without a rewind.
         let log = pair.machines.get(1 - node)?.ask(&["journalctl", "-q", "-u", "xbeat-executor"])?;
-        ensure!(log.contains("is primary no more") && !log.contains("pg_rewind"), "{log}");
+        ensure!(log.contains("is being demoted") && !log.contains("pg_rewind"), "{log}");
     }
 
     // Beta gets nothing any more, and nobody has noticed.
@@ -385,7 +385,7 @@ fn a_copy_is_completed_whatever_happens_and_the_old_data_stay_until_then() -> Re
     // xbeat may have stopped it by now.
     let diverged = query(alpha, "INSERT INTO spacious VALUES (-1)").is_ok();
     println!("alpha wrote a row of its own: {diverged}");
-    let demoted = "journalctl -q -u xbeat-executor | grep -q 'is primary no more'";
+    let demoted = "journalctl -q -u xbeat-executor | grep -q 'is being demoted'";
     clock::wait_for("xbeat to demote it", TIMEOUT, || {
         Ok(alpha.run(&["sh", "-c", demoted])?.status.success().then_some(()))
     })?;

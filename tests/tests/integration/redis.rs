@@ -33,9 +33,11 @@ fn the_group_leaves_a_server_that_refuses_writes() -> Result<()> {
     })
     .with_context(|| cluster.describe())?;
     cluster.ask(0, "rmdir /var/lib/redis/dump.rdb")?;
+    clock::wait_until("alpha's server to start", || {
+        Ok(cluster.group(0)?["databases"][0]["nodes"][0]["obstacle"].is_null())
+    })
+    .with_context(|| cluster.describe())?;
     cluster.wait_whole(Some(1))?;
-    let obstacle = &cluster.group(0)?["databases"][0]["nodes"][0]["obstacle"];
-    ensure!(obstacle.is_null(), "{obstacle}");
     expect_keys(&cluster, &writer, 1, u64::MAX)
 }
 

@@ -114,7 +114,7 @@ mod tests {
             Suite { seconds, guards: &["src/redis/"], ..suite("narrow", &[]) },
             Suite { seconds, ..suite("own", &["integration::web::slow"]) },
         ];
-        let (redis, web) = ("src/redis/act.rs", "tests/tests/integration/web.rs");
+        let (redis, web) = ("src/redis/mod.rs", "tests/tests/integration/web.rs");
         assert_eq!(names(&suites, &[&[], &[redis], &[web]], "c"), ["narrow", "own"]);
         assert_eq!(names(&suites, &[&[web], &["src/lib.rs"], &[redis]], "c"), ["own", "broad"]);
         let changes = [web, "src/lib.rs", redis].map(|path| vec![path.to_owned()]);
@@ -153,9 +153,9 @@ mod tests {
     fn a_change_of_a_driver_or_of_the_role_runs_its_suites_whatever_the_commit() {
         for (path, expected) in [
             ("ansible/roles/xbeat/tasks/main.yml", &["ansible"][..]),
-            ("agent/services/src/databases/redis/act.rs", &["redis"]),
-            ("agent/services/src/databases/mariadb/act.rs", &["mariadb"]),
-            ("agent/services/src/databases/postgresql/act.rs", &["postgresql-driver", "postgresql"]),
+            ("agent/services/src/databases/redis/mod.rs", &["redis"]),
+            ("agent/services/src/databases/mariadb/mod.rs", &["mariadb"]),
+            ("agent/services/src/databases/postgresql/mod.rs", &["postgresql-driver", "postgresql"]),
             ("agent/core/src/lease/holding.rs", &["seeds"]),
         ] {
             for commit in 0..20 {

@@ -12,7 +12,7 @@ pub(super) fn look(database: &Mariadb) -> Vec<Remark> {
             let name = database.dialect.name();
             vec![lack(
                 "type",
-                error,
+                error.to_string(),
                 format!("install {name} here, or write its `directory`, `unit` and `user`"),
             )]
         }

@@ -86,6 +86,13 @@ fn remarks(database: &Postgresql, seen: &Examination) -> Vec<Remark> {
         }
         None => Vec::new(),
     };
+    if let Some(file) = &seen.start_disabled_by {
+        remarks.push(doubt(
+            "directory",
+            format!("{} says `disabled`, so xbeat cannot start the server", file.display()),
+            "write `manual` there",
+        ));
+    }
     remarks.extend(seen.unproven.iter().map(|problem| Remark::new(Kind::Doubt, "directory", problem)));
     remarks.extend(seen.hides_port.then(|| of_port(seen.contact.port)));
     remarks.extend(seen.is_guessed.then(|| of_user(&database.directory, &seen.contact.user)));
@@ -187,6 +194,7 @@ mod tests {
     fn database() -> Postgresql {
         let addresses = [("alpha", "10.0.0.1"), ("beta", "10.0.0.2")];
         Postgresql {
+            stall_timeout: None,
             directory: "/srv/pg".into(),
             synchronous: false,
             role: "xbeat".to_owned(),
@@ -227,6 +235,7 @@ mod tests {
 
     fn seen(said: Option<Result<Said, String>>, other: Other) -> Examination {
         Examination {
+            start_disabled_by: None,
             contact: Contact { user: "postgres".to_owned(), port: 5432, unit: Some("pg.service".to_owned()) },
             is_guessed: false,
             has_data: said.is_some(),

@@ -35,5 +35,6 @@ pub(super) fn mariadb(section: &Section<'_>, dialect: Dialect, owners: &Owners<'
         addresses: replicas::addresses(section, owners),
         unit: if section.has("unit") { unit(section)? } else { format!("{}.service", dialect.word()) },
         user: replicas::user(section, "mysql"),
+        stall_timeout: replicas::stall_timeout(section),
     })
 }

@@ -25,6 +25,7 @@ pub(super) fn postgresql(section: &Section<'_>, owners: &Owners<'_>) -> Option<P
         port: section.integer("port", 1..=u64::from(u16::MAX)).and_then(|at| u16::try_from(at.value).ok()),
         unit,
         user: replicas::user(section, "postgres"),
+        stall_timeout: replicas::stall_timeout(section),
         channel_binding: section.choice("channel_binding", &CHANNEL_BINDING).map(|at| at.value),
     })
 }

@@ -15,5 +15,11 @@ pub(super) fn redis(section: &Section<'_>, owners: &Owners<'_>) -> Option<Redis>
     let config = if section.has("config") { section.absolute("config", CONFIG)?.value } else { CONFIG };
     let unit = if section.has("unit") { unit(section)? } else { UNIT.to_owned() };
     let addresses = replicas::addresses(section, owners);
-    Some(Redis { config: config.into(), addresses, unit, user: replicas::user(section, "redis") })
+    Some(Redis {
+        config: config.into(),
+        addresses,
+        unit,
+        user: replicas::user(section, "redis"),
+        stall_timeout: replicas::stall_timeout(section),
+    })
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Component, Path, PathBuf};
+use std::time::Duration;
 
 use agent_common::NodeId;
 
@@ -199,4 +200,11 @@ fn is_reachable(address: IpAddr) -> bool {
         IpAddr::V6(address) => address.is_unicast_link_local(),
     };
     !is_link_local && !address.is_loopback() && !address.is_unspecified() && !address.is_multicast()
+}
+
+pub(super) fn stall_timeout(section: &Section<'_>) -> Option<Duration> {
+    // A stall is reported within 5 s. A failover before that would come without a warning.
+    section
+        .duration("stall_timeout", Duration::from_secs(5)..=Duration::from_secs(86_400))
+        .map(|found| found.value)
 }

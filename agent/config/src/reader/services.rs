@@ -43,14 +43,24 @@ pub(super) const TYPES: &Types<ResourceType> = &[
         "postgresql",
         (
             ResourceType::Postgresql,
-            &["directory", "synchronous", "role", "addresses", "port", "unit", "user", "channel_binding"],
+            &[
+                "directory",
+                "synchronous",
+                "role",
+                "addresses",
+                "port",
+                "unit",
+                "user",
+                "channel_binding",
+                "stall_timeout",
+            ],
         ),
     ),
-    ("redis", (ResourceType::Redis, &["config", "addresses", "unit", "user"])),
+    ("redis", (ResourceType::Redis, &["config", "addresses", "unit", "user", "stall_timeout"])),
     ("mariadb", (ResourceType::Mariadb(Dialect::Mariadb), OF_MARIADB)),
     ("mysql", (ResourceType::Mariadb(Dialect::Mysql), OF_MARIADB)),
 ];
-const OF_MARIADB: &[&str] = &["directory", "synchronous", "addresses", "unit", "user"];
+const OF_MARIADB: &[&str] = &["directory", "synchronous", "addresses", "unit", "user", "stall_timeout"];
 /// The keys of every service.
 pub(super) const COMMON: &[&str] = &["name", "start", "stop", "monitor", "exclusive", "nodes"];
 

@@ -1,447 +1,320 @@
-//! Databases that replicate: each node of a group runs a server. The server of the node that has the group is the primary, and the others follow it.
+//! Replicated databases. Each node of a group runs a server; that of the holder is the primary, and the others follow it.
 //!
-//! A task looks after each server all the time, even while another node has the group. The group's sequence sees a service that is
-//! promoted and demoted, and asks for that here.
+//! A *runner* task manages each server all the time, also while another node holds the group. The group's sequence sees only a service that
+//! is promoted and demoted: [`Database`].
 //!
 //! ```text
-//! driver       looks after a server: look, decide, report, do
-//! postgresql   looks at a server of PostgreSQL, and does what is decided
-//! redis        the same for Redis
-//! mariadb      the same for MariaDB and MySQL
-//! kept         the note beside the data of a server that does not keep it in its settings
-//! exchange     how a copy takes the place of the old data
-//! blocked      for how long clients cannot write
-//! keeping      begins the task again after a defect has ended it
-//! limited      ends answers that have no end
-//! owner        reads and changes all files of a database, as its user
-//! shell        quotes paths in commands for people
-//! tls          connects to a server whose certificate an authority has signed
+//! runner      observes, has `agent_core::replication` decide, reports, acts
+//! orders      its input; status: its output, with the messages; probes: its health probes
+//! engine      the verbs of a database, which postgresql, mariadb (also MySQL) and redis implement
+//! host        the unit and the cgroups of a server
+//! owner       reads and changes all files of a database, as its user
+//! state_file  the persistent state of the engines that have no settings file for it
+//! exchange    replaces the data by a clone
+//! limited     bounds the size of replies; tls: verifies a server by its CA; shell: quotes paths for operators
 //! ```
-//!
-//! `agent_core::copies` decides what a server does next, which other nodes may have the group, and for whom commits wait. The
-//! simulator runs the same code.
 
-mod blocked;
-mod driver;
+mod engine;
 mod exchange;
-mod keeping;
-mod kept;
+mod host;
 mod limited;
 mod mariadb;
+mod orders;
 mod owner;
 pub(crate) mod postgresql;
+mod probes;
 pub(crate) mod redis;
+mod runner;
 mod shell;
+mod state_file;
+mod status;
 mod tls;
 
-use std::collections::BTreeMap;
+use std::pin::Pin;
 use std::rc::Rc;
 use std::time::Duration;
 
-use agent_api::problem::Problem;
+use agent_api::executor::protocol::{Commits, Replication, ReplicationRole, Surroundings};
 use agent_config::services::{Mariadb, Redis, ServiceKind};
 use agent_core::ServicesOrder;
-use agent_core::copies::{self, Role, Successors};
+use agent_core::replication::Service;
 use agent_kernel::cgroup::Cgroup;
 use tokio::sync::watch;
-use tokio::task::{AbortHandle, spawn_local};
 use tokio::time::timeout;
 
 use crate::kinds::systemd::Systemd;
-use crate::sequence::{Action, Outcome};
-use agent_api::executor::protocol::{Commits, Replication, ReplicationRole, Surroundings};
-use driver::Channel;
-use keeping::{Keeping, keep};
-
+use crate::sequence::{Action, Halt, Outcome};
+use crate::tools::lasting::lasting;
+use host::{Host, Task};
 pub use mariadb::inspection::examine as examine_mariadb;
+use orders::{Orders, Promotion};
 pub use owner::serve;
 pub use postgresql::admission::{Rule, is_admitted};
 pub use postgresql::examination::{Examination, Other, Said, examine};
 pub use postgresql::readiness::{Contact, Readiness, RoleState};
 pub(crate) use redis::settle;
 pub use redis::{Conf as RedisConf, installed as installed_redis};
+use runner::Channel;
 pub use shell::{put_aside, word};
+pub(crate) use status::Status;
 
-/// If only the primary has the newest data, its move is called off. This is how long it waits for the agents to do that. One keepalive is enough.
-const OBJECTION: Duration = Duration::from_secs(2);
-/// How long new settings may take until they are in force.
-const RELEASE_LIMIT: Duration = Duration::from_secs(30);
-/// A server hangs if it does not answer for so long, in two checks in a row. One error proves nothing: its socket refuses connections
-/// while too many arrive.
-const HANGS: Duration = Duration::from_secs(5);
+/// Timeout for new settings to take effect.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Time after which a check takes the last status instead of a fresh one. The controller decides whether a silent server hangs.
+const FRESH_TIMEOUT: Duration = Duration::from_secs(1);
+/// Shown from a panic of the runner until the next one has observed the server.
+const DEFECT: &str = "the server is unmanaged for a moment, because of a defect of xbeat: please report what the log of xbeat-executor says";
 
-/// What a server should be, and what its task must know for that.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Wishes {
-    /// The number of the newest change.
-    number: u64,
-    settings: ServiceKind,
-    /// The name of this node. Empty until a daemon has sent it.
-    node: String,
-    order: ServicesOrder,
-    promotion: Promotion,
-    /// `None` until a daemon has sent them.
-    surroundings: Option<Surroundings>,
-}
+type Run = fn(Channel, Rc<Host>) -> Pin<Box<dyn Future<Output = ()>>>;
 
-impl Status {
-    /// `changed`: see [`Database::new`].
-    fn publish(self, status: &watch::Sender<Self>, changed: &dyn Fn()) {
-        let is_news = {
-            let before = status.borrow();
-            let told = |it: &Self| {
-                (
-                    it.replication.clone(),
-                    it.successors.clone(),
-                    it.caveats.clone(),
-                    [it.is_excused, it.comes_last, it.must_prepare, it.is_outdated],
-                )
-            };
-            told(&before) != told(&self) || before.number == 0
-        };
-        status.send_replace(self);
-        if is_news {
-            changed();
-        }
-    }
-}
-
-/// What the sequence last wanted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Promotion {
-    /// Nothing since this process began, or since the group was told to stay after all. A primary may continue.
-    Unsaid,
-    /// The server must become primary. The number is that of the wish.
-    Wanted(u64),
-    Unwanted,
-}
-
-impl Wishes {
-    const fn role(&self) -> Role {
-        match (self.order, self.promotion) {
-            (ServicesOrder::Leave, _) | (ServicesOrder::Run, Promotion::Unsaid) => Role::Any,
-            (ServicesOrder::Run, Promotion::Wanted(_)) => Role::Primary,
-            (ServicesOrder::Run, Promotion::Unwanted) => Role::Idle,
-            (ServicesOrder::Stop | ServicesOrder::Kill, _) => Role::Replica,
-        }
-    }
-
-    /// The other nodes that have the data.
-    fn others(&self) -> impl Iterator<Item = &String> {
-        let nodes = self.settings.addresses().into_iter().flat_map(BTreeMap::keys);
-        nodes.filter(|node| **node != self.node)
-    }
-
-    /// What a primary must know about its cluster.
-    fn around<'a>(&'a self, surroundings: &'a Surroundings) -> copies::Surroundings<'a> {
-        copies::Surroundings {
-            is_synchronous: self.is_synchronous(),
-            written: surroundings.written,
-            others: self.others().collect(),
-            dead: &surroundings.dead,
-        }
-    }
-
-    /// The node that has the group. With two nodes, it can only be the other one.
-    fn primary(&self) -> Option<&String> {
-        let holder = self.surroundings.as_ref()?.holder.as_ref();
-        let mut others = self.others();
-        let other = others.next().filter(|_| others.next().is_none());
-        holder.filter(|holder| **holder != self.node).or(other)
-    }
-
-    /// Waits until the agents react to the news who lacks the newest data. If the group was to move to such a node, they give another
-    /// order. Returns whether they did.
-    async fn are_called_off(heard: &watch::Receiver<Self>) -> bool {
-        let mut wishes = heard.clone();
-        let is_settled = |wishes: &Self| wishes.order != ServicesOrder::Stop || wishes.is_taken();
-        // If nobody gives another order, the agent itself ends.
-        let _ = timeout(OBJECTION, wishes.wait_for(is_settled)).await;
-        wishes.borrow().order == ServicesOrder::Run
-    }
-
-    /// Whether commits must wait for replicas.
-    const fn is_synchronous(&self) -> bool {
-        self.settings.is_synchronous()
-    }
-
-    /// The role by which the nodes read each other's data.
-    fn reader(&self) -> &str {
-        if let ServiceKind::Postgresql(it) = &self.settings { &it.role } else { "" }
-    }
-
-    /// Whether another node has the group.
-    fn is_taken(&self) -> bool {
-        let holder = self.surroundings.as_ref().and_then(|it| it.holder.as_ref());
-        holder.is_some_and(|holder| *holder != self.node)
-    }
-}
-
-/// The state of a server.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Status {
-    /// The number of the newest wishes that were known when the server was checked.
-    number: u64,
-    pub(crate) replication: Option<Replication>,
-    pub(crate) successors: Successors,
-    /// The systemd unit that runs the server.
-    unit: Option<String>,
-    server: Life,
-    /// Why the server did not become primary, with the number of the wish.
-    failure: Option<(u64, Outcome)>,
-    /// Whether failures of the group here do not count, since no other node has newer data.
-    pub(crate) is_excused: bool,
-    /// Whether the server has all data again, after it was not promoted for lack of them.
-    pub(crate) has_caught_up: bool,
-    /// What may do harm in the way the servers are set up, and what to do.
-    pub(crate) caveats: Vec<Problem>,
-    /// Whether another node should serve if it can: clients cannot write here.
-    pub(crate) comes_last: bool,
-    /// Whether the server has work that would delay a planned move.
-    pub(crate) must_prepare: bool,
-    /// Set if the successors have newer data than the restarted server.
-    pub(crate) is_outdated: bool,
-}
-
-/// Whether a server takes writes.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-enum Life {
-    #[default]
-    Unknown,
-    Primary,
-    Replica,
-    /// The server is starting, or does not answer.
-    Silent,
-    /// The server is stopped. The outcome says why, as that of a check would.
-    Stopped(Outcome),
-}
-
-/// A server, with the task that looks after it.
+/// A database server, with its runner.
 pub(crate) struct Database {
-    wishes: watch::Sender<Wishes>,
+    orders: watch::Sender<Orders>,
     status: watch::Receiver<Status>,
-    work: AbortHandle,
-    cgroup: Cgroup,
-    systemd: Rc<Systemd>,
+    host: Rc<Host>,
+    _runner: Task<()>,
 }
 
 impl Database {
-    /// `changed` is called when there is something new to report.
+    /// Returns `None` for a service that is no database. `notify` is called when there is something new to report.
     pub(crate) fn new(
         settings: &ServiceKind,
         cgroup: &Cgroup,
         systemd: &Rc<Systemd>,
-        changed: impl Fn() + 'static,
-    ) -> Self {
-        let wishes = Wishes {
-            number: 1,
-            settings: settings.clone(),
-            node: String::new(),
-            order: ServicesOrder::Leave,
-            promotion: Promotion::Unsaid,
-            surroundings: None,
-        };
-        let (wishes, heard) = watch::channel(wishes);
-        let (say, status) = watch::channel(Status::default());
-        let changed: Rc<dyn Fn()> = Rc::new(changed);
-        let kind = settings.clone();
-        let (speaker, place, units, report) =
-            (say.clone(), cgroup.clone(), Rc::clone(systemd), Rc::clone(&changed));
-        let begin = move || -> Keeping {
-            let (heard, say, units, report) =
-                (heard.clone(), speaker.clone(), Rc::clone(&units), Rc::clone(&report));
-            let channel = Channel::new(heard, say, Box::new(move || report()));
-            match kind {
-                ServiceKind::Redis(_) => Box::pin(driver::run(redis::Keeper::new(channel, units))),
-                ServiceKind::Mariadb(_) => {
-                    let keeper = mariadb::Keeper::new(channel, &place, units);
-                    Box::pin(async { driver::run(keeper.cleared().await).await })
-                }
-                ServiceKind::Postgresql(_)
-                | ServiceKind::Systemd { .. }
-                | ServiceKind::Ocf(_)
-                | ServiceKind::Lsb { .. }
-                | ServiceKind::Heartbeat { .. }
-                | ServiceKind::Filesystem(_)
-                | ServiceKind::Drbd { .. } => {
-                    let keeper = postgresql::Keeper::new(channel, &place, units);
-                    Box::pin(async { driver::run(keeper.cleared().await).await })
-                }
+        notify: impl Fn() + 'static,
+    ) -> Option<Self> {
+        let run: Run = match settings {
+            ServiceKind::Postgresql(_) => {
+                |channel, host| Box::pin(runner::run::<postgresql::PostgresqlEngine>(channel, host))
             }
+            ServiceKind::Mariadb(_) => {
+                |channel, host| Box::pin(runner::run::<mariadb::MariadbEngine>(channel, host))
+            }
+            ServiceKind::Redis(_) => {
+                |channel, host| Box::pin(runner::run::<redis::RedisEngine>(channel, host))
+            }
+            ServiceKind::Systemd { .. }
+            | ServiceKind::Ocf(_)
+            | ServiceKind::Lsb { .. }
+            | ServiceKind::Heartbeat { .. }
+            | ServiceKind::Filesystem(_)
+            | ServiceKind::Drbd { .. } => return None,
         };
-        let work = spawn_local(keep(begin, say, move || changed())).abort_handle();
-        Self { wishes, status, work, cgroup: cgroup.clone(), systemd: Rc::clone(systemd) }
+        let (orders, receiver) = watch::channel(Orders::new(settings.clone()));
+        let (sender, status) = watch::channel(Status::default());
+        let host = Rc::new(Host::new(Rc::clone(systemd), cgroup.clone()));
+        let channel = Channel { orders: receiver, status: sender, notify: Rc::new(notify) };
+        Some(Self {
+            orders,
+            status,
+            _runner: Task::spawn(keep_running(run, channel, Rc::clone(&host))),
+            host,
+        })
     }
 
     pub(crate) fn status(&self) -> Status {
         self.status.borrow().clone()
     }
 
-    /// Whether the server was checked since this process began.
+    /// Returns whether the server has been observed since the executor's start.
     pub(crate) fn is_known(&self) -> bool {
-        self.status.borrow().number > 0
+        self.status.borrow().generation > 0
     }
 
-    fn wish(&self, change: impl FnOnce(&mut Wishes)) -> u64 {
-        self.wishes.send_if_modified(|wishes| {
-            let before = wishes.clone();
-            change(wishes);
-            let is_changed = *wishes != before;
-            wishes.number += u64::from(is_changed);
+    /// Returns the generation that includes the change.
+    fn change(&self, change: impl FnOnce(&mut Orders)) -> u64 {
+        self.orders.send_if_modified(|orders| {
+            let before = orders.clone();
+            change(orders);
+            let is_changed = *orders != before;
+            orders.generation += u64::from(is_changed);
             is_changed
         });
-        self.wishes.borrow().number
+        self.orders.borrow().generation
     }
 
     pub(crate) fn configure(&self, settings: &ServiceKind) {
-        self.wish(|wishes| wishes.settings = settings.clone());
+        self.change(|orders| orders.settings = settings.clone());
+    }
+
+    pub(crate) fn set_maintenance(&self, is_on: bool) {
+        self.change(|orders| orders.in_maintenance = is_on);
     }
 
     pub(crate) fn order(&self, order: ServicesOrder) {
-        self.wish(|wishes| {
-            let returns = wishes.order == ServicesOrder::Stop && order == ServicesOrder::Run;
-            if returns && wishes.promotion == Promotion::Unwanted {
-                wishes.promotion = Promotion::Unsaid;
+        self.change(|orders| {
+            let is_cancelled = orders.order == ServicesOrder::Stop && order == ServicesOrder::Run;
+            if is_cancelled && orders.promotion == Promotion::Unwanted {
+                orders.promotion = Promotion::Undecided;
             }
-            wishes.order = order;
+            orders.order = order;
         });
     }
 
     pub(crate) fn surround(&self, node: &str, surroundings: &Surroundings) {
-        self.wish(|wishes| {
-            wishes.node = node.to_owned();
-            wishes.surroundings = Some(surroundings.clone());
-        });
+        self.change(|orders| orders.cluster = Some((node.to_owned(), surroundings.clone())));
     }
 
-    /// Has the server checked again. Returns what was found, once the server answers.
-    async fn look(&self) -> Status {
-        self.wishes.send_modify(|wishes| wishes.number += 1);
-        let number = self.wishes.borrow().number;
-        self.until(|status| status.number >= number && !matches!(status.server, Life::Unknown | Life::Silent))
-            .await
+    /// Requests an observation. Returns the first status since then that fulfils `condition`.
+    async fn observe(&self, mut condition: impl FnMut(&Status) -> bool) -> Status {
+        self.orders.send_modify(|orders| orders.generation += 1);
+        let generation = self.orders.borrow().generation;
+        self.until(|status| status.generation >= generation && condition(status)).await
     }
 
-    async fn until(&self, is_so: impl FnMut(&Status) -> bool) -> Status {
+    async fn until(&self, condition: impl FnMut(&Status) -> bool) -> Status {
         let mut status = self.status.clone();
-        let found = status.wait_for(is_so).await.map(|status| status.clone());
+        let found = status.wait_for(condition).await.map(|status| status.clone());
         match found {
             Ok(status) => status,
-            // The task ends with the service.
+            // The runner ends only with the service.
             Err(_) => std::future::pending().await,
         }
     }
 
-    /// Carries out what the sequence wants. For the sequence, the service runs only while the server is primary.
+    /// Carries out a task of the sequence, for which the service runs only while the server is primary.
     pub(crate) async fn carry_out(&self, action: Action) -> Outcome {
         match action {
             Action::Start => self.promote().await,
             Action::Stop => self.demote().await,
             Action::Kill => self.kill().await,
-            // An earlier executor may have left the server at work. It is not stopped for answering late.
-            Action::Probe => self.check(action).await,
-            Action::Monitor => timeout(HANGS, self.check(action)).await.unwrap_or(Outcome::TimedOut),
+            // A primary that an earlier executor has left is not stopped for answering late.
+            Action::Probe => {
+                self.outcome(self.observe(|status| status.service != Service::Starting).await, action)
+            }
+            Action::Monitor => {
+                let fresh = timeout(FRESH_TIMEOUT, self.observe(|_| true)).await;
+                self.outcome(fresh.unwrap_or_else(|_| self.status()), action)
+            }
         }
     }
 
-    async fn check(&self, action: Action) -> Outcome {
-        match self.look().await.server {
-            Life::Primary => {
+    fn outcome(&self, status: Status, action: Action) -> Outcome {
+        match status.service {
+            Service::Primary => {
                 self.adopt();
                 Outcome::Done
             }
-            Life::Replica => Outcome::NotRunning,
-            Life::Unknown | Life::Silent => Outcome::TimedOut,
-            Life::Stopped(_) if action == Action::Probe => Outcome::NotRunning,
-            Life::Stopped(outcome) => outcome,
+            // The gate is shut, and no failure is counted.
+            Service::Starting => Outcome::Halted(Halt::Change),
+            Service::Stopped | Service::Hung if action == Action::Monitor => {
+                status.exit.unwrap_or(Outcome::NotRunning)
+            }
+            Service::Standby | Service::Stopped | Service::Hung => Outcome::NotRunning,
         }
     }
 
-    /// A primary that an earlier executor has promoted stays primary.
+    /// Keeps a primary that an earlier executor has promoted.
     fn adopt(&self) {
-        self.wish(|wishes| {
-            if wishes.promotion == Promotion::Unsaid {
-                wishes.promotion = Promotion::Wanted(wishes.number);
+        self.change(|orders| {
+            if orders.promotion == Promotion::Undecided {
+                orders.promotion = Promotion::Wanted(orders.generation);
             }
         });
     }
 
     async fn promote(&self) -> Outcome {
-        let number = self.wishes.borrow().number + 1;
-        self.wish(|wishes| wishes.promotion = Promotion::Wanted(number));
-        let is_over = |status: &Status| {
-            let has_failed = status.failure.as_ref().is_some_and(|(failed, _)| *failed == number);
-            status.number >= number && (status.server == Life::Primary || has_failed)
-        };
-        let status = self.until(is_over).await;
-        match status.failure {
-            Some((failed, outcome)) if failed == number => outcome,
-            Some(_) | None => Outcome::Done,
-        }
+        let attempt = self.orders.borrow().generation + 1;
+        self.change(|orders| orders.promotion = Promotion::Wanted(attempt));
+        let mut outcome = Outcome::Done;
+        self.until(|status| match &status.failure {
+            Some((failed, failure)) if *failed == attempt => {
+                outcome = failure.clone();
+                true
+            }
+            Some(_) | None => status.generation >= attempt && status.service == Service::Primary,
+        })
+        .await;
+        outcome
     }
 
-    /// Demotes the server. Returns once it takes no more writes and will soon follow another node, or once the group stays here after all.
+    /// Returns once the server takes no more writes, or the switchover is cancelled.
     async fn demote(&self) -> Outcome {
-        let number = self.wish(|wishes| wishes.promotion = Promotion::Unwanted);
-        let is_over = |status: &Status| match status.server {
-            Life::Replica | Life::Stopped(_) => status.number >= number,
-            Life::Unknown | Life::Primary | Life::Silent => false,
-        };
-        let mut wishes = self.wishes.subscribe();
+        let generation = self.change(|orders| orders.promotion = Promotion::Unwanted);
+        let mut orders = self.orders.subscribe();
         tokio::select! {
             biased;
-            _ = self.until(is_over) => Outcome::Done,
-            _ = wishes.wait_for(|wishes| wishes.promotion != Promotion::Unwanted) => Outcome::CalledOff,
+            _ = self.until(|status| status.generation >= generation && matches!(status.service, Service::Standby | Service::Stopped)) => Outcome::Done,
+            _ = orders.wait_for(|orders| orders.promotion != Promotion::Unwanted) => Outcome::CalledOff,
         }
     }
 
-    /// The primary continues without its group: its commits wait for nobody any more.
+    /// Lets the primary continue without its group: its commits no longer wait.
     pub(crate) async fn release(self: Rc<Self>) {
-        self.wish(|wishes| {
-            if let Some(synchronous) = wishes.settings.synchronous() {
+        self.change(|orders| {
+            if let Some(synchronous) = orders.settings.synchronous() {
                 *synchronous = false;
             }
         });
-        let is_free = |status: &Status| {
-            let role = status.replication.as_ref().map(|it| &it.role);
+        let released = self.until(|status| {
+            let role = status.replication.as_ref().map(|replication| &replication.role);
             !matches!(role, Some(ReplicationRole::Primary { commits, .. }) if *commits != Commits::Local)
-        };
-        // If the server does not answer, it is left as it is.
-        let _ = timeout(RELEASE_LIMIT, self.until(is_free)).await;
+        });
+        // A server that does not answer is left as it is.
+        let _ = timeout(RELEASE_TIMEOUT, released).await;
     }
 
     async fn kill(&self) -> Outcome {
-        let settings = self.wishes.borrow().settings.clone();
+        let settings = self.orders.borrow().settings.clone();
         if let ServiceKind::Redis(Redis { unit, .. }) | ServiceKind::Mariadb(Mariadb { unit, .. }) = &settings
         {
-            return self.systemd.kill(unit).await;
+            return self.host.kill(unit).await;
         }
         let ServiceKind::Postgresql(settings) = &settings else { return Outcome::NotRunning };
-        postgresql::kill(settings, &self.cgroup, &self.systemd).await
+        postgresql::kill(settings, &self.host).await
     }
 
-    /// The cgroups that have the server's processes.
+    /// Returns the cgroups that have the server's processes.
     pub(crate) async fn cgroups(&self) -> Vec<Cgroup> {
         let unit = self.status.borrow().unit.clone();
-        match unit {
-            Some(unit) => self.systemd.cgroups(&unit).await,
-            None => vec![self.cgroup.below("server")],
-        }
+        self.host.cgroups(unit.as_deref()).await
     }
 
-    /// Returns once the server is no longer primary, or has become it. `ran`: whether it was primary.
+    /// Returns once a server that `ran` as primary no longer does, or another one has become primary.
     pub(crate) async fn turned(&self, ran: bool) {
-        self.until(|status| match status.server {
-            Life::Primary => !ran,
-            Life::Replica | Life::Stopped(_) => ran,
-            Life::Unknown | Life::Silent => false,
-        })
-        .await;
+        self.until(|status| (status.service == Service::Primary) != ran).await;
     }
 }
 
-impl Drop for Database {
-    fn drop(&mut self) {
-        self.work.abort();
+/// Starts the runner again after a panic, and says so meanwhile.
+async fn keep_running(run: Run, channel: Channel, host: Rc<Host>) {
+    let report_defect = || {
+        channel.status.send_modify(|status| {
+            let role = status.replication.take().map_or(ReplicationRole::Stopped, |before| before.role);
+            status.replication =
+                Some(Replication { role, obstacle: Some(DEFECT.to_owned()), newest_age: None });
+        });
+        (channel.notify)();
+    };
+    lasting("the runner of a database", || run(channel.clone(), Rc::clone(&host)), report_defect).await;
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use tokio::task::LocalSet;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_runner_that_panics_is_reported_and_started_again() {
+        let (_orders, receiver) = watch::channel(Orders::new(ServiceKind::Systemd { unit: String::new() }));
+        let (sender, status) = watch::channel(Status::default());
+        let reports = Rc::new(Cell::new(0));
+        let counter = Rc::clone(&reports);
+        let channel = Channel {
+            orders: receiver,
+            status: sender,
+            notify: Rc::new(move || counter.update(|count| count + 1)),
+        };
+        let run: Run = |channel, _| {
+            Box::pin(async move { assert!(channel.status.borrow().replication.is_some(), "the first run") })
+        };
+        LocalSet::new()
+            .run_until(keep_running(run, channel, Rc::new(Host::new(Rc::default(), Cgroup::NONE))))
+            .await;
+        assert_eq!(status.borrow().replication.clone().unwrap().obstacle.as_deref(), Some(DEFECT));
+        assert_eq!(reports.get(), 1);
     }
 }

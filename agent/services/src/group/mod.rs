@@ -302,7 +302,9 @@ impl Group {
         let (news, group) = (self.news.clone(), self.name.clone());
         // This fails only when the executor ends.
         let changed = move || drop(news.send((group.clone(), ServiceNews::Checked)));
-        let database = Database::new(&service.kind, &self.place.below(&service.name), &self.systemd, changed);
+        let database =
+            Database::new(&service.kind, &self.place.below(&service.name), &self.systemd, changed)?;
+        database.set_maintenance(self.systemd.in_maintenance());
         database.order(self.order);
         if let Some((node, surroundings)) = &self.surroundings {
             database.surround(node, surroundings);
@@ -312,6 +314,7 @@ impl Group {
 
     /// Tells systemd whether it may start the services here. Until the first order, what an earlier executor said stays in force.
     pub(crate) fn guard(&self) {
+        self.databases().for_each(|database| database.set_maintenance(self.systemd.in_maintenance()));
         if self.number > 0 || self.systemd.in_maintenance() {
             let units = units(&self.settings.services);
             units.for_each(|unit| self.systemd.allow(unit, self.sequence.may_start()));
@@ -417,11 +420,11 @@ impl Group {
         self.guard();
     }
 
-    /// The services, while all of them run.
+    /// The services, while all of them run. A database has its own rules for hangs.
     pub(crate) fn running(&self) -> impl Iterator<Item = Running> {
         let members = if self.sequence.is_watched() { &self.members[..] } else { &[] };
         let can_move = self.settings.can_move_at_once();
-        members.iter().map(move |member| Running {
+        members.iter().filter(|member| member.worker.database.is_none()).map(move |member| Running {
             group: self.name.clone(),
             can_move,
             worker: Rc::clone(&member.worker),
@@ -602,8 +605,8 @@ impl Group {
             doubt: self.sequence.doubt().map(str::to_owned),
             caveats: self.warnings().map(|warning| warning.to_string()).collect(),
             warnings: self.warnings().collect(),
-            edition: database.successors.edition,
-            successors: database.successors.nodes,
+            edition: database.sync_set.version,
+            successors: database.sync_set.nodes,
             must_prepare: database.must_prepare,
             is_outdated: database.is_outdated,
             ..GroupReport::default()
@@ -614,7 +617,7 @@ impl Group {
 
     fn warnings(&self) -> impl Iterator<Item = Problem> {
         let of_agents = self.members.iter().filter_map(|member| member.worker.caveat.borrow().clone());
-        let of_databases = self.databases().flat_map(|database| database.status().caveats);
+        let of_databases = self.databases().flat_map(|database| database.status().warnings);
         of_agents.chain(of_databases).chain(self.outlook.as_ref().and_then(Outlook::shut))
     }
 }

@@ -11,6 +11,7 @@ use crate::lab::clock;
 use crate::lab::netns::Netns;
 use crate::lab::network::{Network, Port};
 use crate::lab::systemd::{Disk, Systemd};
+use crate::lab::volume::Volume;
 
 pub const NODES: [&str; 3] = ["alpha", "beta", "gamma"];
 /// The nodes with a database.
@@ -19,6 +20,7 @@ const CLIENT: usize = NODES.len();
 
 /// The fields are dropped in this order, so that the machines end before their network.
 pub struct Machines {
+    volumes: [Vec<Volume>; 3],
     /// `None` if the machine has no power.
     running: [Option<Systemd>; 3],
     disks: [Disk; 3],
@@ -32,7 +34,8 @@ impl Machines {
     pub fn boot_all(layers: [Option<&'static str>; 3]) -> Result<Self> {
         let network = Network::new(&[NODES[0], NODES[1], NODES[2], "client"], 1)?;
         let disks = [Disk::new()?, Disk::new()?, Disk::new()?];
-        let mut machines = Self { running: [None, None, None], disks, layers, network };
+        let mut machines =
+            Self { volumes: Default::default(), running: [None, None, None], disks, layers, network };
         (0..NODES.len()).try_for_each(|node| machines.boot(node))?;
         Ok(machines)
     }
@@ -40,8 +43,23 @@ impl Machines {
     /// Boots a machine from its disk, for example after [`Machines::cut_power`].
     pub fn boot(&mut self, node: usize) -> Result<()> {
         let host = self.network.host(node)?;
-        self.running[node] = Some(Systemd::boot_from(&self.disks[node], self.layers[node], host)?);
+        let machine =
+            self.running[node].insert(Systemd::boot_from(&self.disks[node], self.layers[node], host)?);
+        self.volumes[node].iter_mut().try_for_each(|volume| volume.mount(machine))
+    }
+
+    /// Moves a directory of a machine onto a file system of its own.
+    pub fn add_volume(&mut self, node: usize, directory: &'static str, megabytes: u32) -> Result<()> {
+        let volume = Volume::create(self.get(node)?, directory, megabytes)?;
+        self.volumes[node].push(volume);
         Ok(())
+    }
+
+    pub fn volume(&self, node: usize, directory: &str) -> Result<&Volume> {
+        self.volumes[node]
+            .iter()
+            .find(|volume| volume.directory == directory)
+            .with_context(|| format!("{directory} is no volume"))
     }
 
     pub fn get(&self, node: usize) -> Result<&Systemd> {
@@ -77,6 +95,7 @@ impl Machines {
         self.network.cut(port(node))?;
         let machine = self.running[node].take().context("it has no power already")?;
         kill(Pid::from_raw(machine.first()), Signal::SIGKILL)?;
+        self.volumes[node].iter_mut().try_for_each(Volume::lose_power)?;
         drop(machine);
         // The machine's kernel would otherwise keep the addresses and programs of the interface.
         let (_, mac) = self.network.interface(port(node))?;
@@ -88,24 +107,19 @@ impl Machines {
     /// Cuts the connection between a machine and the others. Clients still reach all of them. Returns the time.
     pub fn isolate(&self, node: usize) -> Result<u64> {
         let fault_ns = clock::now_ns();
-        let one = port(node).name();
-        let others = (0..NODES.len()).filter(|other| *other != node).map(|other| port(other).name());
-        let others = others.collect::<Vec<_>>().join(", ");
-        self.network.filter(&[
-            &format!("iifname {one} oifname {{ {others} }} drop"),
-            &format!("iifname {{ {others} }} oifname {one} drop"),
-        ])?;
+        self.partition(&[Partition::Isolated(node)])?;
         Ok(fault_ns)
     }
 
     /// Drops the TCP packets of a port between the two servers. Heartbeats and clients still pass.
     pub fn block_replication(&self, tcp_port: u16) -> Result<()> {
-        let servers = SERVERS.map(|node| port(node).name()).join(", ");
-        let between = format!("iifname {{ {servers} }} oifname {{ {servers} }}");
-        self.network.filter(&[
-            &format!("{between} tcp sport {tcp_port} drop"),
-            &format!("{between} tcp dport {tcp_port} drop"),
-        ])
+        self.partition(&[Partition::Replication(tcp_port)])
+    }
+
+    /// Replaces all earlier partitions.
+    pub fn partition(&self, partitions: &[Partition]) -> Result<()> {
+        let rules: Vec<String> = partitions.iter().flat_map(|partition| partition.rules()).collect();
+        self.network.filter(&rules.iter().map(String::as_str).collect::<Vec<_>>())
     }
 
     /// Ends what [`Machines::isolate`] or [`Machines::block_replication`] did.
@@ -125,4 +139,48 @@ impl Machines {
 
 const fn port(node: usize) -> Port {
     Port { host: node, bridge: 0 }
+}
+
+/// Packets that are dropped between the machines. Clients always reach all of them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Partition {
+    Isolated(usize),
+    OneWay {
+        from: usize,
+        to: usize,
+    },
+    /// The TCP packets of this port between the two servers.
+    Replication(u16),
+    /// The same packets, beyond 500 kB a second.
+    SlowReplication(u16),
+}
+
+impl Partition {
+    fn rules(self) -> Vec<String> {
+        match self {
+            Self::OneWay { from, to } => {
+                vec![format!("iifname {} oifname {} drop", port(from).name(), port(to).name())]
+            }
+            Self::Isolated(node) => {
+                let others = (0..NODES.len()).filter(|other| *other != node);
+                others
+                    .flat_map(|other| [(node, other), (other, node)])
+                    .flat_map(|(from, to)| Self::OneWay { from, to }.rules())
+                    .collect()
+            }
+            Self::Replication(tcp_port) => between_servers(tcp_port, "drop"),
+            Self::SlowReplication(tcp_port) => {
+                between_servers(tcp_port, "limit rate over 500 kbytes/second drop")
+            }
+        }
+    }
+}
+
+fn between_servers(tcp_port: u16, statement: &str) -> Vec<String> {
+    let servers = SERVERS.map(|node| port(node).name()).join(", ");
+    ["sport", "dport"]
+        .map(|side| {
+            format!("iifname {{ {servers} }} oifname {{ {servers} }} tcp {side} {tcp_port} {statement}")
+        })
+        .into()
 }

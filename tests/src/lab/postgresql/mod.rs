@@ -16,7 +16,7 @@ use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 
 pub use self::impostor::Impostor;
-pub use self::machines::{Machines, NODES, SERVERS};
+pub use self::machines::{Machines, NODES, Partition, SERVERS};
 pub use self::rows::{Database, Row, TABLE, USER, Writers};
 use super::agent::xbeat_binary;
 use super::clock::{self, TIMEOUT};
@@ -83,7 +83,10 @@ impl Databases {
     /// Starts a server on alpha. The others follow it after [`Databases::join`].
     pub fn single(settings: Settings, count: usize) -> Result<Self> {
         let layer = |node| Some("databases").filter(|_| node < count);
-        let machines = Machines::boot_all([0, 1, 2].map(layer))?;
+        Self::single_on(Machines::boot_all([0, 1, 2].map(layer))?, settings, count)
+    }
+
+    pub fn single_on(machines: Machines, settings: Settings, count: usize) -> Result<Self> {
         single_server(machines.get(0)?)?;
         Ok(Self { machines, settings, count, nodes: NODES.len() })
     }

@@ -33,6 +33,7 @@ fn the_type_is_enough_and_every_key_is_read() {
     };
     let address = |node: &str, address: &str| (node.to_owned(), address.to_owned());
     let expected = Mariadb {
+        stall_timeout: None,
         dialect: Dialect::Mariadb,
         directory: "/var/lib/mysql".into(),
         synchronous: false,
@@ -44,6 +45,7 @@ fn the_type_is_enough_and_every_key_is_read() {
     let keys = "directory = \"/srv/db/\"\nsynchronous = true\nunit = \"mariadb@shop\"\nuser = \"dba\"\n\
                 addresses = { alpha = \"10.1.0.1\", beta = \"10.1.0.2\" }\n";
     let expected = Mariadb {
+        stall_timeout: None,
         dialect: Dialect::Mariadb,
         directory: "/srv/db".into(),
         synchronous: true,

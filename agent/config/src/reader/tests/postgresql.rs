@@ -43,6 +43,7 @@ fn the_example_is_ten_lines_that_say_all() {
     let group = &settings.groups[0];
     assert!(!group.services.are_exclusive(), "each node has its own data");
     let expected = Postgresql {
+        stall_timeout: None,
         directory: "/var/lib/postgresql/15/main".into(),
         synchronous: true,
         role: "xbeat".to_owned(),

@@ -34,6 +34,7 @@ fn the_type_is_enough_and_every_key_is_read() {
     let address = |node: &str, address: &str| (node.to_owned(), address.to_owned());
     let addresses = [address("alpha", "10.0.0.1"), address("beta", "10.0.0.2")];
     let expected = Redis {
+        stall_timeout: None,
         config: "/etc/redis/redis.conf".into(),
         addresses: addresses.into(),
         unit: "redis-server.service".to_owned(),
@@ -43,6 +44,7 @@ fn the_type_is_enough_and_every_key_is_read() {
     let keys = "config = \"/srv/redis.conf\"\nunit = \"redis\"\nuser = \"valkey\"\naddresses = { alpha = \"10.1.0.1\", beta = \"b.example.com\" }\n";
     let addresses = [address("alpha", "10.1.0.1"), address("beta", "b.example.com")];
     let expected = Redis {
+        stall_timeout: None,
         config: "/srv/redis.conf".into(),
         addresses: addresses.into(),
         unit: "redis.service".to_owned(),

@@ -1,12 +1,14 @@
 //! What the files of a server say.
 
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use super::place::Place;
-use super::settings::Settings;
+use agent_core::replication::PersistentState;
+
+use super::instance::Instance;
+use super::settings::{BINARY_LOG, Settings};
 use crate::databases::exchange::is_data;
-use crate::databases::kept::Kept;
+use crate::databases::state_file;
 
 /// The directory that each server's data have.
 pub(super) const OF_EACH: &str = "mysql";
@@ -19,23 +21,27 @@ const ROOM_MIN: u64 = 16 << 20;
 
 #[derive(Clone, Debug)]
 pub(super) struct Files {
-    pub(super) kept: Option<Kept>,
+    pub(super) state: Option<PersistentState>,
     pub(super) settings: Option<Settings>,
     pub(super) has_data: bool,
     /// Whether there are no databases but those that each server has. Such data count as none: a node that is new to the group must not take it
     /// from the one with the data.
     pub(super) is_new: bool,
-    pub(super) is_full: bool,
+    /// A directory whose disk has no room for the tables or the logs.
+    pub(super) full: Option<PathBuf>,
 }
 
 impl Files {
-    pub(super) fn read(place: &Place) -> io::Result<Self> {
-        let (owner, directory) = (&place.owner, &place.directory);
-        let kept = Kept::read(owner, directory)?;
+    pub(super) fn read(instance: &Instance) -> io::Result<Self> {
+        let (owner, directory) = (&instance.owner, &instance.directory);
+        let state = state_file::read(owner, directory)?;
         let has_data = owner.exists(&directory.join(OF_EACH))?;
-        let is_new = has_data && kept.is_none() && !has_databases(place)?;
-        let is_full = has_data && owner.file_system(directory)?.free < ROOM_MIN;
-        Ok(Self { kept, settings: Settings::read(place)?, has_data, is_new, is_full })
+        let is_new = has_data && state.is_none() && !has_databases(instance)?;
+        let full = instance
+            .disks()
+            .into_iter()
+            .find(|disk| has_data && owner.file_system(disk).is_ok_and(|found| found.free < ROOM_MIN));
+        Ok(Self { state, settings: Settings::read(instance)?, has_data, is_new, full })
     }
 
     /// Whether the server was primary when it was last told what to be.
@@ -44,21 +50,50 @@ impl Files {
     }
 }
 
-fn has_databases(place: &Place) -> io::Result<bool> {
-    for entry in place.owner.entries(&place.directory)?.iter().filter(|entry| is_data(entry)) {
-        if is_database(place, entry)? {
+fn has_databases(instance: &Instance) -> io::Result<bool> {
+    for entry in instance.owner.entries(&instance.directory)?.iter().filter(|entry| is_data(entry)) {
+        if is_database(instance, entry)? {
             return Ok(true);
         }
     }
     Ok(false)
 }
 
-fn is_database(place: &Place, entry: &Path) -> io::Result<bool> {
+fn is_database(instance: &Instance, entry: &Path) -> io::Result<bool> {
     let name = entry.file_name().unwrap_or_default().to_string_lossy();
     // In the name of a database's directory, these signs are written as numbers.
     let is_servers = name.starts_with(['#', '.']) || name == OF_EACH || OF_SERVER.contains(&&*name);
-    if is_servers || !place.owner.exists(&entry.join("."))? {
+    if is_servers || !instance.owner.exists(&entry.join("."))? {
         return Ok(false);
     }
-    Ok(name != FOR_TRIALS || place.owner.entries(entry)?.iter().any(|file| !file.ends_with("db.opt")))
+    Ok(name != FOR_TRIALS || instance.owner.entries(entry)?.iter().any(|file| !file.ends_with("db.opt")))
+}
+
+/// Returns the files that are named `stem` with an extension for which `is_wanted` holds, in numerical order.
+pub(super) fn with_stem(
+    instance: &Instance,
+    stem: &Path,
+    is_wanted: impl Fn(&str) -> bool,
+) -> io::Result<Vec<PathBuf>> {
+    let mut files = instance.owner.entries(stem.parent().unwrap_or(&instance.directory))?;
+    files.retain(|file| {
+        file.with_extension("") == stem
+            && file.extension().is_some_and(|end| is_wanted(&end.to_string_lossy()))
+    });
+    files.sort_by_key(|file| (file.as_os_str().len(), file.clone()));
+    Ok(files)
+}
+
+pub(super) fn is_number(text: &str) -> bool {
+    text.bytes().all(|byte| byte.is_ascii_digit())
+}
+
+/// Returns the binary log that is being written.
+pub(super) fn newest_log(instance: &Instance) -> io::Result<Option<PathBuf>> {
+    let stem = instance.logs("log-bin").unwrap_or_else(|| instance.directory.join(BINARY_LOG));
+    Ok(with_stem(instance, &stem, is_number)?.pop())
+}
+
+pub(super) fn newest_log_length(instance: &Instance) -> io::Result<u64> {
+    newest_log(instance)?.map_or(Ok(0), |log| instance.owner.length(&log))
 }

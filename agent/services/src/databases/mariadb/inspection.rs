@@ -1,6 +1,7 @@
 //! What in a server's settings and tables would lose something, or stop its replica. `xbeat check` and `status` show it.
 
 use std::cell::RefCell;
+use std::io;
 use std::net::IpAddr;
 use std::rc::Rc;
 use std::time::Duration;
@@ -13,10 +14,11 @@ use nix::unistd::Pid;
 use tokio::task::{LocalSet, spawn_local};
 
 use super::files::Files;
+use super::instance::Instance;
 use super::login::{self, Login};
-use super::place::Place;
 use super::wire::{Row, Session, WireError};
 use super::words::{self, literal, name};
+use crate::databases::engine::EngineError;
 use crate::tools::blocking;
 
 /// How often a server is examined, and how often while somebody may be mending what was found.
@@ -61,9 +63,9 @@ const FILTERS: [&str; 11] = [
 ];
 
 /// Looks at the server of this machine, for `xbeat check`.
-pub fn examine(database: &Mariadb) -> Result<Vec<Problem>, String> {
+pub fn examine(database: &Mariadb) -> io::Result<Vec<Problem>> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    LocalSet::new().block_on(&runtime.map_err(|error| error.to_string())?, look(database))
+    LocalSet::new().block_on(&runtime?, look(database)).map_err(io::Error::other)
 }
 
 /// Looks for problems now and then. The server may take long to answer, so nobody waits for it.
@@ -99,20 +101,20 @@ impl Examination {
 }
 
 /// Of a server that does not run, only what its files say.
-async fn look(database: &Mariadb) -> Result<Vec<Problem>, String> {
-    let place = Place::find(database).await?;
-    let mut problems = check_options(&place);
-    problems.extend(check_address(&place));
-    problems.extend(check_login(&place).await);
-    let version = place.version().await?;
-    problems.extend(check_version(place.dialect, &version));
-    match login::open(&place).await {
+async fn look(database: &Mariadb) -> Result<Vec<Problem>, EngineError> {
+    let instance = Instance::find(database).await?;
+    let mut problems = check_options(&instance);
+    problems.extend(check_address(&instance));
+    problems.extend(check_login(&instance).await);
+    let version = instance.version().await?;
+    problems.extend(check_version(instance.dialect, &version));
+    match login::open(&instance).await {
         Ok((_, mut session)) => {
-            problems.extend(check_server(&mut session, &place).await?);
+            problems.extend(check_server(&mut session, &instance).await?);
             session.close().await;
         }
-        Err(error) if error.is_refusal() && is_unknown(&place).await => {
-            problems.push(place.access_denied(&error));
+        Err(error) if error.is_refusal() && is_unknown(&instance).await => {
+            problems.push(instance.access_denied(&error));
         }
         Err(_) => {}
     }
@@ -120,16 +122,18 @@ async fn look(database: &Mariadb) -> Result<Vec<Problem>, String> {
 }
 
 /// Whether the server has data that are to become the group's. Of any other one, `status` says what is in the way.
-async fn is_unknown(place: &Place) -> bool {
-    let place = place.clone();
-    blocking::run(move || Files::read(&place)).await.is_ok_and(|files| files.kept.is_none() && !files.is_new)
+async fn is_unknown(instance: &Instance) -> bool {
+    let instance = instance.clone();
+    blocking::run(move || Files::read(&instance))
+        .await
+        .is_ok_and(|files| files.state.is_none() && !files.is_new)
 }
 
-fn check_options(place: &Place) -> Vec<Problem> {
-    let options = &place.options;
+fn check_options(instance: &Instance) -> Vec<Problem> {
+    let options = &instance.options;
     let mut problems = Vec::new();
     let mut add = |option: &str, harm: &str| {
-        let unit = place.service().to_owned();
+        let unit = instance.service().to_owned();
         problems.push(
             Details::MysqlOptionHarmful { option: option.replace('-', "_"), harm: harm.to_owned(), unit }
                 .into(),
@@ -145,7 +149,7 @@ fn check_options(place: &Place) -> Vec<Problem> {
     }
     let differs =
         |option, wanted: &str| options.get(option).is_some_and(|it| !it.eq_ignore_ascii_case(wanted));
-    match place.dialect {
+    match instance.dialect {
         Dialect::Mariadb if differs("binlog-row-image", "FULL") => {
             add("binlog-row-image", "leaves out what an old primary needs to take back rows");
         }
@@ -157,21 +161,21 @@ fn check_options(place: &Place) -> Vec<Problem> {
     if differs("gtid-domain-id", "0") {
         add("gtid-domain-id", "numbers transactions so that nobody knows which copy is newer");
     }
-    if let Some(option) = place.other_directory() {
+    if let Some(option) = instance.other_directory() {
         add(option, "puts a part of the data where no copy can replace it");
     }
     if !options.overruled.is_empty() {
         let options = options.overruled.iter().map(|option| option.replace('-', "_")).collect();
         problems.push(
-            Details::MysqlOptionsOverridden { file: place.settings.display().to_string(), options }.into(),
+            Details::MysqlOptionsOverridden { file: instance.settings.display().to_string(), options }.into(),
         );
     }
     problems
 }
 
 /// Whether the other node and the clients get in. A server that names its addresses lacks that of the group whenever it starts as a replica.
-fn check_address(place: &Place) -> Option<Problem> {
-    let listens = place.options.get("bind-address").filter(|it| !it.is_empty())?;
+fn check_address(instance: &Instance) -> Option<Problem> {
+    let listens = instance.options.get("bind-address").filter(|it| !it.is_empty())?;
     let is_any =
         |address: &str| address == "*" || address.parse::<IpAddr>().is_ok_and(|it| it.is_unspecified());
     if listens.split(',').any(is_any) {
@@ -179,22 +183,24 @@ fn check_address(place: &Place) -> Option<Problem> {
     }
     let details = Details::MysqlBindAddress {
         addresses: listens.to_owned(),
-        section: words::of(place.dialect).server.to_owned(),
-        file: place.settings.with_file_name("xbeat-pair.cnf").display().to_string(),
-        unit: place.service().to_owned(),
+        section: words::of(instance.dialect).server.to_owned(),
+        file: instance.settings.with_file_name("xbeat-pair.cnf").display().to_string(),
+        unit: instance.service().to_owned(),
     };
     Some(details.into())
 }
 
-async fn check_login(place: &Place) -> Option<Problem> {
-    let file = place.login.display().to_string();
-    let login =
-        match Login::read(place, "").await.and_then(|login| login.check_password_length().map(|()| login)) {
-            Ok(login) => login,
-            Err(reason) => return Some(Details::MysqlLoginUnusable { reason, file }.into()),
-        };
-    let needs_tls =
-        place.dialect == Dialect::Mysql || place.options.is_on("require-secure-transport") == Some(true);
+async fn check_login(instance: &Instance) -> Option<Problem> {
+    let file = instance.login.display().to_string();
+    let login = match Login::read(instance, "")
+        .await
+        .and_then(|login| login.check_password_length().map(|()| login))
+    {
+        Ok(login) => login,
+        Err(error) => return Some(Details::MysqlLoginUnusable { reason: error.to_string(), file }.into()),
+    };
+    let needs_tls = instance.dialect == Dialect::Mysql
+        || instance.options.is_on("require-secure-transport") == Some(true);
     (needs_tls && login.authority.is_none()).then(|| Details::MysqlCaMissing { file }.into())
 }
 
@@ -213,9 +219,9 @@ fn check_version(dialect: Dialect, version: &str) -> Option<Problem> {
 }
 
 /// What the server says about its tables and users. A replica has the same as its primary.
-async fn check_server(session: &mut Session, place: &Place) -> Result<Vec<Problem>, WireError> {
+async fn check_server(session: &mut Session, instance: &Instance) -> Result<Vec<Problem>, WireError> {
     let mut problems = Vec::new();
-    if place.dialect == Dialect::Mysql {
+    if instance.dialect == Dialect::Mysql {
         let persisted = fixes(&session.rows(PERSISTED).await?, |name| format!("RESET PERSIST {name}"));
         problems.extend(
             persisted
@@ -239,7 +245,7 @@ async fn check_server(session: &mut Session, place: &Place) -> Result<Vec<Proble
     problems.extend(
         without_key.map(|(count, statements)| Details::MysqlTablesWithoutKey { count, statements }.into()),
     );
-    let own = literal(&format!("'{}'@%", place.owner.name));
+    let own = literal(&format!("'{}'@%", instance.owner.name));
     let writers = fixes(&session.rows(&format!("{WRITERS}{own}")).await?, |user| {
         format!("REVOKE READ_ONLY ADMIN ON *.* FROM {user}")
     });
@@ -286,8 +292,8 @@ mod tests {
     use crate::databases::owner::Owner;
 
     /// `listed`: the options of the users, which the server reads after xbeat's.
-    fn place(listed: &str, login: &Path) -> Place {
-        Place {
+    fn instance(listed: &str, login: &Path) -> Instance {
+        Instance {
             dialect: Dialect::Mariadb,
             directory: "/var/lib/mysql".into(),
             socket: "/run/mysqld/mysqld.sock".into(),
@@ -316,11 +322,11 @@ mod tests {
             ("", "[client]\nuser = xbeat\n", Some(Code::MysqlLoginUnusable)),
         ] {
             std::fs::write(file.path(), login).unwrap();
-            let place = place(listed, file.path());
-            let found = check_options(&place)
+            let instance = instance(listed, file.path());
+            let found = check_options(&instance)
                 .into_iter()
-                .chain(check_address(&place))
-                .chain(check_login(&place).await);
+                .chain(check_address(&instance))
+                .chain(check_login(&instance).await);
             assert_eq!(
                 found.map(|problem| problem.code()).collect::<Vec<_>>(),
                 Vec::from_iter(expected),
@@ -331,7 +337,7 @@ mod tests {
 
     #[test]
     fn a_refusal_names_the_account_that_xbeat_needs() {
-        let problem = place("", Path::new("/")).access_denied(&"error 1045");
+        let problem = instance("", Path::new("/")).access_denied(&"error 1045");
         assert_eq!(problem.code(), Code::MysqlAccessDenied);
         assert!(problem.remedy().contains("@localhost IDENTIFIED VIA unix_socket"), "{problem}");
     }

@@ -9,8 +9,9 @@ use nix::unistd::Pid;
 use tokio::net::{TcpStream, UnixStream};
 use tokio::time::timeout;
 
-use super::place::Place;
+use super::instance::Instance;
 use super::wire::{Account, Session, WireError};
+use crate::databases::engine::EngineError;
 use crate::databases::tls::Certificates;
 use crate::tools::blocking;
 
@@ -18,12 +19,12 @@ use crate::tools::blocking;
 const CONNECT_LIMIT: Duration = Duration::from_secs(1);
 
 /// Logs in as the user that runs the server. Also returns the server's process.
-pub(super) async fn open(place: &Place) -> Result<(Option<Pid>, Session), WireError> {
-    let (owner, socket) = (place.owner.clone(), place.socket.clone());
+pub(super) async fn open(instance: &Instance) -> Result<(Option<Pid>, Session), WireError> {
+    let (owner, socket) = (instance.owner.clone(), instance.socket.clone());
     let stream = UnixStream::from_std(blocking::run(move || owner.connect(&socket)).await?)?;
     let process = stream.peer_cred()?.pid().map(Pid::from_raw);
-    let account = Account { user: &place.owner.name, password: "", tls: None };
-    Ok((process, Session::open(stream, place.dialect, account).await?))
+    let account = Account { user: &instance.owner.name, password: "", tls: None };
+    Ok((process, Session::open(stream, instance.dialect, account).await?))
 }
 
 /// How to reach the other node's server.
@@ -39,16 +40,16 @@ pub(super) struct Login {
 }
 
 impl Login {
-    pub(super) async fn read(place: &Place, host: &str) -> Result<Self, String> {
-        let (asked, host) = (place.clone(), host.to_owned());
+    pub(super) async fn read(instance: &Instance, host: &str) -> Result<Self, EngineError> {
+        let (asked, host) = (instance.clone(), host.to_owned());
         blocking::run(move || Self::from_file(&asked, host)).await.map_err(|error| {
-            let (file, page) = (place.login.display(), place.dialect.word());
-            format!("{file} does not say how the nodes log in to each other's server ({error}), as docs/{page}.md shows")
+            let (file, page) = (instance.login.display(), instance.dialect.word());
+            EngineError::NeedsOperator(format!("{file} does not say how the nodes log in to each other's server ({error}), as docs/{page}.md shows"))
         })
     }
 
     /// Checks that a replica can take the password. The error of a server that cannot would quote it.
-    pub(super) fn check_password_length(&self) -> Result<(), String> {
+    pub(super) fn check_password_length(&self) -> Result<(), EngineError> {
         // `MAX_PASSWORD_LENGTH` of each, in bytes.
         let limit = match self.dialect {
             Dialect::Mariadb => 96,
@@ -57,25 +58,25 @@ impl Login {
         if self.password.len() <= limit {
             return Ok(());
         }
-        Err(format!(
+        Err(EngineError::NeedsOperator(format!(
             "the password of the user {} has more than the {limit} bytes that a replica can use",
             self.user
-        ))
+        )))
     }
 
-    fn from_file(place: &Place, host: String) -> io::Result<Self> {
-        let text = place.owner.read(&place.login)?;
+    fn from_file(instance: &Instance, host: String) -> io::Result<Self> {
+        let text = instance.owner.read(&instance.login)?;
         let needed =
             |name| option(&text, name).ok_or_else(|| io::Error::other(format!("it names no `{name}`")));
         let authority = match option(&text, "ssl-ca").map(PathBuf::from) {
             Some(file) => {
-                let authorities = place.owner.read(&file)?;
+                let authorities = instance.owner.read(&file)?;
                 Some((file, Certificates { authorities, ..Certificates::default() }))
             }
             None => None,
         };
         let (user, password) = (needed("user")?, needed("password")?);
-        Ok(Self { dialect: place.dialect, host, port: place.port, user, password, authority })
+        Ok(Self { dialect: instance.dialect, host, port: instance.port, user, password, authority })
     }
 
     pub(super) async fn connect(&self) -> Result<Session, WireError> {

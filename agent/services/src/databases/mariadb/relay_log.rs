@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use thiserror::Error;
 
-use super::facts::Facts;
 use super::gtid::Position;
+use super::info::ServerInfo;
+use super::instance::Instance;
 use super::login;
-use super::place::Place;
 use super::wire::{Row, Session, WireError};
 use super::words::literal;
 use crate::databases::owner::Owner;
@@ -75,15 +75,15 @@ impl Backlog {
 }
 
 /// Starts the applier at the first transaction that is not applied. Returns the last one that it must reach, or `None` if there is nothing to apply.
-pub(super) async fn start_applying(place: &Place) -> Result<Option<Position>, RelayLogError> {
-    let mut session = open_for_large_events(place).await?;
+pub(super) async fn start_applying(instance: &Instance) -> Result<Option<Position>, RelayLogError> {
+    let mut session = open_for_large_events(instance).await?;
     // An earlier executor may have started it.
     session.rows_within(STEP_LIMIT, "STOP SLAVE").await?;
-    let applied = Facts::ask(&mut session).await?.applied;
+    let applied = ServerInfo::query(&mut session).await?.applied;
     let current = session.row("SHOW SLAVE STATUS").await?.text("Relay_Log_File").to_owned();
     let mut backlog = Backlog { applied, ..Backlog::default() };
-    for file in files_from(place, &current).await? {
-        read_file(&mut session, &place.owner, file, &mut backlog).await?;
+    for file in files_from(instance, &current).await? {
+        read_file(&mut session, &instance.owner, file, &mut backlog).await?;
     }
     let (Some((file, offset)), Some(last)) = (backlog.start, backlog.last) else { return Ok(None) };
     let file = literal(&file);
@@ -100,26 +100,26 @@ pub(super) async fn start_applying(place: &Place) -> Result<Option<Position>, Re
 }
 
 /// A session takes `max_allowed_packet` from the global setting when it opens, and cannot change it.
-async fn open_for_large_events(place: &Place) -> Result<Session, WireError> {
-    let (_, mut first) = login::open(place).await?;
+async fn open_for_large_events(instance: &Instance) -> Result<Session, WireError> {
+    let (_, mut first) = login::open(instance).await?;
     let row = first.row("SELECT @@GLOBAL.max_allowed_packet AS bytes").await?;
     let before: u64 = row.number("bytes").ok_or(WireError::Odd)?;
     first.run(&format!("SET GLOBAL max_allowed_packet = {PACKET_MAX}")).await?;
-    let second = login::open(place).await;
+    let second = login::open(instance).await;
     first.run(&format!("SET GLOBAL max_allowed_packet = {before}")).await?;
     first.close().await;
     Ok(second?.1)
 }
 
 /// Returns the relay log `current`, such as `mysqld-relay-bin.000007`, and all later ones. Those before it are applied.
-async fn files_from(place: &Place, current: &str) -> io::Result<Vec<PathBuf>> {
+async fn files_from(instance: &Instance, current: &str) -> io::Result<Vec<PathBuf>> {
     let Some((name, Ok(first))) =
         current.rsplit_once('.').map(|(name, number)| (name, number.parse::<u64>()))
     else {
         return Ok(Vec::new());
     };
-    let stem = place.logs("relay-log").unwrap_or_else(|| place.directory.join(name));
-    let owner = place.owner.clone();
+    let stem = instance.logs("relay-log").unwrap_or_else(|| instance.directory.join(name));
+    let owner = instance.owner.clone();
     blocking::run(move || {
         let mut files = Vec::new();
         for number in first.. {

@@ -1,218 +1,218 @@
-//! A replica: it follows the primary, and never throws away what it has confirmed to it.
+//! The verbs for a replica. It never discards what it has confirmed to its primary.
 
-use std::cell::Cell;
-use std::rc::Rc;
 use std::time::Duration;
 
 use agent_config::services::Dialect;
 use agent_core::Instant;
-use agent_core::copies::{Seen, Source, Successors};
+use agent_core::replication::{History, PersistentState, Progress, Upstream};
 use agent_kernel::clock;
 use nix::unistd::Pid;
 use tracing::{info, warn};
 
-use super::facts::{Facts, Follows, Receiving};
 use super::gtid::Position;
 use super::history::GtidHistory;
+use super::info::{Follows, Receiving, ServerInfo};
+use super::relay_log::{self, RelayLogError};
 use super::settings::Settings;
-use super::{Here, JobKind, Keeper, PAUSE, SOON, orders, relay_log};
-use crate::databases::kept::Kept;
+use super::{MariadbEngine, Snapshot, statements};
+use crate::databases::engine::{EngineError, VerbResult};
+use crate::databases::host::Task;
 
-/// What is remembered of a replica from one check to the next.
-#[derive(Debug, Default)]
+/// Minimum interval between two attempts to connect the replica.
+const CONNECT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// What is remembered about a replica between observations.
+#[derive(Default)]
 pub(super) struct ReplicaNotes {
-    /// What the server had at some moment. The primary is asked at other moments, and only a later answer must have all of it.
+    /// What the server had at some time. The primary is polled at other times, and only a later answer must have all of it.
     mark: Option<(Instant, GtidHistory)>,
-    lineage: Lineage,
-    /// When the server was last told whom to follow, if it has got no data since.
-    told_at: Option<Instant>,
-    /// How many transactions it had applied when it could not apply the next one, and asked for that again.
+    /// When the server was last connected to its primary, if it has not streamed since.
+    connected_at: Option<Instant>,
+    /// How many transactions it had applied when it failed at the next one, and fetched that again.
     stumbled_at: Option<u64>,
-    replay: Option<Replay>,
+    /// The scan of a MariaDB's relay log, and the process that it is about. It is valid until the server restarts or receives again.
+    scan: Option<(Option<Pid>, Scan)>,
 }
 
-/// Result of scanning a MariaDB relay log. It is valid until the server restarts or receives again.
-#[derive(Debug)]
-struct Replay {
-    process: Option<Pid>,
-    /// The last transaction to apply, if there was any; or why the log cannot be applied.
-    last: Result<Option<Position>, String>,
+type ScanResult = Result<Option<Position>, RelayLogError>;
+
+enum Scan {
+    Running(Task<ScanResult>),
+    /// The last transaction to apply, if there was any.
+    Done(ScanResult),
 }
 
-/// What the newest check has found out about a replica's data and those of its primary.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Lineage {
-    /// The primary has not answered since the replica got its last transaction.
-    #[default]
-    Open,
-    Continues,
-    /// The replica has received what the primary has lost.
-    Newer,
-}
-
-/// What becomes of the transactions that a replica has received, and not applied.
+/// The state of the transactions that a replica has received, and not applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Unapplied {
-    /// There are none.
     Nothing,
     Applying,
-    /// The server cannot apply them, and why.
+    /// The server cannot apply them, for this reason.
     Stuck(String),
 }
 
 impl ReplicaNotes {
-    pub(super) fn look(&mut self, here: &Here) {
-        self.lineage = Lineage::Open;
-        let Some(facts) = here.facts.as_ref().filter(|facts| facts.only_reads) else {
-            self.mark = None;
-            return;
+    /// Compares the local server with the last answer of the primary.
+    pub(super) fn compare(&mut self, snapshot: &Snapshot) -> Upstream {
+        let Some(primary) =
+            snapshot.peer.info().filter(|peer| !peer.only_reads && peer.can_lead && peer.is_safe)
+        else {
+            return Upstream::Unknown;
         };
-        let (marked_at, marked) = self.mark.get_or_insert_with(|| (clock::now(), facts.history.clone()));
-        let Some(primary) = here.primary().filter(|it| it.asked_at >= *marked_at) else { return };
-        if marked.is_newer_than(&primary.history) {
-            self.lineage = Lineage::Newer;
-        } else if *marked == facts.history {
-            self.lineage = Lineage::Continues;
+        let history = match snapshot.info.as_ref().filter(|info| info.only_reads) {
+            _ if snapshot.is_foreign() => Some(History::Foreign),
+            Some(replica) => self.history(replica, primary),
+            None => Some(History::Shared),
+        };
+        history.map_or(Upstream::Unknown, |history| Upstream::Primary { history, is_checkpointed: true })
+    }
+
+    /// Returns `None` if a disconnected replica has changed since the primary last answered.
+    fn history(&mut self, replica: &ServerInfo, primary: &ServerInfo) -> Option<History> {
+        let (marked_at, marked) = self.mark.get_or_insert_with(|| (clock::now(), replica.history.clone()));
+        let is_later = primary.asked_at >= *marked_at;
+        if is_later && marked.is_newer_than(&primary.history) {
+            return Some(History::Ahead);
         }
-        if *marked != facts.history {
-            self.mark = Some((clock::now(), facts.history.clone()));
+        let is_compared = is_later && *marked == replica.history;
+        if is_later && !is_compared {
+            self.mark = Some((clock::now(), replica.history.clone()));
+        }
+        if !is_compared && replica.receiving() != Receiving::Connected {
+            return None;
+        }
+        if replica.history.is_ahead_of(&primary.history) {
+            return Some(History::Diverged);
+        }
+        let is_broken = replica.follows.as_ref().is_some_and(|follows| {
+            let stumbles_again = follows.apply_error.is_some() && self.stumbled_at == Some(replica.applied);
+            // An error from before the last attempt is about another primary, or one that was starting.
+            stumbles_again || follows.lacks_log && self.connected_at.is_some()
+        });
+        Some(if is_broken { History::Broken } else { History::Shared })
+    }
+
+    /// Adds the transactions that were found in the relay log to what a server says.
+    pub(super) async fn complete(&mut self, info: &mut ServerInfo, process: Option<Pid>) {
+        if !info.only_reads {
+            self.mark = None;
+        }
+        self.scan.take_if(|(scanned, _)| *scanned != process || info.receiving() != Receiving::Stopped);
+        if let Some((process, Scan::Running(task))) =
+            self.scan.take_if(|(_, scan)| matches!(scan, Scan::Running(task) if task.is_finished()))
+        {
+            self.scan = Some((process, Scan::Done(task.join().await)));
+        }
+        if let Some((_, Scan::Done(Ok(Some(last))))) = self.scan {
+            info.note_received(last);
         }
     }
 
-    /// What the primary says, if the server here may go by it. One that receives nothing is compared with it first.
-    pub(super) fn source<'a>(&self, here: &'a Here) -> Option<&'a Facts> {
-        let is_idle =
-            here.facts.as_ref().is_some_and(|it| it.only_reads && it.receiving() != Receiving::Connected);
-        here.primary().filter(|_| !is_idle || self.lineage != Lineage::Open)
-    }
-
-    pub(super) fn is_newer(&self) -> bool {
-        self.lineage == Lineage::Newer
-    }
-
-    /// Whether the server says that its data cannot go on: the primary has removed the logs that it needs, or it stops twice at one transaction.
-    pub(super) fn needs_copy(&self, facts: &Facts) -> bool {
-        let Some(follows) = &facts.follows else { return false };
-        // An error from before is about another primary, or one that was starting.
-        let has_asked = self.told_at.is_some();
-        let stumbles_again = follows.apply_error.is_some() && self.stumbled_at == Some(facts.applied);
-        stumbles_again || follows.lacks_log && has_asked
-    }
-
-    pub(super) fn note_replay(&mut self, process: Option<Pid>, last: Result<Option<Position>, String>) {
-        self.replay = Some(Replay { process, last });
-    }
-
-    /// Adds to what a server says the transactions that were found in its relay log.
-    pub(super) fn complete(&mut self, facts: &mut Facts, process: Option<Pid>) {
-        self.replay.take_if(|replay| replay.process != process || facts.receiving() != Receiving::Stopped);
-        if let Some(Replay { last: Ok(Some(last)), .. }) = self.replay {
-            facts.note_received(last);
-        }
+    pub(super) const fn is_scanning(&self) -> bool {
+        matches!(self.scan, Some((_, Scan::Running(_))))
     }
 }
 
-impl Keeper {
-    pub(super) async fn follow(
+impl MariadbEngine {
+    pub(super) async fn follow_upstream(
         &mut self,
-        here: &Here,
-        facts: &Facts,
-        seen: Seen,
-    ) -> Result<Duration, String> {
-        self.primary = None;
-        self.allow(&here.place, true);
-        let is_newer = self.is_newer();
-        self.note(here, Kept { is_newer, ..self.kept_as_replica() }).await?;
-        if self.end_delay(here, facts).await? {
-            return Ok(SOON);
+        snapshot: &Snapshot,
+        may_receive: bool,
+        state: &PersistentState,
+    ) -> VerbResult {
+        let Some(info) = snapshot.info.as_ref().filter(|info| info.only_reads) else {
+            return Ok(Progress::Done);
+        };
+        let follows = info.follows.as_ref();
+        if follows.is_some_and(|follows| {
+            !follows.delay.is_zero() && follows.applies && follows.receiving == Receiving::Connected
+        }) {
+            warn!(
+                "{} applies rows at once again: with a delay it could not take over",
+                snapshot.instance.directory.display()
+            );
+            statements::end_delay(self.session()?).await?;
+            return Ok(Progress::Pending);
         }
-        if facts.gets_data() && !is_newer {
-            self.server(here).write_with_id(Settings::REPLICA, facts.server_id).await?;
-            self.attempts.follows();
-            (self.trouble, self.replica.told_at) = (None, None);
-            self.last_successors = Successors::default();
-            return Ok(PAUSE);
+        if info.gets_data() && !state.is_ahead {
+            self.replica.connected_at = None;
+            self.write_options(snapshot, Settings::REPLICA).await?;
+            return Ok(Progress::Done);
         }
-        self.server(here).write(Settings::REPLICA).await?;
-        let unapplied = self.apply_rest(here, facts).await?;
-        // By itself the server would connect to a primary that has lost transactions, and uses their numbers again.
-        let has_lost_primary = facts.follows.as_ref().is_some_and(|it| it.receive_error.is_some());
-        if is_newer || has_lost_primary {
-            self.stop_receiving(facts).await?;
+        self.server(snapshot).write(Settings::REPLICA).await?;
+        let unapplied = self.apply_rest(snapshot, info).await?;
+        // By itself the server would reconnect to a primary that has lost transactions, and reuses their numbers.
+        if state.is_ahead || follows.is_some_and(|follows| follows.receive_error.is_some()) {
+            self.stop_receiving(info).await?;
         }
-        if is_newer {
-            return Ok(PAUSE);
+        if may_receive {
+            self.connect(snapshot, info, &unapplied).await?;
         }
-        if seen.source == Source::Ready {
-            self.connect(here, facts, &unapplied).await?;
-        }
-        Ok(SOON)
+        Ok(Progress::Done)
     }
 
-    /// Has a server apply rows at once that somebody has told to wait with them: a takeover would wait as long. Returns whether it was told so.
-    async fn end_delay(&mut self, here: &Here, facts: &Facts) -> Result<bool, String> {
-        let is_delayed =
-            |it: &Follows| !it.delay.is_zero() && it.applies && it.receiving == Receiving::Connected;
-        if !facts.follows.as_ref().is_some_and(is_delayed) {
-            return Ok(false);
-        }
-        warn!(
-            "{} applies rows at once again: with a delay it could not take over",
-            here.place.directory.display()
-        );
-        orders::end_delay(self.session()?).await?;
-        Ok(true)
-    }
-
-    /// Has a server that gets no data ask the primary for them.
-    async fn connect(&mut self, here: &Here, facts: &Facts, unapplied: &Unapplied) -> Result<(), String> {
-        let Some(login) = self.neighbour.as_ref().map(|it| it.login().clone()) else { return Ok(()) };
+    /// Takes the next step towards a connection with the primary.
+    async fn connect(
+        &mut self,
+        snapshot: &Snapshot,
+        info: &ServerInfo,
+        unapplied: &Unapplied,
+    ) -> Result<(), EngineError> {
+        let Some(login) = self.peer.as_ref().map(|peer| peer.login().clone()) else { return Ok(()) };
         let now = clock::now();
-        if self.replica.told_at.is_some_and(|at| now < at.after(PAUSE)) {
+        if self.replica.connected_at.is_some_and(|at| now < at.after(CONNECT_INTERVAL)) {
             return Ok(());
         }
-        let is_told = |it: &Follows| it.host == login.host && it.applies;
-        match (facts.receiving(), unapplied) {
-            (Receiving::Connecting, _) if facts.follows.as_ref().is_some_and(is_told) => return Ok(()),
-            (Receiving::Connected, Unapplied::Applying) if facts.confirms => return Ok(()),
-            // What it has by then is seen at the next check.
-            (Receiving::Connecting | Receiving::Connected, _) => return self.stop_receiving(facts).await,
+        let is_configured =
+            info.follows.as_ref().is_some_and(|follows| follows.host == login.host && follows.applies);
+        match (info.receiving(), unapplied) {
+            (Receiving::Connecting, _) if is_configured => return Ok(()),
+            (Receiving::Connected, Unapplied::Applying) if info.confirms => return Ok(()),
+            // The next observation shows what it has by then.
+            (Receiving::Connecting | Receiving::Connected, _) => return self.stop_receiving(info).await,
             (Receiving::Stopped, Unapplied::Applying) => return Ok(()),
-            // Until commits wait no more, this node may be promoted, and must know that it cannot apply all that it has confirmed.
-            (Receiving::Stopped, Unapplied::Stuck(_)) if here.primary().is_none_or(|it| it.waits) => {
+            // While commits wait for this node it may be promoted, and must know that it cannot apply all that it has confirmed.
+            (Receiving::Stopped, Unapplied::Stuck(_))
+                if snapshot.peer.info().is_none_or(|primary| primary.waits) =>
+            {
                 return Ok(());
             }
-            (Receiving::Stopped, Unapplied::Stuck(_)) => self.replica.stumbled_at = Some(facts.applied),
+            (Receiving::Stopped, Unapplied::Stuck(_)) => self.replica.stumbled_at = Some(info.applied),
             (Receiving::Stopped, Unapplied::Nothing) => {}
         }
         login.check_password_length()?;
-        self.replica.told_at = Some(now);
-        self.replica.replay = None;
-        info!("{} follows {}", here.place.directory.display(), login.host);
-        Ok(orders::follow(self.session()?, &here.place, &login).await?)
+        self.replica.connected_at = Some(now);
+        self.replica.scan = None;
+        info!("{} follows {}", snapshot.instance.directory.display(), login.host);
+        Ok(statements::follow(self.session()?, &snapshot.instance, &login).await?)
     }
 
-    pub(super) async fn stop_receiving(&mut self, facts: &Facts) -> Result<(), String> {
-        if facts.receiving() != Receiving::Stopped {
-            orders::stop_receiving(self.session()?).await?;
+    pub(super) async fn stop_receiving(&mut self, info: &ServerInfo) -> Result<(), EngineError> {
+        if info.receiving() != Receiving::Stopped {
+            statements::stop_receiving(self.session()?).await?;
         }
         Ok(())
     }
 
-    /// Has the server apply what it has received, if somebody has stopped that, or the server itself. The primary may be dead.
-    pub(super) async fn apply_rest(&mut self, here: &Here, facts: &Facts) -> Result<Unapplied, String> {
-        let Some(follows) = &facts.follows else { return Ok(Unapplied::Nothing) };
-        let has_rest = facts.unapplied() > 0;
-        if here.place.dialect == Dialect::Mariadb && follows.receiving == Receiving::Stopped {
-            match &self.replica.replay {
-                None if needs_replay(follows, has_rest) => return Ok(self.replay(here)),
-                Some(Replay { last: Err(error), .. }) => return Ok(Unapplied::Stuck(error.clone())),
-                Some(Replay { last: Ok(None), .. }) if has_rest => {
+    /// Has the server apply what it has received, if that has stopped. The primary may be dead.
+    pub(super) async fn apply_rest(
+        &mut self,
+        snapshot: &Snapshot,
+        info: &ServerInfo,
+    ) -> Result<Unapplied, EngineError> {
+        let Some(follows) = &info.follows else { return Ok(Unapplied::Nothing) };
+        let has_rest = info.unapplied() > 0;
+        if snapshot.instance.dialect == Dialect::Mariadb && follows.receiving == Receiving::Stopped {
+            match self.replica.scan.as_ref().map(|(_, scan)| scan) {
+                None if needs_scan(follows, has_rest) => return Ok(self.scan_relay_log(snapshot)),
+                Some(Scan::Running(_)) => return Ok(Unapplied::Applying),
+                Some(Scan::Done(Err(error))) => return Ok(Unapplied::Stuck(error.to_string())),
+                Some(Scan::Done(Ok(None))) if has_rest => {
                     return Ok(Unapplied::Stuck(
                         "its relay log lacks transactions that it has received".to_owned(),
                     ));
                 }
-                Some(_) | None => {}
+                Some(Scan::Done(Ok(_))) | None => {}
             }
         }
         if !has_rest {
@@ -222,30 +222,34 @@ impl Keeper {
             if let Some(error) = follows.apply_error {
                 return Ok(Unapplied::Stuck(format!(
                     "`SHOW REPLICA STATUS` on {} explains {error}",
-                    here.wishes.node
+                    snapshot.context.node
                 )));
             }
-            orders::start_applying(self.session()?).await?;
+            statements::start_applying(self.session()?).await?;
         }
         Ok(Unapplied::Applying)
     }
 
-    fn replay(&mut self, here: &Here) -> Unapplied {
-        let (place, last) = (here.place.clone(), Rc::new(Cell::new(None)));
-        self.begin(JobKind::Replay { last: Rc::clone(&last) }, async move {
-            let found = relay_log::start_applying(&place).await.map_err(|error| error.to_string())?;
-            if let Some(found) = found {
-                info!("{} applies its relay log up to {found}", place.directory.display());
+    fn scan_relay_log(&mut self, snapshot: &Snapshot) -> Unapplied {
+        let instance = snapshot.instance.clone();
+        let task = Task::spawn(async move {
+            let last = relay_log::start_applying(&instance).await;
+            match &last {
+                Ok(Some(last)) => {
+                    info!("{} applies its relay log up to {last}", instance.directory.display())
+                }
+                Ok(None) => {}
+                Err(error) => warn!("{}: {error}", instance.directory.display()),
             }
-            last.set(found);
-            Ok(())
+            last
         });
+        self.replica.scan = Some((self.process, Scan::Running(task)));
         Unapplied::Applying
     }
 }
 
 /// Returns whether the relay log of a MariaDB that receives nothing may have transactions that it would not apply by itself.
-fn needs_replay(follows: &Follows, has_rest: bool) -> bool {
+fn needs_scan(follows: &Follows, has_rest: bool) -> bool {
     if follows.is_by_position {
         // An earlier executor has begun a replay, and only it knew the end.
         return true;

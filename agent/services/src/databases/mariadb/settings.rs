@@ -3,10 +3,11 @@
 use std::io;
 
 use agent_config::services::Dialect;
+use agent_core::replication::PersistentState;
 use sha2::{Digest as _, Sha256};
 
+use super::instance::Instance;
 use super::options::PLUGIN;
-use super::place::Place;
 use super::words;
 
 const HEADING: &str = "# Written by xbeat. These settings count, whatever other files say.\n";
@@ -60,12 +61,12 @@ pub(super) fn safe(dialect: Dialect) -> impl Iterator<Item = (&'static str, &'st
 }
 
 /// How a server follows, unless users say otherwise. A replica with one thread is soon behind, and one that was cut off should notice that soon.
-pub(super) fn following(place: &Place) -> impl Iterator<Item = (&'static str, u32)> {
-    let defaults = match place.dialect {
+pub(super) fn following(instance: &Instance) -> impl Iterator<Item = (&'static str, u32)> {
+    let defaults = match instance.dialect {
         Dialect::Mariadb => [("slave_parallel_threads", 16), ("slave_net_timeout", 5)],
         Dialect::Mysql => [("replica_parallel_workers", 16), ("replica_net_timeout", 5)],
     };
-    defaults.into_iter().filter(|(name, _)| place.options.get(&name.replace('_', "-")).is_none())
+    defaults.into_iter().filter(|(name, _)| instance.options.get(&name.replace('_', "-")).is_none())
 }
 
 /// What was last written.
@@ -80,9 +81,13 @@ pub(super) struct Settings {
 impl Settings {
     pub(super) const REPLICA: Self = Self { leads: false, waits: false };
 
+    pub(super) fn primary(state: &PersistentState) -> Self {
+        Self { leads: true, waits: !state.standbys.is_empty() }
+    }
+
     /// `None` if xbeat has never looked after the server.
-    pub(super) fn read(place: &Place) -> io::Result<Option<Self>> {
-        Ok(place.owner.text(&place.settings)?.map(|text| Self::parse(&text, place.dialect)))
+    pub(super) fn read(instance: &Instance) -> io::Result<Option<Self>> {
+        Ok(instance.owner.text(&instance.settings)?.map(|text| Self::parse(&text, instance.dialect)))
     }
 
     fn parse(text: &str, dialect: Dialect) -> Self {
@@ -93,30 +98,30 @@ impl Settings {
     /// Writes the settings, if they have changed. `me`: the name of this node.
     ///
     /// Transactions name their server by its number, so a server keeps that for as long as it has its data. The first primary has that of its users.
-    pub(super) fn write(self, place: &Place, me: &str) -> io::Result<()> {
-        let before = place.owner.text(&place.settings)?.unwrap_or_default();
+    pub(super) fn write(self, instance: &Instance, me: &str) -> io::Result<()> {
+        let before = instance.owner.text(&instance.settings)?.unwrap_or_default();
         let kept = before.lines().find_map(|line| line.strip_prefix("server_id = "));
-        let of_users = self.leads.then(|| place.options.get("server-id").unwrap_or("1"));
+        let of_users = self.leads.then(|| instance.options.get("server-id").unwrap_or("1"));
         let number = kept.or(of_users).and_then(|number| number.parse().ok());
-        self.write_with_id(place, number.unwrap_or_else(|| number_of(me)))
+        self.write_with_id(instance, number.unwrap_or_else(|| number_of(me)))
     }
 
     /// Writes the settings with this `server_id`, if they have changed.
-    pub(super) fn write_with_id(self, place: &Place, server_id: u32) -> io::Result<()> {
-        let text = self.text(place, server_id);
-        if place.owner.text(&place.settings)?.is_some_and(|before| before == text) {
+    pub(super) fn write_with_id(self, instance: &Instance, server_id: u32) -> io::Result<()> {
+        let text = self.text(instance, server_id);
+        if instance.owner.text(&instance.settings)?.is_some_and(|before| before == text) {
             return Ok(());
         }
-        place.owner.replace(&place.settings, &text, 0o644)
+        instance.owner.replace(&instance.settings, &text, 0o644)
     }
 
     /// Writes the settings for a new copy. The file that is there may have come from the other node, with its number.
-    pub(super) fn write_for_copy(place: &Place, me: &str) -> io::Result<()> {
-        Self::REPLICA.write_with_id(place, number_of(me))
+    pub(super) fn write_for_copy(instance: &Instance, me: &str) -> io::Result<()> {
+        Self::REPLICA.write_with_id(instance, number_of(me))
     }
 
-    fn text(self, place: &Place, number: u32) -> String {
-        let (dialect, options) = (place.dialect, &place.options);
+    fn text(self, instance: &Instance, number: u32) -> String {
+        let (dialect, options) = (instance.dialect, &instance.options);
         let mut lines = vec![format!("[{}]", words::of(dialect).server)];
         lines.extend(self.leads.then(|| LEADS.to_owned()));
         match dialect {
@@ -135,7 +140,7 @@ impl Settings {
         lines.extend(
             safe(dialect).map(|(name, value)| format!("loose-{name} = {}", value.trim_matches('\''))),
         );
-        lines.extend(following(place).map(|(name, value)| format!("{name} = {value}")));
+        lines.extend(following(instance).map(|(name, value)| format!("{name} = {value}")));
         lines.extend(options.get("log-bin").is_none().then(|| format!("log_bin = {BINARY_LOG}")));
         format!("{HEADING}{}\n", lines.join("\n"))
     }

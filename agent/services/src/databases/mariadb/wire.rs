@@ -16,6 +16,7 @@ use tracing::debug;
 
 use super::error_code::ErrorCode;
 use super::password::Method;
+use crate::databases::engine::EngineError;
 use crate::databases::limited::{Allowance, Limited};
 use crate::databases::tls::Certificates;
 
@@ -73,14 +74,18 @@ impl WireError {
         !matches!(self, Self::Connection(_) | Self::Late)
     }
 
+    pub(super) fn into_login_error(self) -> EngineError {
+        if self.is_refusal() { EngineError::Refused(self.to_string()) } else { self.into() }
+    }
+
     pub(super) const fn code(&self) -> Option<u16> {
         if let Self::Server(ErrorCode(code)) = self { Some(*code) } else { None }
     }
 }
 
-impl From<WireError> for String {
+impl From<WireError> for EngineError {
     fn from(error: WireError) -> Self {
-        error.to_string()
+        if error.is_refusal() { Self::Other(error.to_string()) } else { Self::Unreachable(error.to_string()) }
     }
 }
 
@@ -99,6 +104,8 @@ pub(super) struct Session {
     /// The server's number of this session.
     pub(super) id: u32,
     pub(super) dialect: Dialect,
+    /// Set from a statement until the end of its reply.
+    is_busy: bool,
 }
 
 /// Who logs in.
@@ -146,7 +153,8 @@ impl Session {
     ) -> Result<Self> {
         let (stream, allowance) = Limited::new(stream);
         let stream: Box<dyn Stream> = Box::new(stream);
-        let session = Self { stream: BufReader::new(stream), allowance, number: 0, id: 0, dialect };
+        let session =
+            Self { stream: BufReader::new(stream), allowance, number: 0, id: 0, dialect, is_busy: false };
         let mut session =
             timeout(ANSWER_LIMIT, session.log_in(account)).await.map_err(|_| WireError::Late)??;
         session.run(OWN_WAYS).await?;
@@ -207,7 +215,17 @@ impl Session {
 
     /// Like [`Session::rows`], for a statement that may take longer. A session that did not answer in time is of no more use.
     pub(super) async fn rows_within(&mut self, limit: Duration, statement: &str) -> Result<Vec<Row>> {
-        timeout(limit, self.ask(statement)).await.map_err(|_| WireError::Late)?
+        if std::mem::replace(&mut self.is_busy, true) {
+            return Err(WireError::Late);
+        }
+        let rows = timeout(limit, self.ask(statement)).await.map_err(|_| WireError::Late)?;
+        self.is_busy = !matches!(rows, Ok(_) | Err(WireError::Server(_)));
+        rows
+    }
+
+    /// Returns false after a statement that was cancelled or has timed out. Its reply would be taken for that of the next one.
+    pub(super) const fn is_idle(&self) -> bool {
+        !self.is_busy
     }
 
     /// The first row of an answer. Without any, all its values are empty.

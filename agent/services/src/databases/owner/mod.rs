@@ -146,6 +146,7 @@ impl Owner {
             | Task::Remove { .. }
             | Task::Clear { .. }
             | Task::Sync(_)
+            | Task::Probe(_)
             | Task::Signal { .. } => false,
         }
     }
@@ -309,6 +310,17 @@ impl Owner {
     /// Has the names in a directory written to disk.
     pub(super) fn sync(&self, directory: &Path) -> io::Result<()> {
         self.ask(&Task::Sync(directory.into()))
+    }
+
+    /// Returns whether a write reaches the disk of a directory. One that is missing or forbidden says nothing about the disk, and passes.
+    pub(super) fn takes_writes(&self, directory: &Path) -> bool {
+        match self.ask::<()>(&Task::Probe(directory.into())) {
+            Ok(()) => true,
+            Err(error) => matches!(
+                error.kind(),
+                io::ErrorKind::NotFound | io::ErrorKind::PermissionDenied | io::ErrorKind::NotADirectory
+            ),
+        }
     }
 
     /// Takes over a directory that 0.2.0 has made as root.

@@ -95,6 +95,8 @@ pub(super) enum Task {
         other: Name,
     },
     Sync(Name),
+    /// Writes a byte to a new file in a directory, and waits until it is on the disk.
+    Probe(Name),
     Signal {
         process: i32,
         signal: i32,
@@ -199,6 +201,7 @@ pub(super) fn work(task: &Task) -> Result<Value, Failure> {
             let synced = File::open(&**directory).and_then(|it| it.sync_all());
             synced.map(said).map_err(failed(directory, "written to"))
         }
+        Task::Probe(directory) => probe(directory).map(said).map_err(failed(directory, "written to")),
         Task::Signal { process, signal } => {
             send_signal(*process, *signal).map(said).map_err(|error| Failure {
                 code: error.raw_os_error(),
@@ -206,6 +209,23 @@ pub(super) fn work(task: &Task) -> Result<Value, Failure> {
             })
         }
     }
+}
+
+/// The file has no name, so no backup meets it. NFS has no such files, and gets one whose name is removed at once.
+fn probe(directory: &Path) -> io::Result<()> {
+    let mut options = File::options();
+    options.write(true).mode(0o600);
+    let mut file = match options.clone().custom_flags(OFlag::O_TMPFILE.bits()).open(directory) {
+        Err(error) if error.kind() == io::ErrorKind::Unsupported => {
+            let path = directory.join(format!(".xbeat-probe-{}", std::process::id()));
+            let file = options.create_new(true).open(&path)?;
+            fs::remove_file(path)?;
+            file
+        }
+        file => file?,
+    };
+    file.write_all(&[0])?;
+    file.sync_data()
 }
 
 fn said(answer: impl Serialize) -> Value {

@@ -7,10 +7,10 @@ use agent_core::Instant;
 use agent_kernel::clock;
 
 use super::files::Postmaster;
-use super::place::Place;
+use super::instance::Instance;
 use super::readiness::Contact;
 use super::session::{Session, SessionError};
-use super::{Here, Keeper};
+use super::{PostgresqlEngine, Snapshot};
 
 /// How often to look. What changes the settings makes the server read them, and is seen at once.
 const AGAIN: Duration = Duration::from_secs(600);
@@ -37,18 +37,19 @@ pub(super) struct Advice {
     pub(super) caveats: Vec<Problem>,
 }
 
-impl Keeper {
+impl PostgresqlEngine {
     /// Asks the server from time to time, and after each change of its settings. That takes some time, so it must not delay a takeover.
-    pub(super) async fn take_advice(&mut self, here: &Here) {
+    pub(super) async fn take_advice(&mut self, snapshot: &Snapshot) {
         let now = clock::now();
         let is_current =
             |known: &Advice| known.loaded_at == self.loaded_at && now < known.asked_at.after(AGAIN);
         let is_due = !self.advice.as_ref().is_some_and(is_current);
-        let (Some((_, session)), Some(postmaster), true) = (&self.session, &here.files.postmaster, is_due)
+        let (Some((_, session)), Some(postmaster), true) =
+            (&self.session, &snapshot.files.postmaster, is_due)
         else {
             return;
         };
-        let asked = Advice::ask(session, postmaster, here).await;
+        let asked = Advice::ask(session, postmaster, snapshot).await;
         // Without an answer, what was known stays valid.
         let known = asked.ok().or_else(|| self.advice.take());
         let loaded_at = self.loaded_at.clone();
@@ -57,10 +58,10 @@ impl Keeper {
 }
 
 impl Advice {
-    async fn ask(session: &Session, server: &Postmaster, here: &Here) -> Result<Self, SessionError> {
-        let (place, is_synchronous) = (&here.server.place, here.wishes.is_synchronous());
+    async fn ask(session: &Session, server: &Postmaster, snapshot: &Snapshot) -> Result<Self, SessionError> {
+        let (instance, is_synchronous) = (&snapshot.server.instance, snapshot.context.settings.synchronous);
         let row = session.row(COMMIT_LEVEL).await?;
-        let contact = Contact::new(place);
+        let contact = Contact::new(instance);
         let level = row.text("level").unwrap_or_default();
         let lets_wait = !matches!(level, "off" | "local");
         let mut caveats = Vec::new();
@@ -84,7 +85,7 @@ impl Advice {
         if let Ok(rows) = session.rows(MIXED_UP).await {
             caveats.extend(rows.iter().filter_map(|row| Some(mixed_up(row.text("name")?, &contact))));
         }
-        caveats.extend(missing(session, server, place).await?);
+        caveats.extend(missing(session, server, instance).await?);
         Ok(Self { lets_wait, caveats, ..Self::default() })
     }
 }
@@ -100,13 +101,13 @@ fn mixed_up(database: &str, contact: &Contact) -> Problem {
 async fn missing(
     session: &Session,
     server: &Postmaster,
-    place: &Place,
+    instance: &Instance,
 ) -> Result<Vec<Problem>, SessionError> {
     let mut found = Vec::new();
     for database in session.rows(DATABASES).await?.iter().take(DATABASES_MAX) {
         let Some(database) = database.text("name") else { continue };
         // Somebody may remove it just now.
-        let Ok(inside) = Session::open_in(database, server, &place.owner).await else { continue };
+        let Ok(inside) = Session::open_in(database, server, &instance.owner).await else { continue };
         for row in inside.rows(MISSING).await? {
             let extension = row.text("name").unwrap_or_default().to_owned();
             found.push(

@@ -2,43 +2,61 @@
 
 use std::io;
 
-use super::place::{Place, setting};
+use super::instance::{Instance, setting};
+use super::settings::quoted;
 
 const FILE: &str = "postgresql.auto.conf";
 
 /// Gives a setting this value. The main loop must not call this.
-pub(super) fn set(place: &Place, name: &str, value: &str) -> io::Result<()> {
-    let (_, others) = read(place, name)?;
-    write(place, &format!("{others}{name} = '{value}'\n"))
+pub(super) fn set(instance: &Instance, name: &str, value: &str) -> io::Result<()> {
+    let (_, others) = read(instance, name)?;
+    write(instance, &format!("{others}{name} = '{value}'\n"))
+}
+
+/// Overrides a setting, and keeps its earlier lines. This may block.
+pub(super) fn append(instance: &Instance, name: &str, value: &str) -> io::Result<()> {
+    let lines: String = text(instance)?.lines().map(|line| format!("{line}\n")).collect();
+    write(instance, &format!("{lines}{name} = {}\n", quoted(value)))
+}
+
+/// Removes the lines that contain `mark`. This may block.
+pub(super) fn remove_marked(instance: &Instance, mark: &str) -> io::Result<()> {
+    let kept: String =
+        text(instance)?.lines().filter(|line| !line.contains(mark)).map(|line| format!("{line}\n")).collect();
+    write(instance, &kept)
 }
 
 /// Removes a setting. If another file has it, `without` overrides it. The main loop must not call this.
-pub(super) fn remove(place: &Place, name: &str, without: &str) -> io::Result<()> {
-    match read(place, name)? {
-        (true, others) => write(place, &others),
-        (false, _) => set(place, name, without),
+pub(super) fn remove(instance: &Instance, name: &str, without: &str) -> io::Result<()> {
+    match read(instance, name)? {
+        (true, others) => write(instance, &others),
+        (false, _) => set(instance, name, without),
     }
 }
 
 /// Takes a setting back. Returns whether the file had it. The main loop must not call this.
-pub(super) fn take_back(place: &Place, name: &str) -> io::Result<bool> {
-    let (was_there, others) = read(place, name)?;
+pub(super) fn take_back(instance: &Instance, name: &str) -> io::Result<bool> {
+    let (was_there, others) = read(instance, name)?;
     if was_there {
-        write(place, &others)?;
+        write(instance, &others)?;
     }
     Ok(was_there)
 }
 
 /// Whether the file has the setting, and all its other lines.
-fn read(place: &Place, name: &str) -> io::Result<(bool, String)> {
-    let text = match place.owner.read(&place.directory.join(FILE)) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
-        text => text?,
-    };
+fn read(instance: &Instance, name: &str) -> io::Result<(bool, String)> {
+    let text = text(instance)?;
     let others = text.lines().filter(|line| setting(line, name).is_none());
     Ok((setting(&text, name).is_some(), others.map(|line| format!("{line}\n")).collect()))
 }
 
-fn write(place: &Place, text: &str) -> io::Result<()> {
-    place.owner.replace(&place.directory.join(FILE), text, 0o600)
+fn write(instance: &Instance, text: &str) -> io::Result<()> {
+    instance.owner.replace(&instance.directory.join(FILE), text, 0o600)
+}
+
+fn text(instance: &Instance) -> io::Result<String> {
+    match instance.owner.read(&instance.directory.join(FILE)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(String::new()),
+        text => text,
+    }
 }

@@ -11,13 +11,13 @@ use tokio::task::LocalSet;
 
 use super::admission::Rule;
 use super::files::{self, Files, Postmaster};
-use super::place::{DEFAULT_PORT, Place};
+use super::instance::{DEFAULT_PORT, Instance};
 use super::programs::Programs;
 use super::proof::{self, Demand, Proof};
 use super::readiness::{Contact, Readiness};
 use super::session::{Session, SessionError};
 use super::settings::Settings;
-use super::source::Source;
+use super::upstream::Upstream;
 
 /// A server of this machine, and whether it could follow others.
 #[derive(Clone, Debug)]
@@ -36,6 +36,8 @@ pub struct Examination {
     pub others: Vec<(String, Other)>,
     /// Why a stranger could get the password from this node, for each node whose server lacks something.
     pub unproven: Vec<Problem>,
+    /// Debian's `start.conf`, if it forbids each start.
+    pub start_disabled_by: Option<PathBuf>,
 }
 
 /// The server of another node, as the role of xbeat finds it from here.
@@ -70,56 +72,56 @@ const RULES: &str = "SELECT type, array_to_string(database, ' ') AS databases, a
 
 /// Examines the server of this node, whose name is `me`. Errors say what is missing here, and what to do.
 pub fn examine(settings: &Postgresql, me: &str) -> io::Result<Examination> {
-    let place = Place::find(settings)?;
-    let files = Files::read(&place)?;
+    let instance = Instance::find(settings)?;
+    let files = Files::read(&instance)?;
     let runtime = Builder::new_current_thread().enable_all().build()?;
     let (said, (others, unproven)) = LocalSet::new().block_on(&runtime, async {
         let said = match &files.postmaster {
             Some(postmaster) => {
-                Some(Said::ask(postmaster, &place, settings).await.map_err(|error| error.to_string()))
+                Some(Said::ask(postmaster, &instance, settings).await.map_err(|error| error.to_string()))
             }
             None => None,
         };
-        (said, ask_others(settings, me, &place, &files).await)
+        (said, ask_others(settings, me, &instance, &files).await)
     });
     Ok(Examination {
-        contact: Contact::new(&place),
-        is_guessed: place.owner.is_guessed,
+        contact: Contact::new(&instance),
+        is_guessed: instance.owner.is_guessed,
         has_data: files.control.is_some(),
-        hides_port: settings.port.is_none() && !place.has_settings_elsewhere() && place.port != DEFAULT_PORT,
-        elsewhere: if files.control.is_some() { Vec::new() } else { files::running(&place.owner) },
+        hides_port: settings.port.is_none()
+            && !instance.has_settings_elsewhere()
+            && instance.port != DEFAULT_PORT,
+        elsewhere: if files.control.is_some() { Vec::new() } else { files::running(&instance.owner) },
         said,
         others,
         unproven,
+        start_disabled_by: files.start_disabled_by,
     })
 }
 
 async fn ask_others(
     settings: &Postgresql,
     me: &str,
-    place: &Place,
+    instance: &Instance,
     files: &Files,
 ) -> (Vec<(String, Other)>, Vec<Problem>) {
-    let programs = Programs::new(place, &Cgroup::NONE);
+    let programs = Programs::new(instance, &Cgroup::NONE);
     let own = programs.version().await;
     let is_other = |version: u32| own.as_ref().is_ok_and(|own| *own != version);
-    let written = Settings::read(place).unwrap_or_default();
+    let written = Settings::read(instance).unwrap_or_default();
     let known = written.system;
     let (mut others, mut unproven) = (Vec::new(), Vec::new());
     for node in settings.addresses.keys().filter(|node| *node != me) {
         let demand = Demand::of(settings, written.proven.contains(node));
-        let Some(mut source) = Source::new(settings, node, me, place.port, demand) else { continue };
+        let Some(mut source) = Upstream::new(settings, node, me, instance.port, demand) else { continue };
         let (answer, proof) = source.ask(&programs).await;
         if let Proof::Missing(reason) = proof {
-            unproven.extend(proof::lack(reason, node, settings, place));
+            unproven.extend(proof::lack(reason, node, settings, instance));
         }
         let other = match (answer, files.control) {
-            (Err(error), _) => Other::Closed(error),
-            (Ok(answer), Some(control)) if control.system != answer.copy.system => Other::Different,
-            (Ok(answer), Some(control))
-                if answer.copy.is_primary
-                    && !files.copy.may_follow(answer.copy.system, control.system == known) =>
-            {
+            (Err(error), _) => Other::Closed(error.to_string()),
+            (Ok(answer), Some(control)) if control.system != answer.system => Other::Different,
+            (Ok(answer), Some(_)) if answer.is_primary && !files.may_follow(answer.system, known) => {
                 Other::Different
             }
             (Ok(answer), None) if is_other(answer.version) => Other::OfVersion(answer.version),
@@ -131,8 +133,12 @@ async fn ask_others(
 }
 
 impl Said {
-    async fn ask(server: &Postmaster, place: &Place, settings: &Postgresql) -> Result<Self, SessionError> {
-        let session = Session::open(server, &place.owner).await?;
+    async fn ask(
+        server: &Postmaster,
+        instance: &Instance,
+        settings: &Postgresql,
+    ) -> Result<Self, SessionError> {
+        let session = Session::open(server, &instance.owner).await?;
         let row = session.row(QUESTION).await?;
         let rules = session.rows(RULES).await?;
         let rule = |row: &super::session::Row| {

@@ -3,14 +3,18 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use agent_core::copies;
+use agent_core::replication::Data;
 use nix::unistd::{Pid, Uid};
 
-use super::kept;
-use super::place::{Place, SERVER};
+use super::instance::{Instance, SERVER};
+use super::user_files;
 use crate::databases::exchange::is_data;
 use crate::databases::owner::{Owner, system};
 
+/// `LOCK_FILE_LINE_PM_STATUS` in `postmaster.pid`, counted from 0.
+const STATUS_LINE: usize = 7;
+/// The default size of a WAL segment.
+pub(super) const SEGMENT: u64 = 16 << 20;
 /// The file that makes a server follow another one.
 pub(super) const FOLLOWS: &str = "standby.signal";
 
@@ -19,7 +23,14 @@ pub(super) struct Files {
     /// `None` if there are no data.
     pub(super) control: Option<Control>,
     pub(super) postmaster: Option<Postmaster>,
-    pub(super) copy: copies::Files,
+    /// Set if the server starts as a replica.
+    follows: bool,
+    /// Set if a rewind was interrupted.
+    is_damaged: bool,
+    /// Set if the disk has no room for another WAL segment.
+    pub(super) is_full: bool,
+    /// Debian's `start.conf`, if it forbids each start.
+    pub(super) start_disabled_by: Option<PathBuf>,
 }
 
 /// The beginning of `global/pg_control`, which is the same in all versions since 11.
@@ -41,27 +52,60 @@ pub(super) struct Postmaster {
     pub(super) sockets: PathBuf,
     /// The data directory, without links. A server always works there.
     pub(super) directory: PathBuf,
+    /// Set from the start of a shutdown.
+    pub(super) is_stopping: bool,
     user: Uid,
 }
 
 impl Files {
     /// Reads the files. This may wait for a disk, so the main loop must not call it.
-    pub(super) fn read(place: &Place) -> io::Result<Self> {
-        let (owner, directory) = (&place.owner, &place.directory);
+    pub(super) fn read(instance: &Instance) -> io::Result<Self> {
+        let (owner, directory) = (&instance.owner, &instance.directory);
         let control = Control::read(owner, directory)?;
-        let copy = copies::Files {
-            system: control.map(|control| control.system),
+        let start_conf = instance.config.with_file_name("start.conf");
+        let is_disabled =
+            instance.unit.is_some() && owner.text(&start_conf)?.is_some_and(|text| disables_start(&text));
+        Ok(Self {
+            control,
+            postmaster: Postmaster::find(owner, directory)?,
             follows: owner.exists(&directory.join(FOLLOWS))?,
-            is_spoiled: kept::is_rewinding(place)?,
-            is_refused: false,
-        };
-        Ok(Self { control, postmaster: Postmaster::find(owner, directory)?, copy })
+            is_damaged: user_files::is_rewinding(instance)?,
+            is_full: control.is_some() && owner.file_system(directory)?.free < SEGMENT,
+            start_disabled_by: is_disabled.then_some(start_conf),
+        })
+    }
+
+    pub(super) const fn data(&self) -> Data {
+        match (&self.control, self.is_damaged, self.follows) {
+            (None, ..) => Data::Absent,
+            (Some(_), true, _) => Data::Damaged,
+            (Some(_), false, true) => Data::Replica,
+            (Some(_), false, false) => Data::Primary,
+        }
+    }
+
+    /// Returns whether these data belong to the database `system`. `known` is the database that the group had here.
+    ///
+    /// The identifier alone does not prove it: machines that were cloned from one image share it. But a replica has no commits of its own.
+    pub(super) fn may_follow(&self, system: u64, known: u64) -> bool {
+        self.control.is_none_or(|control| {
+            control.system == system && (system == known || self.data() != Data::Primary)
+        })
     }
 }
 
+/// Reads `start.conf` as `pg_ctlcluster` does: its first word outside of comments counts.
+fn disables_start(text: &str) -> bool {
+    text.lines().find_map(|line| line.split('#').next()?.split_whitespace().next()) == Some("disabled")
+}
+
+pub(super) fn start_disabled(file: &Path) -> String {
+    format!("{} says `disabled`, so the server cannot be started: write `manual` there", file.display())
+}
+
 /// Makes the server follow another one after its next start.
-pub(super) fn make_replica(place: &Place, directory: &Path) -> io::Result<()> {
-    place.owner.replace(&directory.join(FOLLOWS), "", 0o600)
+pub(super) fn make_replica(instance: &Instance, directory: &Path) -> io::Result<()> {
+    instance.owner.replace(&directory.join(FOLLOWS), "", 0o600)
 }
 
 impl Control {
@@ -124,6 +168,7 @@ impl Postmaster {
             port,
             sockets: sockets.clone(),
             directory: directory.clone(),
+            is_stopping: text.lines().nth(STATUS_LINE).is_some_and(|line| line.trim() == "stopping"),
             user: owner.user,
         };
         let named = process.map(new).filter(Self::runs);

@@ -4,8 +4,9 @@
 use tracing::info;
 
 use super::server::{Stop, path};
-use super::{Here, Keeper, altered};
-use crate::databases::postgresql::place::Place;
+use super::{PostgresqlEngine, Snapshot, altered};
+use crate::databases::engine::EngineError;
+use crate::databases::postgresql::instance::Instance;
 use crate::databases::postgresql::programs::Programs;
 use crate::tools::blocking;
 use crate::tools::program::ANSWER_LIMIT;
@@ -22,45 +23,48 @@ const LIMITS: [(&str, &str); 5] = [
 /// A setting that is too low, and the value of the primary.
 type Low = (&'static str, u64);
 
-impl Keeper {
+impl PostgresqlEngine {
     /// If a replica has stopped reading because its settings are lower than those of its primary, stops it and raises them. Returns whether that was so.
-    pub(super) async fn raise_limits(&mut self, here: &Here) -> Result<bool, String> {
-        let is_paused = here.facts.as_ref().is_some_and(|facts| facts.is_paused);
+    pub(super) async fn raise_limits(&mut self, snapshot: &Snapshot) -> Result<bool, EngineError> {
+        let is_paused = snapshot.info.as_ref().is_some_and(|info| info.is_paused);
         // People also pause replicas. One look at the settings is enough for each pause.
-        if std::mem::replace(&mut self.knows_pause, is_paused) || !is_paused {
+        if std::mem::replace(&mut self.is_pause_checked, is_paused) || !is_paused {
             return Ok(false);
         }
-        let place = &here.server.place;
-        let low = low(place, &self.programs(here)).await?;
+        let instance = &snapshot.server.instance;
+        let low = low(instance, &self.programs(snapshot)).await?;
         if low.is_empty() {
             return Ok(false);
         }
-        (self.session, self.may_restart) = (None, false);
-        here.server.stop(Stop::Fast).await?;
-        raise(place, low).await?;
+        self.session = None;
+        snapshot.server.stop(Stop::Fast).await?;
+        raise(instance, low).await?;
         Ok(true)
     }
 }
 
-/// Raises the limits of a replica that does not run.
-pub(super) async fn raise_all(place: &Place, programs: &Programs) -> Result<(), String> {
-    raise(place, low(place, programs).await?).await
+/// Raises the limits of a replica that does not run. Returns whether one was too low.
+pub(super) async fn raise_all(instance: &Instance, programs: &Programs) -> Result<bool, EngineError> {
+    let low = low(instance, programs).await?;
+    let was_low = !low.is_empty();
+    raise(instance, low).await?;
+    Ok(was_low)
 }
 
-async fn raise(place: &Place, low: Vec<Low>) -> Result<(), String> {
-    let place = place.clone();
+async fn raise(instance: &Instance, low: Vec<Low>) -> Result<(), EngineError> {
+    let instance = instance.clone();
     let raised = blocking::run(move || {
         low.into_iter().try_for_each(|(name, value)| {
-            info!("{} gets {name} = {value}, as its primary has it", place.directory.display());
-            altered::set(&place, name, &value.to_string())
+            info!("{} gets {name} = {value}, as its primary has it", instance.directory.display());
+            altered::set(&instance, name, &value.to_string())
         })
     });
-    raised.await.map_err(|error| error.to_string())
+    Ok(raised.await?)
 }
 
 /// The settings that are lower than those of the primary.
-async fn low(place: &Place, programs: &Programs) -> Result<Vec<Low>, String> {
-    let (directory, config) = (path(&place.directory), format!("config_file={}", path(&place.config)));
+async fn low(instance: &Instance, programs: &Programs) -> Result<Vec<Low>, EngineError> {
+    let (directory, config) = (path(&instance.directory), format!("config_file={}", path(&instance.config)));
     let said = programs.output("pg_controldata", ["-D", &directory], ANSWER_LIMIT).await?;
     let mut low = Vec::new();
     for (name, shown) in LIMITS {

@@ -1,93 +1,145 @@
-//! A primary: passes what its server says to `agent_core::copies`, which decides, and carries out the decision.
+//! The verbs for a primary.
 
-use std::collections::BTreeSet;
+use std::time::Duration;
 
-use agent_core::copies::{self, Connection, Farewell, Standing};
-use agent_kernel::clock;
+use agent_core::replication::{PersistentState, Progress, Readiness, Shutdown};
+use tokio::time::{sleep, timeout};
+use tracing::warn;
 
-use super::AT_ONCE;
-use super::look::{self, Facts, literal};
+use super::configure::STANDBYS;
+use super::info::literal;
+use super::server::Stop;
 use super::session::{Session, SessionError};
-use super::settings;
-use crate::databases::Wishes;
-use agent_api::executor::protocol::{Follower, Surroundings};
+use super::{PostgresqlEngine, Snapshot, altered, restore};
+use crate::databases::engine::{EngineError, VerbResult};
+use crate::databases::host::Task;
+use crate::tools::blocking;
 
-pub(super) struct Primary {
-    pub(super) copies: copies::Primary,
-    /// The replicas that follow, for people.
-    followers: Vec<Follower>,
+/// If a checkpoint takes longer, the disk is as good as dead.
+const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(3600);
+/// Backoff after a checkpoint that has failed.
+const CHECKPOINT_BACKOFF: Duration = Duration::from_secs(5);
+/// A commit that is already waiting notices that a standby was dropped only when another one confirms something. This gives it something.
+const NUDGE: &str = "SELECT pg_logical_emit_message(true, 'xbeat', '')";
+/// Pauses before each nudge after a change. A walsender may load its settings late.
+const NUDGE_DELAYS: [Duration; 3] = [Duration::from_millis(5); 3];
+
+#[derive(Default)]
+pub(super) struct Checkpoints {
+    /// The first one on a new timeline. No former primary can be rewound before it.
+    after_promotion: Option<Task<()>>,
+    /// The one before a switchover, which makes the shutdown short.
+    before_switchover: Option<Task<()>>,
 }
 
-impl Primary {
-    pub(super) const fn new(copies: copies::Primary) -> Self {
-        Self { copies, followers: Vec::new() }
-    }
-
-    /// Takes the nodes that commits should wait for so far, and returns the new set.
-    pub(super) async fn review(
-        &mut self,
-        wishes: &Wishes,
-        surroundings: &Surroundings,
-        facts: &Facts,
-        awaited: &BTreeSet<String>,
-        session: &Session,
-    ) -> Result<BTreeSet<String>, SessionError> {
-        self.end_dead(surroundings, session).await?;
-        let standing = Standing {
-            position: facts.position,
-            awaited: settings::awaited(&facts.standbys),
-            is_attentive: facts.is_attentive,
-            connections: Some(self.look(wishes, session).await?),
-        };
-        Ok(self.copies.review(&standing, &wishes.around(surroundings), awaited, clock::now()))
-    }
-
-    async fn look(&mut self, wishes: &Wishes, session: &Session) -> Result<Vec<Connection>, SessionError> {
-        let found = look::connections(session, wishes.reader()).await?;
-        let connections: Vec<Connection> = found.iter().map(|(connection, _)| connection.clone()).collect();
-        self.copies.hear(&connections);
-        // Other programs may follow, too, but they never take over.
-        let follower = |node: &String| {
-            let position = self.copies.position(node)?;
-            let is_it = |it: &Connection| it.is_of(node) && it.position() == Some(position);
-            let (_, lag) = found.iter().find(|(connection, _)| is_it(connection))?;
-            Some(Follower { node: node.clone(), lag: *lag })
-        };
-        self.followers = wishes.others().filter_map(follower).collect();
-        Ok(connections)
-    }
-
-    /// The replicas that have everything up to `goal`. Waits while successors still get more.
-    pub(super) async fn followed_to(
-        &mut self,
-        goal: u64,
-        wishes: &Wishes,
-        session: &Session,
-    ) -> Result<BTreeSet<String>, SessionError> {
-        let mut farewell = Farewell::new(goal, clock::now());
-        loop {
-            self.look(wishes, session).await?;
-            if let Some(complete) = farewell.complete(&self.copies, wishes.others(), clock::now()) {
-                return Ok(complete);
-            }
-            tokio::time::sleep(AT_ONCE).await;
+impl Checkpoints {
+    pub(super) fn readiness(&self) -> Readiness {
+        if self.before_switchover.as_ref().is_some_and(Task::is_finished) {
+            Readiness::Ready
+        } else {
+            Readiness::Unprepared
         }
     }
 
-    async fn end_dead(&mut self, surroundings: &Surroundings, session: &Session) -> Result<(), SessionError> {
-        for node in self.copies.newly_dead(&surroundings.dead) {
-            let end = format!(
-                "SELECT pid, pg_terminate_backend(pid) FROM pg_stat_replication WHERE lower(application_name) = lower({})",
-                literal(&node)
-            );
-            let ended = session.rows(&end).await?;
-            let processes = ended.iter().filter_map(|row| row.text("pid").map(str::to_owned));
-            self.copies.end(&node, processes.collect());
+    fn update(&mut self, snapshot: &Snapshot, is_departing: bool) {
+        let timelines = snapshot.files.control.zip(snapshot.info.as_ref());
+        let is_due = timelines.is_some_and(|(control, info)| control.timeline < info.timeline);
+        if is_due && self.after_promotion.as_ref().is_none_or(Task::is_finished) {
+            self.after_promotion = Some(checkpoint(snapshot, CHECKPOINT_BACKOFF));
+        }
+        if !is_departing {
+            self.before_switchover = None;
+        } else if self.before_switchover.is_none() {
+            self.before_switchover = Some(checkpoint(snapshot, Duration::ZERO));
+        }
+    }
+}
+
+/// Begins a checkpoint. After a failure, the task lasts for `backoff`.
+fn checkpoint(snapshot: &Snapshot, backoff: Duration) -> Task<()> {
+    let (postmaster, instance) = (snapshot.files.postmaster.clone(), snapshot.server.instance.clone());
+    Task::spawn(async move {
+        let Some(postmaster) = postmaster else { return };
+        let done =
+            async { Session::open(&postmaster, &instance.owner).await?.rows_at_last("CHECKPOINT").await };
+        if let Err(error) = timeout(CHECKPOINT_TIMEOUT, done).await.unwrap_or(Err(SessionError::Late)) {
+            warn!("{} has written no checkpoint: {error}", instance.directory.display());
+            sleep(backoff).await;
+        }
+    })
+}
+
+impl PostgresqlEngine {
+    pub(super) async fn store_state(
+        &mut self,
+        snapshot: &Snapshot,
+        state: &PersistentState,
+    ) -> Result<(), EngineError> {
+        let has_dropped_one =
+            !state.standbys.is_empty() && !self.settings.state.standbys.is_subset(&state.standbys);
+        let settings = self.settings_with(snapshot, state);
+        let is_primary = !settings.follows;
+        self.configure(snapshot, settings).await?;
+        if let Some((_, session)) = self.session.as_ref().filter(|_| has_dropped_one && is_primary) {
+            for delay in NUDGE_DELAYS {
+                sleep(delay).await;
+                session.row(NUDGE).await?;
+            }
         }
         Ok(())
     }
 
-    pub(super) fn followers(&self) -> Vec<Follower> {
-        self.followers.clone()
+    pub(super) async fn lead_replicas(
+        &mut self,
+        snapshot: &Snapshot,
+        disconnect: &[String],
+        is_departing: bool,
+        state: &PersistentState,
+    ) -> VerbResult {
+        self.slots.forget_disconnected(snapshot, disconnect);
+        self.configure(snapshot, self.settings_with(snapshot, state)).await?;
+        let Some(info) = &snapshot.info else { return Ok(Progress::Done) };
+        self.checkpoints.update(snapshot, is_departing);
+        for process in disconnect {
+            let statement = format!(
+                "SELECT pg_terminate_backend(pid) FROM pg_stat_replication WHERE pid = {}",
+                literal(process)
+            );
+            self.session()?.rows(&statement).await?;
+        }
+        if info.has_hanging_commit {
+            self.session()?.row(NUDGE).await?;
+            self.reset_standbys(snapshot).await?;
+        }
+        restore::unlimit(snapshot).await?;
+        Ok(Progress::Done)
+    }
+
+    /// Removes a value of `synchronous_standby_names` from `ALTER SYSTEM` for which commits hang.
+    async fn reset_standbys(&self, snapshot: &Snapshot) -> Result<(), EngineError> {
+        let is_overridden = self.overridden().is_some() && snapshot.context.settings.synchronous;
+        let Some(postmaster) = snapshot.files.postmaster.as_ref().filter(|_| is_overridden) else {
+            return Ok(());
+        };
+        let instance = snapshot.server.instance.clone();
+        if blocking::run(move || altered::take_back(&instance, STANDBYS)).await? {
+            let directory = snapshot.server.instance.directory.display();
+            warn!(
+                "{directory}: {STANDBYS} from ALTER SYSTEM is removed, because the standby that it names confirms no commits"
+            );
+            snapshot.server.reload(postmaster).await;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn shut_down(&mut self, snapshot: &Snapshot, shutdown: Shutdown) -> VerbResult {
+        self.session = None;
+        self.checkpoints = Checkpoints::default();
+        let stop = match shutdown {
+            Shutdown::Orderly => Stop::HandOver(&snapshot.context.settings.role),
+            Shutdown::Immediate => Stop::Immediate,
+        };
+        snapshot.server.stop(stop).await?;
+        Ok(Progress::Done)
     }
 }

@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use agent_kernel::cgroup::Cgroup;
 
-use super::place::Place;
+use super::instance::Instance;
+use crate::databases::engine::EngineError;
 use crate::tools::program::{ANSWER_LIMIT, Ended, Hear, Running, answer, as_user, command};
 use crate::tools::words::reason;
 
@@ -19,13 +20,12 @@ pub(super) struct Programs {
 }
 
 impl Programs {
-    pub(super) fn new(place: &Place, cgroup: &Cgroup) -> Self {
-        Self { directory: place.programs.clone(), user: place.owner.name.clone(), cgroup: cgroup.clone() }
-    }
-
-    /// Ends all programs that run.
-    pub(super) fn kill(&self) {
-        self.cgroup.kill();
+    pub(super) fn new(instance: &Instance, cgroup: &Cgroup) -> Self {
+        Self {
+            directory: instance.programs.clone(),
+            user: instance.owner.name.clone(),
+            cgroup: cgroup.clone(),
+        }
     }
 
     /// Runs a program to its end. If the caller stops waiting, the program ends, too.
@@ -47,10 +47,12 @@ impl Programs {
     }
 
     /// The major version, from a text such as `postgres (PostgreSQL) 15.18 (Debian 15.18-0+deb12u1)`.
-    pub(super) async fn version(&self) -> Result<u32, String> {
+    pub(super) async fn version(&self) -> Result<u32, EngineError> {
         let said = self.output("postgres", ["--version"], ANSWER_LIMIT).await?;
         let number = |word: &str| word.split(|it: char| !it.is_ascii_digit()).next()?.parse().ok();
-        said.split_whitespace().find_map(number).ok_or_else(|| format!("postgres has no version: {said}"))
+        said.split_whitespace()
+            .find_map(number)
+            .ok_or_else(|| EngineError::Other(format!("postgres has no version: {said}")))
     }
 
     /// The standard output of a program that succeeds. It excludes warnings with which servers greet clients. The error is the program's
@@ -60,14 +62,28 @@ impl Programs {
         program: &str,
         arguments: impl IntoIterator<Item = &str>,
         limit: Duration,
-    ) -> Result<String, String> {
+    ) -> Result<String, EngineError> {
         let answered = async { answer(self.command(program, arguments).await?, limit).await };
         match answered.await {
             Ok(ended) if ended.status.success() => Ok(text(&ended.stdout)),
-            Ok(ended) => Err(cause(&Ended { code: ended.status.code(), output: text(&ended.stderr) })),
-            Err(error) if error.kind() == io::ErrorKind::TimedOut => Err(format!("{program} takes too long")),
-            Err(error) => Err(error.to_string()),
+            Ok(ended) => Err(EngineError::Other(cause(&Ended {
+                code: ended.status.code(),
+                output: text(&ended.stderr),
+            }))),
+            Err(error) if error.kind() == io::ErrorKind::TimedOut => {
+                Err(EngineError::Unreachable(format!("{program} takes too long")))
+            }
+            Err(error) => Err(error.into()),
         }
+    }
+
+    /// Returns the exit status of a program, or `None` if it does not run to its end.
+    pub(super) async fn status(
+        &self,
+        program: &str,
+        arguments: impl IntoIterator<Item = &str>,
+    ) -> Option<i32> {
+        answer(self.command(program, arguments).await.ok()?, ANSWER_LIMIT).await.ok()?.status.code()
     }
 }
 

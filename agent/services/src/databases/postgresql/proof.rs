@@ -6,8 +6,9 @@
 use agent_api::problem::{Details, Problem, Shell};
 use agent_config::services::{ChannelBinding, Postgresql};
 
-use super::place::Place;
+use super::instance::Instance;
 use super::readiness::Contact;
+use crate::databases::engine::EngineError;
 
 /// The option of a connection that demands the proof.
 pub(super) const DEMAND: &str = "channel_binding=require";
@@ -54,20 +55,39 @@ pub(super) enum Reason {
 
 impl Proof {
     /// Reads the answer to a question that demanded the proof.
-    pub(super) fn of<T>(answer: &Result<T, String>) -> Self {
-        match answer {
-            Ok(_) => Self::Given,
-            Err(error) if !error.contains(MISSING) => Self::Unknown,
-            Err(error) if error.contains("SSL not in use") => Self::Missing(Reason::NoTls),
-            Err(error) if error.contains("authenticated client without") => Self::Missing(Reason::NoPassword),
-            Err(_) => Self::Missing(Reason::OldPassword),
+    pub(super) fn of<T>(answer: &Result<T, EngineError>) -> Self {
+        answer.as_ref().map_or_else(Self::from_error, |_| Self::Given)
+    }
+
+    /// libpq has no codes for these errors, so its messages are parsed, in the C locale.
+    fn from_error(error: &EngineError) -> Self {
+        match error {
+            EngineError::Refused(message) if message.contains(MISSING) => {
+                Self::Missing(if message.contains("SSL not in use") {
+                    Reason::NoTls
+                } else if message.contains("authenticated client without") {
+                    Reason::NoPassword
+                } else {
+                    Reason::OldPassword
+                })
+            }
+            EngineError::Refused(_)
+            | EngineError::Unreachable(_)
+            | EngineError::Corrupt(_)
+            | EngineError::NeedsOperator(_)
+            | EngineError::Other(_) => Self::Unknown,
         }
     }
 }
 
 /// What the server of `node` lacks for a proof. `None` if it needs none.
-pub(super) fn lack(reason: Reason, node: &str, settings: &Postgresql, place: &Place) -> Option<Problem> {
-    let (role, contact) = (&settings.role, Contact::new(place));
+pub(super) fn lack(
+    reason: Reason,
+    node: &str,
+    settings: &Postgresql,
+    instance: &Instance,
+) -> Option<Problem> {
+    let (role, contact) = (&settings.role, Contact::new(instance));
     let (why, remedy) = match reason {
         Reason::NoPassword => return None,
         Reason::NoTls => ("has no TLS", contact.tls(&settings.directory, node)),
@@ -91,9 +111,14 @@ pub(super) fn lack(reason: Reason, node: &str, settings: &Postgresql, place: &Pl
 }
 
 /// What to do about a server that does not give the proof any more. `None` if the error has another reason.
-pub(super) fn withdrawn(error: &str, node: &str, settings: &Postgresql, place: &Place) -> Option<String> {
-    let Proof::Missing(reason) = Proof::of::<()>(&Err(error.to_owned())) else { return None };
-    let remedy = match lack(reason, node, settings, place) {
+pub(super) fn withdrawn(
+    error: &EngineError,
+    node: &str,
+    settings: &Postgresql,
+    instance: &Instance,
+) -> Option<String> {
+    let Proof::Missing(reason) = Proof::from_error(error) else { return None };
+    let remedy = match lack(reason, node, settings, instance) {
         Some(problem) => problem.remedy().into(),
         None => format!(
             "have pg_hba.conf on {node} ask for a password, or write `channel_binding = \"disable\"` beside `directory`"
@@ -110,7 +135,7 @@ mod tests {
     use agent_api::problem::Code;
 
     use super::*;
-    use crate::databases::postgresql::tests::place;
+    use crate::databases::postgresql::tests::instance;
 
     fn settings(channel_binding: Option<ChannelBinding>) -> Postgresql {
         Postgresql {
@@ -122,15 +147,16 @@ mod tests {
             user: None,
             port: None,
             channel_binding,
+            stall_timeout: None,
         }
     }
 
     #[test]
     fn a_server_that_would_expose_the_password_is_a_problem() {
-        let (settings, place) = (settings(None), place("/srv/pg".as_ref()));
-        assert_eq!(lack(Reason::NoPassword, "beta", &settings, &place), None);
+        let (settings, instance) = (settings(None), instance("/srv/pg".as_ref()));
+        assert_eq!(lack(Reason::NoPassword, "beta", &settings, &instance), None);
         for (reason, cause) in [(Reason::NoTls, "has no TLS"), (Reason::OldPassword, "scram-sha-256")] {
-            let problem = lack(reason, "beta", &settings, &place).unwrap();
+            let problem = lack(reason, "beta", &settings, &instance).unwrap();
             assert_eq!(problem.code(), Code::PostgresqlNoChannelBinding);
             assert!(problem.message().contains(cause), "{problem}");
         }
@@ -164,7 +190,7 @@ mod tests {
             ),
             ("port 5432 failed: Connection refused", Proof::Unknown),
         ] {
-            assert_eq!(Proof::of::<()>(&Err(error.to_owned())), expected, "{error}");
+            assert_eq!(Proof::from_error(&EngineError::Refused(error.to_owned())), expected, "{error}");
         }
         assert_eq!(Proof::of(&Ok(())), Proof::Given);
     }

@@ -1,71 +1,179 @@
-//! How this node reaches the server that its own one follows, and whether that has proven who it is.
+//! Queries the primary on another node, and remembers whether that has proven its identity.
 
 use std::time::Duration;
 
 use agent_api::problem::Problem;
 use agent_core::Instant;
+use agent_core::replication::{self, Data, History};
 use agent_kernel::clock;
 
 use super::proof::{Demand, Proof, lack};
-use super::source::Source;
-use super::{Here, Keeper};
+use super::upstream::{Answer, Upstream};
+use super::{PostgresqlEngine, SETTLE_TIME, Snapshot, files, history};
+use crate::databases::engine::EngineError;
+use crate::databases::shell::{put_aside, word};
 
-/// How often to ask a server again that could not give a proof. Somebody may have switched on TLS.
-const AGAIN: Duration = Duration::from_secs(60);
+/// Interval at which a server without channel binding is tried again. TLS may have been turned on.
+const PROOF_INTERVAL: Duration = Duration::from_secs(60);
 
-/// What a server lacks for a proof, and when it was asked for one.
-#[derive(Clone, Debug)]
-pub(super) struct Unproven {
-    node: String,
-    asked_at: Instant,
-    lack: Option<Problem>,
+#[derive(Debug, Default)]
+pub(super) struct Reach {
+    unproven: Option<Unproven>,
+    /// Since when the holder's server has been of no use to this node, and when it was last tried.
+    failing: Option<(Instant, Instant)>,
 }
 
-impl Keeper {
-    /// How to reach the node that this server should follow.
-    pub(super) fn source(&self, here: &Here) -> Option<Source> {
-        let node = here.wishes.primary()?;
-        let was_asked = |it: &Unproven| it.node == *node && clock::now() < it.asked_at.after(AGAIN);
-        let demand = match Demand::of(&here.settings, self.settings.proven.contains(node)) {
-            Demand::Hoped if self.unproven.as_ref().is_some_and(was_asked) => Demand::Never,
+/// A server that has not given the proof.
+#[derive(Debug)]
+struct Unproven {
+    node: String,
+    asked_at: Instant,
+    problem: Option<Problem>,
+}
+
+impl Reach {
+    pub(super) fn warning(&self, snapshot: &Snapshot) -> Option<Problem> {
+        let context = &snapshot.context;
+        let unproven = self
+            .unproven
+            .as_ref()
+            .filter(|unproven| context.expected_upstream.as_ref() == Some(&unproven.node))?;
+        unproven.problem.clone().filter(|_| context.settings.channel_binding.is_none())
+    }
+
+    /// Records a failure. Returns whether it should be reported: after a failover the primary may still be starting.
+    fn has_failed_for_long(&mut self) -> bool {
+        let now = clock::now();
+        // After a pause in the attempts, the earlier ones were about another primary.
+        let since = self
+            .failing
+            .filter(|(_, last)| now < last.after(2 * SETTLE_TIME))
+            .map_or(now, |(since, _)| since);
+        self.failing = Some((since, now));
+        now >= since.after(SETTLE_TIME)
+    }
+}
+
+impl PostgresqlEngine {
+    pub(super) fn upstream(&self, snapshot: &Snapshot, node: &str) -> Option<Upstream> {
+        let context = &snapshot.context;
+        let unproven = self.reach.unproven.as_ref();
+        let was_asked = unproven.is_some_and(|unproven| {
+            unproven.node == node && clock::now() < unproven.asked_at.after(PROOF_INTERVAL)
+        });
+        let demand = match Demand::of(&context.settings, self.settings.proven.contains(node)) {
+            Demand::Hoped if was_asked => Demand::Never,
             demand @ (Demand::Always | Demand::Hoped | Demand::Never) => demand,
         };
-        Source::new(&here.settings, node, &here.wishes.node, here.server.place.port, demand)
+        Upstream::new(&context.settings, node, &context.node, snapshot.server.instance.port, demand)
     }
 
-    /// Asks the primary for its proof while this replica follows it: after the primary's death, somebody else may have its address.
-    pub(super) async fn ask_for_proof(&mut self, here: &Here) {
-        let Some(mut source) = self.source(here).filter(|source| source.demand == Demand::Hoped) else {
-            return;
+    pub(super) async fn compare(&mut self, snapshot: &mut Snapshot, node: &str) -> replication::Upstream {
+        let Some(mut upstream) = self.upstream(snapshot, node) else { return replication::Upstream::Unknown };
+        if snapshot.info.as_ref().is_some_and(|info| info.is_streaming) {
+            self.reach.failing = None;
+            // The proof must be had now. After the primary's death, another machine may have its address.
+            if upstream.demand == Demand::Hoped {
+                self.reach.unproven =
+                    Some(Unproven { node: node.to_owned(), asked_at: clock::now(), problem: None });
+                let _ = self.query_upstream(snapshot, &mut upstream).await;
+            }
+            return replication::Upstream::Unknown;
+        }
+        let (state, problem) = match self.query_upstream(snapshot, &mut upstream).await {
+            Ok(answer) if answer.is_primary && !answer.is_managed => (
+                replication::Upstream::Unknown,
+                format!("xbeat on {node} does not manage its server yet: run `xbeat reload` on {node}"),
+            ),
+            Ok(answer) => {
+                self.reach.failing = None;
+                return self.compare_answer(snapshot, upstream, answer).await;
+            }
+            Err(error) => {
+                let is_silent = matches!(error, EngineError::Unreachable(_));
+                let state =
+                    if is_silent { replication::Upstream::Unknown } else { replication::Upstream::Refusing };
+                (state, upstream.refusal(&error, &snapshot.context.settings, &snapshot.server.instance))
+            }
         };
-        self.unproven = Some(Unproven { node: source.node.clone(), asked_at: clock::now(), lack: None });
-        let (_, proof) = source.ask(&self.programs(here)).await;
-        self.note_proof(here, &source.node, &proof);
+        if self.reach.has_failed_for_long() {
+            snapshot.problem = Some(problem);
+        }
+        state
     }
 
-    /// Takes the result of a question. A proof is stored with the next settings.
-    pub(super) fn note_proof(&mut self, here: &Here, node: &str, proof: &Proof) {
+    /// A proof is stored with the next settings.
+    pub(super) async fn query_upstream(
+        &mut self,
+        snapshot: &Snapshot,
+        upstream: &mut Upstream,
+    ) -> Result<Answer, EngineError> {
+        let (answer, proof) = upstream.ask(&self.programs(snapshot)).await;
+        let node = upstream.node.clone();
         match proof {
             Proof::Given => {
-                self.settings.proven.insert(node.to_owned());
-                self.unproven = None;
+                self.settings.proven.insert(node);
+                self.reach.unproven = None;
             }
             Proof::Missing(reason) => {
-                let lack = lack(*reason, node, &here.settings, &here.server.place);
-                self.unproven = Some(Unproven { node: node.to_owned(), asked_at: clock::now(), lack });
+                let problem = lack(reason, &node, &snapshot.context.settings, &snapshot.server.instance);
+                self.reach.unproven = Some(Unproven { node, asked_at: clock::now(), problem });
             }
             Proof::Unknown => {}
         }
+        answer
     }
 
-    /// What people should know although nothing fails now.
-    pub(super) fn caveats(&self, here: &Here) -> Vec<Problem> {
-        let of_way = self
-            .unproven
-            .as_ref()
-            .filter(|it| here.wishes.primary() == Some(&it.node) && here.settings.channel_binding.is_none());
-        let lack = of_way.and_then(|it| it.lack.clone());
-        let of_server = self.advice.iter().flat_map(|advice| &advice.caveats).cloned();
-        lack.into_iter().chain(of_server).collect()
+    async fn compare_answer(
+        &self,
+        snapshot: &mut Snapshot,
+        upstream: Upstream,
+        answer: Answer,
+    ) -> replication::Upstream {
+        let group = &snapshot.context.group;
+        if let Some(theirs) = answer.group.as_ref().filter(|theirs| !group.is_empty() && *theirs != group) {
+            snapshot.problem = Some(format!(
+                "at port {} of {} is the server of group {theirs}: write beside `directory` at which `port` the server of this group is",
+                upstream.port, upstream.node
+            ));
+            return replication::Upstream::Unknown;
+        }
+        if !answer.is_primary {
+            return replication::Upstream::Unknown;
+        }
+        let compared = if snapshot.files.may_follow(answer.system, self.settings.system) {
+            history::compare(snapshot, &upstream, &answer, &self.programs(snapshot)).await
+        } else {
+            Ok((History::Foreign, Some(foreign(snapshot, &upstream.node, &answer))))
+        };
+        let is_checkpointed = answer.checkpoint_timeline == answer.timeline;
+        snapshot.upstream = Some((upstream, answer));
+        let (state, problem) = match compared {
+            Ok((history, problem)) => (replication::Upstream::Primary { history, is_checkpointed }, problem),
+            Err(error) => (replication::Upstream::Unknown, Some(error.to_string())),
+        };
+        snapshot.problem = problem.or(snapshot.problem.take());
+        state
     }
+}
+
+/// Returns what to do about data that do not belong to the primary's database.
+fn foreign(snapshot: &Snapshot, node: &str, answer: &Answer) -> String {
+    let directory = &snapshot.server.instance.directory;
+    let remedy = format!(
+        "if nobody needs it, stop its server and run `{}`; xbeat then makes a copy there",
+        put_aside(directory)
+    );
+    let is_same_system = snapshot.files.control.is_some_and(|control| control.system == answer.system);
+    if !is_same_system || snapshot.files.data() != Data::Primary {
+        return format!(
+            "{} has another database than {node}, and is not touched: {remedy}",
+            directory.display()
+        );
+    }
+    format!(
+        "{} has data that never followed {node}, and is not touched: {remedy}. If it is a backup of {node}, stop its server and run `touch {}`",
+        directory.display(),
+        word(&directory.join(files::FOLLOWS))
+    )
 }

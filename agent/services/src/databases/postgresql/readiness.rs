@@ -3,8 +3,8 @@
 
 use std::path::Path;
 
-use super::look::literal;
-use super::place::{DEFAULT_PORT, Place};
+use super::info::literal;
+use super::instance::{DEFAULT_PORT, Instance};
 use super::session::{Session, SessionError};
 use agent_api::problem::{Details, Problem, Shell};
 use agent_config::shell::shell_word;
@@ -146,8 +146,8 @@ impl Readiness {
 }
 
 impl Contact {
-    pub(super) fn new(place: &Place) -> Self {
-        Self { user: place.owner.name.clone(), port: place.port, unit: place.unit.clone() }
+    pub(super) fn new(instance: &Instance) -> Self {
+        Self { user: instance.owner.name.clone(), port: instance.port, unit: instance.unit.clone() }
     }
 
     /// The command with which root runs statements on the server.

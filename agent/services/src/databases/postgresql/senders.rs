@@ -12,7 +12,7 @@ use nix::unistd::Pid;
 use tokio::time::timeout;
 
 use super::files::{Files, Postmaster};
-use super::place::Place;
+use super::instance::Instance;
 use super::server::{ORDERLY, Server};
 use crate::databases::owner::{Owner, system};
 use crate::tools::blocking;
@@ -62,21 +62,22 @@ impl Server {
     }
 
     async fn has_handed_over(&self, postmaster: &Postmaster, role: &str, began_at: Instant) -> bool {
-        let (place, role, directory) = (self.place.clone(), role.to_owned(), postmaster.directory.clone());
+        let (instance, role, directory) =
+            (self.instance.clone(), role.to_owned(), postmaster.directory.clone());
         let are_late = clock::now() >= began_at.after(OTHERS);
-        let look = move || {
-            let senders = Senders::find(&place.owner, &directory, &role);
+        let inspect = move || {
+            let senders = Senders::find(&instance.owner, &directory, &role);
             if are_late {
                 // A process that has just ended needs no signal.
-                senders.others.iter().for_each(|it| drop(place.owner.signal(*it, Signal::SIGTERM)));
+                senders.others.iter().for_each(|it| drop(instance.owner.signal(*it, Signal::SIGTERM)));
             }
-            senders.own.is_empty() && is_complete(&place)
+            senders.own.is_empty() && is_complete(&instance)
         };
-        blocking::run(look).await
+        blocking::run(inspect).await
     }
 }
 
 /// Whether the server has written everything to its disk, as it does last.
-fn is_complete(place: &Place) -> bool {
-    Files::read(place).is_ok_and(|files| files.control.is_some_and(|control| control.is_clean))
+fn is_complete(instance: &Instance) -> bool {
+    Files::read(instance).is_ok_and(|files| files.control.is_some_and(|control| control.is_clean))
 }

@@ -4,15 +4,16 @@ use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 
-use agent_core::copies::Data;
-use agent_kernel::cgroup::{self, Cgroup};
+use agent_core::replication::Data;
+use agent_kernel::cgroup;
 use nix::sys::signal::Signal;
 use tokio::time::timeout;
 
 use super::files::{Files, Postmaster};
-use super::place::Place;
+use super::instance::Instance;
 use super::programs::{Programs, cause};
-use crate::kinds::systemd::Systemd;
+use crate::databases::engine::EngineError;
+use crate::databases::host::Host;
 use crate::sequence::{Action, Outcome};
 use crate::tools::blocking;
 use crate::tools::program::Hear;
@@ -21,8 +22,6 @@ use crate::tools::program::Hear;
 pub(super) const ORDERLY: Duration = Duration::from_secs(45);
 /// How long a killed server may take to end. Only a server that waits for a dead disk takes longer.
 const KILLED: Duration = Duration::from_secs(5);
-/// PostgreSQL's last message begins with this word if its data are at fault, and with `FATAL` if its settings are.
-pub(super) const PANIC: &str = "PANIC";
 /// The server looks for this file when it gets the signal to promote its data.
 const PROMOTE: &str = "promote";
 /// How many bytes from the end of a log are searched for the reason why a server did not start.
@@ -41,23 +40,25 @@ pub(super) enum Stop<'a> {
 
 #[derive(Clone)]
 pub(super) struct Server {
-    pub(super) place: Place,
-    pub(super) systemd: Rc<Systemd>,
-    /// The cgroup of a server without a unit.
-    pub(super) cgroup: Cgroup,
+    pub(super) instance: Instance,
+    pub(super) host: Rc<Host>,
 }
 
 impl Server {
     /// Starts the server. Returns once clients can use it, however long it recovers. The error is the server's own message, if there is one.
-    pub(super) async fn start(&self) -> Result<(), String> {
-        let place = self.place.clone();
-        let written = blocking::run(move || place.owner.length(&place.log).unwrap_or_default()).await;
-        let started = match &self.place.unit {
+    pub(super) async fn start(&self) -> Result<(), EngineError> {
+        let instance = self.instance.clone();
+        let written = blocking::run(move || instance.owner.length(&instance.log).unwrap_or_default()).await;
+        let started = match &self.instance.unit {
             Some(unit) => {
                 // systemd may not have noticed that the server has ended, and would then do nothing.
-                self.systemd.stop(unit).await;
-                let outcome = self.systemd.start(unit).await;
-                if outcome == Outcome::Done { Ok(()) } else { Err(outcome.reason(Action::Start)) }
+                self.host.stop(unit).await;
+                let outcome = self.host.start(unit).await;
+                if outcome == Outcome::Done {
+                    Ok(())
+                } else {
+                    Err(EngineError::Other(outcome.reason(Action::Start)))
+                }
             }
             None => self.start_alone().await,
         };
@@ -67,24 +68,24 @@ impl Server {
         }
     }
 
-    async fn start_alone(&self) -> Result<(), String> {
-        let place = self.place.clone();
+    async fn start_alone(&self) -> Result<(), EngineError> {
+        let instance = self.instance.clone();
         // The server may not make its log itself.
-        let made = blocking::run(move || place.owner.touch(&place.log)).await;
-        made.map_err(|error| error.to_string())?;
-        let (directory, log) = (path(&self.place.directory), path(&self.place.log));
-        let options = format!("-c config_file='{}'", self.place.config.display());
+        let made = blocking::run(move || instance.owner.touch(&instance.log)).await;
+        made?;
+        let (directory, log) = (path(&self.instance.directory), path(&self.instance.log));
+        let options = format!("-c config_file='{}'", self.instance.config.display());
         let arguments = ["start", "-w", "-t", "86400", "-s", "-D", &directory, "-l", &log, "-o", &options];
-        let programs = Programs::new(&self.place, &self.cgroup);
+        let programs = Programs::new(&self.instance, &self.host.server_cgroup());
         match programs.run("pg_ctl", arguments, Hear::Everything).await {
             Ok(ended) if ended.code == Some(0) => Ok(()),
-            Ok(ended) => Err(crate::tools::words::reason(&ended)),
-            Err(error) => Err(error.to_string()),
+            Ok(ended) => Err(EngineError::Other(crate::tools::words::reason(&ended))),
+            Err(error) => Err(error.into()),
         }
     }
 
     /// Stops the server, and returns once it has ended. `Err` if it does not stop.
-    pub(super) async fn stop(&self, how: Stop<'_>) -> Result<(), String> {
+    pub(super) async fn stop(&self, how: Stop<'_>) -> Result<(), EngineError> {
         // While the data are being changed, neither a package nor a person may start the server.
         self.forbid();
         if let Some(postmaster) = self.running().await? {
@@ -106,17 +107,29 @@ impl Server {
     }
 
     /// Kills all processes of the server.
-    pub(super) async fn kill(&self) -> Result<(), String> {
+    pub(super) async fn kill(&self) -> Result<(), EngineError> {
         self.forbid();
         let Some(postmaster) = self.running().await? else { return Ok(()) };
-        match &self.place.unit {
-            Some(unit) => drop(self.systemd.kill(unit).await),
-            None => self.cgroup.kill(),
+        self.send_kill(Some(&postmaster)).await;
+        let _ = timeout(KILLED, cgroup::ended(postmaster.process)).await;
+        if postmaster.runs() {
+            return Err(EngineError::Unreachable(
+                "its processes cannot be killed: they wait for a disk?".to_owned(),
+            ));
         }
-        // Somebody may have started the server elsewhere.
-        self.signal(&postmaster, Signal::SIGKILL, KILLED).await;
-        let is_gone = !postmaster.runs();
-        if is_gone { Ok(()) } else { Err("its processes cannot be killed: they wait for a disk?".to_owned()) }
+        Ok(())
+    }
+
+    /// Sends SIGKILL to all processes of the server. This touches no disk.
+    pub(super) async fn send_kill(&self, postmaster: Option<&Postmaster>) {
+        match &self.instance.unit {
+            Some(unit) => drop(self.host.kill(unit).await),
+            None => self.host.server_cgroup().kill(),
+        }
+        // It may have been started outside of its unit.
+        if let Some(postmaster) = postmaster.filter(|postmaster| postmaster.runs()) {
+            self.send(postmaster, Signal::SIGKILL).await;
+        }
     }
 
     /// Sends a signal, and waits for the end of the server.
@@ -126,18 +139,22 @@ impl Server {
     }
 
     pub(super) async fn send(&self, postmaster: &Postmaster, signal: Signal) {
-        let (owner, process) = (self.place.owner.clone(), postmaster.process);
+        let (owner, process) = (self.instance.owner.clone(), postmaster.process);
         // A server that has already ended needs no signal.
         let _ = blocking::run(move || owner.signal(process, signal)).await;
     }
 
-    /// Makes a replica take writes, once it has read all data that it has. This needs no login, as `pg_ctl promote`.
-    pub(super) async fn promote(&self, postmaster: &Postmaster) -> Result<(), String> {
-        let place = self.place.clone();
-        let told = blocking::run(move || place.owner.touch(&place.directory.join(PROMOTE))).await;
-        told.map_err(|error| error.to_string())?;
+    /// Orders a replica to take writes once it has replayed all its WAL, as `pg_ctl promote` does. Returns false if the order is still pending
+    /// from an earlier call.
+    pub(super) async fn promote(&self, postmaster: &Postmaster) -> Result<bool, EngineError> {
+        let (owner, trigger) = (self.instance.owner.clone(), self.instance.directory.join(PROMOTE));
+        let is_new = self.host.writes.run(move || {
+            let is_new = !owner.exists(&trigger)?;
+            owner.touch(&trigger).map(|()| is_new)
+        });
+        let is_new = is_new.await?;
         self.send(postmaster, Signal::SIGUSR1).await;
-        Ok(())
+        Ok(is_new)
     }
 
     /// Has the server read its settings again.
@@ -146,50 +163,57 @@ impl Server {
     }
 
     fn forbid(&self) {
-        if let Some(unit) = &self.place.unit {
-            self.systemd.allow(unit, false);
+        if let Some(unit) = &self.instance.unit {
+            self.host.allow_start(unit, false);
         }
     }
 
-    async fn running(&self) -> Result<Option<Postmaster>, String> {
-        let place = self.place.clone();
-        let files = blocking::run(move || Files::read(&place)).await;
-        files.map(|files| files.postmaster).map_err(|error| error.to_string())
+    async fn running(&self) -> Result<Option<Postmaster>, EngineError> {
+        let instance = self.instance.clone();
+        let files = blocking::run(move || Files::read(&instance)).await;
+        Ok(files?.postmaster)
     }
 
     /// Recovers the data after a crash, so that `pg_rewind` can work on them. Nobody can write meanwhile.
-    pub(super) async fn recover(&self, data: Data, programs: &Programs) -> Result<(), String> {
-        if data == Data::OfReplica {
+    pub(super) async fn recover(&self, data: Data, programs: &Programs) -> Result<(), EngineError> {
+        if data == Data::Replica {
             // PostgreSQL recovers the data of a replica only in a server that clients may read.
             self.start().await?;
             return self.stop(Stop::Fast).await;
         }
-        let (directory, config) = (path(&self.place.directory), path(&self.place.config));
+        let (directory, config) = (path(&self.instance.directory), path(&self.instance.config));
         let config = format!("config_file={config}");
         let arguments = ["--single", "-F", "-D", &directory, "-c", &config, "template1"];
         match programs.run("postgres", arguments, Hear::Everything).await {
             Ok(ended) if ended.code == Some(0) => Ok(()),
-            Ok(ended) => Err(cause(&ended)),
-            Err(error) => Err(error.to_string()),
+            Ok(ended) => Err(EngineError::Other(cause(&ended))),
+            Err(error) => Err(error.into()),
         }
     }
 
     /// Why the server has ended, from its log. `written`: the length of the log before that.
-    async fn last_words(&self, written: u64) -> Option<String> {
-        let Place { owner, log, .. } = self.place.clone();
+    async fn last_words(&self, written: u64) -> Option<EngineError> {
+        let Instance { owner, log, .. } = self.instance.clone();
         let read = move || {
             let from = written.max(owner.length(&log)?.saturating_sub(LAST_WORDS));
             owner.read_part(&log, from, LAST_WORDS)
         };
         let text = String::from_utf8_lossy(&blocking::run(read).await.ok()?).into_owned();
-        // Clients that connect too early, and processes that are told to end, also cause such lines.
-        let harmless = ["the database system is", "due to administrator command"];
-        let says_why = |line: &&str| {
-            let is_fatal = line.contains("FATAL") || line.contains(PANIC);
-            is_fatal && !harmless.iter().any(|words| line.contains(words))
-        };
-        text.lines().rev().find(says_why).map(str::to_owned)
+        text.lines().rev().find_map(parse_fatal)
     }
+}
+
+/// Parses a log line with which the server ends. Its severity is `PANIC` if the data are at fault, and `FATAL` if the settings are.
+fn parse_fatal(line: &str) -> Option<EngineError> {
+    // Clients that connect too early, and processes that are told to end, cause such lines, too.
+    if ["the database system is", "due to administrator command"].iter().any(|words| line.contains(words)) {
+        return None;
+    }
+    line.split_whitespace().find_map(|word| match word {
+        "PANIC:" => Some(EngineError::Corrupt(line.to_owned())),
+        "FATAL:" => Some(EngineError::Other(line.to_owned())),
+        _ => None,
+    })
 }
 
 pub(super) fn path(path: &Path) -> String {

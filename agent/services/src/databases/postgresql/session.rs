@@ -6,13 +6,15 @@ use std::time::Duration;
 
 use thiserror::Error;
 use tokio::net::UnixStream;
+use tokio::sync::watch;
 use tokio::task::{AbortHandle, spawn_local};
 use tokio::time::timeout;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::{Client, Config, NoTls, SimpleQueryMessage, SimpleQueryRow};
 
 use super::files::Postmaster;
-use super::place::Place;
+use super::instance::Instance;
+use crate::databases::engine::EngineError;
 use crate::databases::limited::{Allowance, Limited};
 use crate::databases::owner::Owner;
 use crate::tools::blocking;
@@ -34,6 +36,8 @@ pub(super) struct Session {
     client: Client,
     allowance: Allowance,
     connection: AbortHandle,
+    /// Its sender is dropped when the connection ends.
+    is_open: watch::Receiver<()>,
 }
 
 #[derive(Debug, Error)]
@@ -77,14 +81,14 @@ impl SessionError {
     }
 
     /// What people can do about a refusal.
-    pub(super) fn remedy(&self, place: &Place) -> Option<String> {
+    pub(super) fn remedy(&self, instance: &Instance) -> Option<String> {
         let Self::Server(error) = self else { return None };
         if error.code() == Some(&SqlState::TOO_MANY_CONNECTIONS) {
             return Some("raise `max_connections`, or have its clients use fewer".to_owned());
         }
         let is_forbidden = error.code().is_none_or(|code| FORBIDDEN.contains(code));
-        let (user, rules) = (&place.owner.name, place.config.with_file_name("pg_hba.conf"));
-        let reload = place.unit.as_ref().map_or_else(
+        let (user, rules) = (&instance.owner.name, instance.config.with_file_name("pg_hba.conf"));
+        let reload = instance.unit.as_ref().map_or_else(
             || "have the server reload it".to_owned(),
             |unit| format!("run `systemctl reload {}`", unit.trim_end_matches(".service")),
         );
@@ -97,15 +101,19 @@ impl SessionError {
     }
 }
 
+impl From<SessionError> for EngineError {
+    fn from(error: SessionError) -> Self {
+        if error.is_refusal() {
+            Self::Refused(error.to_string())
+        } else {
+            Self::Unreachable(error.to_string())
+        }
+    }
+}
+
 impl Session {
     pub(super) async fn open(server: &Postmaster, owner: &Owner) -> Result<Self, SessionError> {
-        let mut opened = Self::open_in(DATABASES[0], server, owner).await;
-        if let Err(SessionError::Server(error)) = &opened
-            && error.code() == Some(&SqlState::INVALID_CATALOG_NAME)
-        {
-            opened = Self::open_in(DATABASES[1], server, owner).await;
-        }
-        opened
+        timeout(ANSWER_LIMIT, Self::open_as("xbeat", server, owner)).await.map_err(|_| SessionError::Late)?
     }
 
     pub(super) async fn open_in(
@@ -113,19 +121,49 @@ impl Session {
         server: &Postmaster,
         owner: &Owner,
     ) -> Result<Self, SessionError> {
+        timeout(ANSWER_LIMIT, Self::connect(database, "xbeat", server, owner))
+            .await
+            .map_err(|_| SessionError::Late)?
+    }
+
+    /// Logs in and out, however long that takes.
+    pub(super) async fn probe(server: &Postmaster, owner: &Owner) -> Result<(), SessionError> {
+        Self::open_as("xbeat-probe", server, owner).await.map(drop)
+    }
+
+    async fn open_as(name: &str, server: &Postmaster, owner: &Owner) -> Result<Self, SessionError> {
+        match Self::connect(DATABASES[0], name, server, owner).await {
+            Err(SessionError::Server(error)) if error.code() == Some(&SqlState::INVALID_CATALOG_NAME) => {
+                Self::connect(DATABASES[1], name, server, owner).await
+            }
+            opened => opened,
+        }
+    }
+
+    async fn connect(
+        database: &str,
+        name: &str,
+        server: &Postmaster,
+        owner: &Owner,
+    ) -> Result<Self, SessionError> {
         let (user, path) = (owner.clone(), server.socket());
         let stream = blocking::run(move || user.connect(&path)).await?;
         let mut config = Config::new();
-        config.user(&owner.name).dbname(database).application_name("xbeat").options(OPTIONS);
+        config.user(&owner.name).dbname(database).application_name(name).options(OPTIONS);
         let (stream, allowance) = Limited::new(UnixStream::from_std(stream)?);
-        let connected = config.connect_raw(stream, NoTls);
-        let (client, connection) =
-            timeout(ANSWER_LIMIT, connected).await.map_err(|_| SessionError::Late)??;
+        let (client, connection) = config.connect_raw(stream, NoTls).await?;
+        let (open, is_open) = watch::channel(());
         let connection = spawn_local(async move {
             // The client gets this error, too.
             let _ = connection.await;
+            drop(open);
         });
-        Ok(Self { client, allowance, connection: connection.abort_handle() })
+        Ok(Self { client, allowance, connection: connection.abort_handle(), is_open })
+    }
+
+    /// Returns when the server has ended the session.
+    pub(super) async fn closed(&self) {
+        let _ = self.is_open.clone().changed().await;
     }
 
     /// The first row of the answer.

@@ -5,10 +5,10 @@ use std::fmt::Write as _;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use agent_core::copies::Successors;
+use agent_core::replication::PersistentState;
 use tracing::info;
 
-use super::place::{OWN_SETTINGS, Place, setting};
+use super::instance::{Instance, OWN_SETTINGS, setting};
 
 const HEADING: &str =
     "# Written by xbeat. Settings of your own belong in another file: they count where both have one.\n";
@@ -26,6 +26,7 @@ const SLOTS: &str = "max_slot_wal_keep_size";
 const SLOTS_OF_PRIMARY: &str = "-1";
 const SLOTS_OF_REPLICA: &str = "1GB";
 
+const RESTARTS: &str = "restart_after_crash";
 /// Names the slots that subscribers wait for.
 const WAITS_FOR: &str = "synchronized_standby_slots";
 
@@ -35,9 +36,10 @@ pub(super) struct Settings {
     pub(super) system: u64,
     /// The group of the server. Servers of other groups may run on the same nodes.
     pub(super) group: String,
-    /// The successors that the agents were last told, and the highest number that this node has used.
-    pub(super) successors: Successors,
-    pub(super) last_number: u32,
+    /// The standbys in it are `synchronous_standby_names`.
+    pub(super) state: PersistentState,
+    /// Set if the postmaster must exit when a backend crashes, instead of recovering with the gate open.
+    pub(super) exits_on_crash: bool,
     /// The connection string for the primary. Empty if no primary was known yet.
     pub(super) source: String,
     /// Whether the server follows another one, and its slot there, if any.
@@ -45,8 +47,6 @@ pub(super) struct Settings {
     pub(super) slot: String,
     /// The slots of replicas that must have a change before subscribers get it.
     pub(super) slots: BTreeSet<String>,
-    /// The replicas for which commits wait.
-    pub(super) awaited: BTreeSet<String>,
     /// The settings that users have made themselves.
     pub(super) theirs: BTreeSet<String>,
     /// The nodes whose servers have proven that they know the password, and must always do so.
@@ -55,8 +55,8 @@ pub(super) struct Settings {
 
 impl Settings {
     /// Reads the settings that were last written. The main loop must not call this.
-    pub(super) fn read(place: &Place) -> io::Result<Self> {
-        match place.owner.read(&file(place)?) {
+    pub(super) fn read(instance: &Instance) -> io::Result<Self> {
+        match instance.owner.read(&file(instance)?) {
             Ok(text) => Ok(Self::parse(&text)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Self::default()),
             Err(error) => Err(error),
@@ -64,32 +64,32 @@ impl Settings {
     }
 
     /// Writes the settings where the server reads them. Returns whether they have changed. The main loop must not call this.
-    pub(super) fn write(&self, place: &Place) -> io::Result<bool> {
-        let is_new = self.write_to(place, &file(place)?)?;
-        Ok(include(place, &place.config)? || is_new)
+    pub(super) fn write(&self, instance: &Instance) -> io::Result<bool> {
+        let is_new = self.write_to(instance, &file(instance)?)?;
+        Ok(include(instance, &instance.config)? || is_new)
     }
 
     /// Writes the settings into a copy that has not replaced the data directory yet.
-    pub(super) fn write_into(&self, place: &Place, copy: &Path) -> io::Result<bool> {
-        if place.has_settings_elsewhere() {
-            return self.write(place);
+    pub(super) fn write_into(&self, instance: &Instance, copy: &Path) -> io::Result<bool> {
+        if instance.has_settings_elsewhere() {
+            return self.write(instance);
         }
-        self.write_to(place, &copy.join(OWN_SETTINGS))?;
-        include(place, &copy.join(place.config.file_name().unwrap_or_default()))
+        self.write_to(instance, &copy.join(OWN_SETTINGS))?;
+        include(instance, &copy.join(instance.config.file_name().unwrap_or_default()))
     }
 
-    fn write_to(&self, place: &Place, file: &Path) -> io::Result<bool> {
+    fn write_to(&self, instance: &Instance, file: &Path) -> io::Result<bool> {
         let text = self.text();
-        if place.owner.text(file)?.is_some_and(|found| found == text) {
+        if instance.owner.text(file)?.is_some_and(|found| found == text) {
             return Ok(false);
         }
-        place.owner.replace(file, &text, 0o644)?;
+        instance.owner.replace(file, &text, 0o644)?;
         Ok(true)
     }
 
     /// The value of `synchronous_standby_names`.
     pub(super) fn standbys(&self) -> String {
-        standbys(&self.awaited)
+        standbys(&self.state.standbys)
     }
 
     fn text(&self) -> String {
@@ -100,7 +100,7 @@ impl Settings {
         };
         line("xbeat.system", &self.system.to_string());
         line("xbeat.group", &self.group);
-        line("xbeat.successors", &self.successors.to_text(self.last_number));
+        line("xbeat.successors", &self.state.sync_set_line());
         line("xbeat.proven", &self.proven.iter().map(String::as_str).collect::<Vec<_>>().join(" "));
         line("primary_conninfo", &self.source);
         line("synchronous_standby_names", &self.standbys());
@@ -114,7 +114,10 @@ impl Settings {
             line(WAITS_FOR, &self.slots.iter().map(String::as_str).collect::<Vec<_>>().join(", "));
         }
         let slots = if self.follows { SLOTS_OF_REPLICA } else { SLOTS_OF_PRIMARY };
-        let defaults = DEFAULTS.iter().copied().chain([(SLOTS, slots)]);
+        let defaults = DEFAULTS
+            .iter()
+            .copied()
+            .chain([(SLOTS, slots), (RESTARTS, if self.exits_on_crash { "off" } else { "on" })]);
         for (name, value) in defaults.filter(|(name, _)| !self.theirs.contains(*name)) {
             line(name, value);
         }
@@ -123,15 +126,17 @@ impl Settings {
 
     fn parse(text: &str) -> Self {
         let value = |name| unquoted(text, name).unwrap_or_default();
-        let (successors, last_number) = Successors::parse(&value("xbeat.successors"));
+        let standbys = parse_standbys(&value("synchronous_standby_names"));
         let is_theirs = |name: &&str| setting(text, name).is_none();
         Self {
             system: value("xbeat.system").parse().unwrap_or_default(),
             group: value("xbeat.group"),
-            successors,
-            last_number,
+            state: PersistentState {
+                standbys,
+                ..PersistentState::from_sync_set_line(&value("xbeat.successors"))
+            },
+            exits_on_crash: value(RESTARTS) == "off",
             source: value("primary_conninfo"),
-            awaited: awaited(&value("synchronous_standby_names")),
             follows: value(SLOTS) == SLOTS_OF_REPLICA,
             slot: value("primary_slot_name"),
             slots: value(WAITS_FOR).split(", ").filter(|it| !it.is_empty()).map(str::to_owned).collect(),
@@ -142,7 +147,7 @@ impl Settings {
 }
 
 /// The replicas that must all have a commit, from the value of `synchronous_standby_names`. Empty if somebody else has written that value.
-pub(super) fn awaited(standbys: &str) -> BTreeSet<String> {
+pub(super) fn parse_standbys(standbys: &str) -> BTreeSet<String> {
     let names: BTreeSet<String> = standbys.split('"').skip(1).step_by(2).map(str::to_owned).collect();
     if standbys == self::standbys(&names) { names } else { BTreeSet::new() }
 }
@@ -159,13 +164,13 @@ pub(super) fn names() -> String {
 }
 
 fn defaults() -> impl Iterator<Item = &'static str> {
-    DEFAULTS.iter().map(|(name, _)| *name).chain([SLOTS])
+    DEFAULTS.iter().map(|(name, _)| *name).chain([SLOTS, RESTARTS])
 }
 
 /// The path of the settings. Debian's servers read all files of a directory; others get a line in their own file.
-pub(super) fn file(place: &Place) -> io::Result<PathBuf> {
-    let directory = place.config.parent().unwrap_or(Path::new("/"));
-    let has_directory = place.owner.text(&place.config)?.is_some_and(|text| includes_directory(&text));
+pub(super) fn file(instance: &Instance) -> io::Result<PathBuf> {
+    let directory = instance.config.parent().unwrap_or(Path::new("/"));
+    let has_directory = instance.owner.text(&instance.config)?.is_some_and(|text| includes_directory(&text));
     Ok(if has_directory { directory.join("conf.d").join(OWN_SETTINGS) } else { directory.join(OWN_SETTINGS) })
 }
 
@@ -174,19 +179,19 @@ fn includes_directory(text: &str) -> bool {
 }
 
 /// Makes the server read [`OWN_SETTINGS`], if it does not do so yet.
-fn include(place: &Place, config: &Path) -> io::Result<bool> {
-    let text = place.owner.read(config)?;
+fn include(instance: &Instance, config: &Path) -> io::Result<bool> {
+    let text = instance.owner.read(config)?;
     if includes_directory(&text) || setting(&text, "include_if_exists").is_some_and(|it| it == OWN_SETTINGS) {
         return Ok(false);
     }
     let end = if text.is_empty() || text.ends_with('\n') { "" } else { "\n" };
-    place.owner.append(config, &format!("{end}include_if_exists '{OWN_SETTINGS}'\n"))?;
-    info!("{} includes {OWN_SETTINGS} from now on, for {}", config.display(), place.directory.display());
+    instance.owner.append(config, &format!("{end}include_if_exists '{OWN_SETTINGS}'\n"))?;
+    info!("{} includes {OWN_SETTINGS} from now on, for {}", config.display(), instance.directory.display());
     Ok(true)
 }
 
 /// Quotes a value for a file of settings.
-fn quoted(value: &str) -> String {
+pub(super) fn quoted(value: &str) -> String {
     format!("'{}'", value.replace('\\', "\\\\").replace('\'', "''"))
 }
 
@@ -205,10 +210,13 @@ mod tests {
         let settings = Settings {
             system: 7_412_345_678_901_234_567,
             group: "it's mine".to_owned(),
-            successors: Successors { edition: 3, nodes: ["beta".to_owned()].into() },
-            last_number: 8,
+            state: PersistentState {
+                standbys: ["beta", "gamma"].map(str::to_owned).into(),
+                ..PersistentState::from_sync_set_line("3 8 beta")
+            },
+            exits_on_crash: true,
             source: r"host='10.0.0.2' user='o\'neil' application_name='alpha'".to_owned(),
-            awaited: ["beta", "gamma"].map(str::to_owned).into(),
+
             follows: true,
             slot: "xbeat_alpha".to_owned(),
             slots: ["xbeat_beta", "xbeat_gamma"].map(str::to_owned).into(),
@@ -219,6 +227,6 @@ mod tests {
         assert_eq!(Settings::parse(&text), settings, "{text}");
         assert!(!text.contains("\nwal_keep_size") && text.contains("wal_log_hints = 'on'"));
         assert!(text.contains("synchronous_standby_names = 'ANY 2 (\"beta\", \"gamma\")'"), "{text}");
-        assert!(awaited("ANY 1 (\"beta\", \"gamma\")").is_empty(), "one of them is enough");
+        assert!(parse_standbys("ANY 1 (\"beta\", \"gamma\")").is_empty(), "one of them is enough");
     }
 }

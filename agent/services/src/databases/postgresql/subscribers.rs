@@ -12,9 +12,10 @@ use std::time::Duration;
 use agent_core::Instant;
 use agent_kernel::clock;
 
-use super::look::literal;
+use super::info::literal;
 use super::session::{Row, Session, SessionError};
-use super::{Here, Keeper, altered};
+use super::{PostgresqlEngine, Snapshot, altered};
+use crate::databases::engine::EngineError;
 use crate::tools::blocking;
 
 /// The first version that copies the slots of subscribers.
@@ -51,43 +52,64 @@ pub(super) struct Slots {
     pub(super) in_use: BTreeSet<String>,
 }
 
-impl Keeper {
-    /// Looks after the slots that subscribers need.
-    pub(super) async fn keep_slots(&mut self, here: &Here) {
-        let (Some(facts), Some((_, session))) = (&here.facts, &self.session) else { return };
-        if facts.version < VERSION {
-            return;
-        }
-        let now = clock::now();
-        let Some(primary) = self.primary.as_ref().filter(|_| !facts.said.is_replica()) else {
-            self.slots = Slots::default();
-            return self.look_for_slot(here, now).await;
-        };
-        let following = primary.followers().iter().map(|it| slot(&it.node)).collect::<BTreeSet<_>>();
-        // Subscribers do not wait for a replica that is away.
-        self.slots.in_use.retain(|name| following.contains(name));
-        if now >= self.slots.looked_at.after(PRIMARY_LOOKS) {
-            let own = here.wishes.others().map(|node| slot(node)).collect();
-            // If this fails, the next look does it.
-            if let Ok(in_use) = renew(session, &own, &following).await {
-                self.slots.in_use = in_use;
-            }
-            self.slots.looked_at = now;
+impl Slots {
+    /// Makes subscribers stop waiting for replicas that are gone, or whose connections are being closed.
+    pub(super) fn forget_disconnected(&mut self, snapshot: &Snapshot, closed: &[String]) {
+        if snapshot.info.is_some() {
+            let following = following(snapshot, closed);
+            self.in_use.retain(|name| following.contains(name));
         }
     }
+}
 
-    /// A replica that follows without a slot finds out whether the primary has made one for it. It then also makes room for the slots of subscribers.
-    async fn look_for_slot(&mut self, here: &Here, now: Instant) {
-        let gets_data = here.facts.as_ref().is_some_and(|facts| facts.said.gets_data());
-        let is_due = now >= self.slot_looked_at.after(REPLICA_LOOKS);
-        let Some((_, session)) = self.session.as_ref().filter(|_| gets_data && is_due) else { return };
-        self.slot_looked_at = now;
+/// Returns the slots of the nodes that are streaming from this primary.
+fn following(snapshot: &Snapshot, closed: &[String]) -> BTreeSet<String> {
+    let replicas = snapshot
+        .connections
+        .iter()
+        .filter(|(connection, _)| connection.position().is_some() && !closed.contains(&connection.id));
+    let nodes = snapshot
+        .context
+        .peers
+        .iter()
+        .filter(|node| replicas.clone().any(|(connection, _)| connection.is_named(node)));
+    nodes.map(|node| slot(node)).collect()
+}
+
+impl PostgresqlEngine {
+    /// Creates and drops the slots that subscribers need. What fails is repeated at the next interval.
+    pub(super) async fn update_slots(&mut self, snapshot: &Snapshot) {
+        let Some(info) = snapshot.info.as_ref().filter(|info| info.version >= VERSION) else { return };
+        let now = clock::now();
+        let interval = if info.is_replica { REPLICA_LOOKS } else { PRIMARY_LOOKS };
+        if now < self.slots.looked_at.after(interval) || info.is_replica && !info.is_streaming {
+            return;
+        }
+        if info.is_replica {
+            self.find_slot(snapshot).await;
+        } else if let Ok(session) = self.session() {
+            let own = snapshot.context.peers.iter().map(|node| slot(node)).collect();
+            if let Ok(in_use) = update_slots(session, &own, &following(snapshot, &[])).await {
+                self.slots.in_use = in_use;
+            }
+        }
+        self.slots.looked_at = now;
+    }
+
+    /// Finds out whether the primary has made a slot for this replica, and makes room for the copies of the subscribers' slots.
+    async fn find_slot(&mut self, snapshot: &Snapshot) {
+        let Ok(session) = self.session() else { return };
         let left = session.rows(LEFT).await.unwrap_or_default();
         if left.is_empty() && !self.settings.slot.is_empty() {
             return;
         }
-        let Some((_, Ok(answer), _)) = self.look_for_source(here).await else { return };
-        self.settings.slot = answer.slot_of(&here.wishes.node);
+        let Some(mut upstream) =
+            snapshot.context.expected_upstream.as_ref().and_then(|node| self.upstream(snapshot, node))
+        else {
+            return;
+        };
+        let Ok(answer) = self.query_upstream(snapshot, &mut upstream).await else { return };
+        self.settings.slot = answer.slot_of(&snapshot.context.node);
         let Some((_, session)) = &self.session else { return };
         let names = left.iter().filter_map(|row| row.text("name"));
         // A subscriber may still need one that the primary lacks.
@@ -98,25 +120,25 @@ impl Keeper {
     }
 
     /// A replica cannot follow by a slot that its primary does not have. Then the user's setting does not count.
-    pub(super) async fn free_from_slot(&self, here: &Here) -> Result<(), String> {
+    pub(super) async fn free_from_slot(&self, snapshot: &Snapshot) -> Result<(), EngineError> {
         let own = self.settings.slot.clone();
-        let Some(facts) = here.facts.as_ref().filter(|it| it.said.is_replica() && it.slot != own) else {
+        let Some(info) = snapshot.info.as_ref().filter(|it| it.is_replica && it.slot != own) else {
             return Ok(());
         };
-        let place = here.server.place.clone();
-        let written = match &here.source {
+        let instance = snapshot.server.instance.clone();
+        let written = match &snapshot.upstream {
             // The empty value is one that was written here, and hides the slot that the primary has by now.
-            _ if facts.slot.is_empty() => blocking::run(move || altered::take_back(&place, SETTING)).await,
-            Some((_, Ok(answer))) if !answer.slots.contains(&facts.slot) => {
-                blocking::run(move || altered::set(&place, SETTING, &own)).await.map(|()| true)
+            _ if info.slot.is_empty() => blocking::run(move || altered::take_back(&instance, SETTING)).await,
+            Some((_, answer)) if !answer.slots.contains(&info.slot) => {
+                blocking::run(move || altered::set(&instance, SETTING, &own)).await.map(|()| true)
             }
             Some(_) | None => return Ok(()),
         };
-        if !written.map_err(|error| error.to_string())? {
+        if !written? {
             return Ok(());
         }
-        if let Some(postmaster) = &here.files.postmaster {
-            here.server.reload(postmaster).await;
+        if let Some(postmaster) = &snapshot.files.postmaster {
+            snapshot.server.reload(postmaster).await;
         }
         Ok(())
     }
@@ -124,7 +146,7 @@ impl Keeper {
 
 /// Makes the slots that are missing, if there are subscribers who need them, and removes those that nobody needs. Returns the slots that replicas use.
 /// `own`: the slots of all nodes of the group. `following`: those of nodes that follow.
-async fn renew(
+async fn update_slots(
     session: &Session,
     own: &BTreeSet<String>,
     following: &BTreeSet<String>,

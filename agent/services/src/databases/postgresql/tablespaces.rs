@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use tracing::warn;
 
-use super::place::Place;
+use super::instance::Instance;
 use crate::databases::owner::{Inherited, Owner};
 use crate::databases::shell::word;
 
@@ -26,9 +26,9 @@ pub(super) struct Tablespace {
 
 impl Tablespace {
     /// Plans the copy of a tablespace. `theirs`: its path on the primary.
-    pub(super) fn plan(place: &Place, theirs: PathBuf) -> io::Result<Self> {
-        let mut used = of(&place.owner, &place.directory)?;
-        used.extend(wal(&place.owner, &place.directory)?);
+    pub(super) fn plan(instance: &Instance, theirs: PathBuf) -> io::Result<Self> {
+        let mut used = of(&instance.owner, &instance.directory)?;
+        used.extend(wal(&instance.owner, &instance.directory)?);
         let location = theirs.parent().filter(|_| is_of_copy(&theirs)).unwrap_or(&theirs);
         let [one, other] = COPIES.map(|name| location.join(name));
         let here = if used.contains(&one) { other } else { one };
@@ -36,25 +36,25 @@ impl Tablespace {
     }
 
     /// Plans the copy of the WAL, if this node has it outside of the data directory.
-    pub(super) fn plan_wal(place: &Place) -> io::Result<Option<Self>> {
-        let Some(link) = wal(&place.owner, &place.directory)? else { return Ok(None) };
-        Ok(Some(Self { is_wal: true, ..Self::plan(place, link)? }))
+    pub(super) fn plan_wal(instance: &Instance) -> io::Result<Option<Self>> {
+        let Some(link) = wal(&instance.owner, &instance.directory)? else { return Ok(None) };
+        Ok(Some(Self { is_wal: true, ..Self::plan(instance, link)? }))
     }
 
     /// Creates the directory, without anything that an interrupted copy has left there.
-    pub(super) fn make(&self, place: &Place) -> io::Result<()> {
+    pub(super) fn make(&self, instance: &Instance) -> io::Result<()> {
         let location = self.here.parent().unwrap_or(&self.here);
         let make = || {
-            place.owner.inherit(location, Inherited::Tablespace(&COPIES))?;
-            place.owner.remove(&self.here)?;
-            place.owner.make_parent(&self.here)?;
-            place.owner.make_directory(&self.here)
+            instance.owner.inherit(location, Inherited::Tablespace(&COPIES))?;
+            instance.owner.remove(&self.here)?;
+            instance.owner.make_parent(&self.here)?;
+            instance.owner.make_directory(&self.here)
         };
         make().map_err(|error| {
             if error.kind() != io::ErrorKind::PermissionDenied {
                 return error;
             }
-            let (user, location) = (&place.owner.name, word(location));
+            let (user, location) = (&instance.owner.name, word(location));
             io::Error::new(error.kind(), format!("{error}: run `install -d -o {user} {location}`"))
         })
     }
@@ -81,10 +81,10 @@ fn wal(owner: &Owner, directory: &Path) -> io::Result<Option<PathBuf>> {
 }
 
 /// Removes old data, or a copy, including the parts elsewhere that nothing else uses.
-pub(super) fn discard(place: &Place, data: &Path) -> io::Result<()> {
-    let owner = &place.owner;
+pub(super) fn discard(instance: &Instance, data: &Path) -> io::Result<()> {
+    let owner = &instance.owner;
     let version = owner.text(&data.join("PG_VERSION"))?.unwrap_or_default();
-    for tablespace in of(owner, data)?.difference(&of(owner, &place.directory)?) {
+    for tablespace in of(owner, data)?.difference(&of(owner, &instance.directory)?) {
         if is_of_copy(tablespace) {
             if let Some(location) = tablespace.parent() {
                 owner.inherit(location, Inherited::Tablespace(&COPIES))?;
@@ -95,7 +95,7 @@ pub(super) fn discard(place: &Place, data: &Path) -> io::Result<()> {
         }
     }
     if let Some(link) = wal(owner, data)?
-        && wal(owner, &place.directory)?.as_ref() != Some(&link)
+        && wal(owner, &instance.directory)?.as_ref() != Some(&link)
     {
         unless_foreign(discard_wal(owner, &link))?;
     }

@@ -8,6 +8,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use agent_core::ServicesOrder;
+use agent_core::replication::{Service, SyncSet};
+
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Uid, User};
 use tempfile::TempDir;
@@ -15,7 +17,7 @@ use tokio::task::LocalSet;
 
 use super::*;
 use crate::databases::owner::Owner;
-use crate::databases::{Database, Life, Status};
+use crate::databases::{Database, Status};
 use crate::sequence::Action;
 use crate::tools::testing::{Own, take_postgresql_17, take_servers, until};
 use agent_api::executor::protocol::{Commits, ReplicationRole, Surroundings};
@@ -34,6 +36,7 @@ mod targets;
 
 /// The limit for a copy, a recovery and a checkpoint together, on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(120);
+const POLL: Duration = Duration::from_millis(100);
 const NODES: [&str; 3] = ["alpha", "beta", "gamma"];
 
 struct Node {
@@ -68,11 +71,12 @@ impl<const N: usize> Nodes<N> {
                 user: None,
                 port: None,
                 channel_binding: None,
+                stall_timeout: None,
             };
             make_home(settings.directory.parent().unwrap());
             write_own(&settings, name);
             let kind = ServiceKind::Postgresql(settings.clone());
-            let database = Database::new(&kind, &own.0.below(name), &Rc::default(), || {});
+            let database = Database::new(&kind, &own.0.below(name), &Rc::default(), || {}).unwrap();
             Node { name, settings, database, own: Rc::clone(&own) }
         });
         make_database(&nodes[0], &programs);
@@ -101,9 +105,9 @@ impl<const N: usize> Nodes<N> {
     /// Restarts all executors. Each finds its server running.
     fn restart_executors(&mut self) {
         for node in &mut self.nodes {
-            let place = node.own.0.below(node.name);
+            let instance = node.own.0.below(node.name);
             let kind = ServiceKind::Postgresql(node.settings.clone());
-            node.database = Database::new(&kind, &place, &Rc::default(), || {});
+            node.database = Database::new(&kind, &instance, &Rc::default(), || {}).unwrap();
             node.database.order(if node.name == NODES[0] { ServicesOrder::Run } else { ServicesOrder::Stop });
         }
         self.surround();
@@ -138,8 +142,8 @@ impl Node {
 
     /// Kills the node's server. Nobody starts it again.
     async fn crash(&self) {
-        let place = Place::find(&self.settings).unwrap();
-        let process = Files::read(&place).unwrap().postmaster.unwrap().process;
+        let instance = Instance::find(&self.settings).unwrap();
+        let process = Files::read(&instance).unwrap().postmaster.unwrap().process;
         self.database.order(ServicesOrder::Leave);
         assert_eq!(self.database.carry_out(Action::Kill).await, Outcome::Done);
         // The next server believes that this one runs until this one's parent has waited for it.
@@ -147,10 +151,10 @@ impl Node {
     }
 
     async fn sql(&self, statement: &str) -> Option<String> {
-        let place = Place::find(&self.settings).unwrap();
+        let instance = Instance::find(&self.settings).unwrap();
         // While the data are replaced, only some of the files are there.
-        let postmaster = Files::read(&place).ok()?.postmaster?;
-        let session = Session::open(&postmaster, &place.owner).await.ok()?;
+        let postmaster = Files::read(&instance).ok()?.postmaster?;
+        let session = Session::open(&postmaster, &instance.owner).await.ok()?;
         // The server may be stopping.
         let row = session.row(statement).await.ok()?;
         row.text("found").map(str::to_owned)
@@ -168,16 +172,16 @@ impl Node {
     }
 
     async fn session(&self) -> Session {
-        let place = Place::find(&self.settings).unwrap();
-        let postmaster = Files::read(&place).unwrap().postmaster.unwrap();
-        Session::open(&postmaster, &place.owner).await.unwrap()
+        let instance = Instance::find(&self.settings).unwrap();
+        let postmaster = Files::read(&instance).unwrap().postmaster.unwrap();
+        Session::open(&postmaster, &instance.owner).await.unwrap()
     }
 
     /// Waits until the server has `count` rows.
     async fn has_rows(&self, count: usize) {
         let all = async {
             while self.sql("SELECT count(*) AS found FROM t").await != Some(count.to_string()) {
-                tokio::time::sleep(SOON).await;
+                tokio::time::sleep(POLL).await;
             }
         };
         let found = tokio::time::timeout(PATIENCE, all).await;
@@ -191,9 +195,9 @@ fn installed() -> Option<PathBuf> {
     if std::env::var_os("XBEAT_POSTGRESQL_17").is_some() && !take_postgresql_17() {
         return None;
     }
-    let programs = place::find_programs(None).or_else(|| {
+    let programs = instance::find_programs(None).or_else(|| {
         take_servers();
-        place::find_programs(None)
+        instance::find_programs(None)
     });
     if programs.is_none() {
         test_support::skip("PostgreSQL is not installed");
@@ -223,8 +227,8 @@ fn make_home(directory: &Path) {
 }
 
 /// The parts of a server whose settings are in its data directory.
-pub(super) fn place(directory: &Path) -> Place {
-    Place {
+pub(super) fn instance(directory: &Path) -> Instance {
+    Instance {
         directory: directory.join("data"),
         programs: "/usr/bin".into(),
         config: directory.join("data/postgresql.conf"),
@@ -293,7 +297,7 @@ async fn follow<const N: usize>(mut pair: Nodes<N>) -> Nodes<N> {
     for replica in &pair.nodes[1..] {
         replica.has_rows(100).await;
     }
-    pair.nodes[0].until(|status| status.successors.edition == 0).await;
+    pair.nodes[0].until(|status| status.sync_set.version == 0).await;
     pair
 }
 

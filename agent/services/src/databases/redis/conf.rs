@@ -8,8 +8,8 @@ use agent_api::problem::{Details, Problem};
 use agent_config::services::Redis;
 
 use super::tls::{self, Tls};
-use crate::databases::kept;
 use crate::databases::owner::{Owner, Whose};
+use crate::databases::state_file;
 
 const PORT: u16 = 6379;
 /// The data directory in the packages of Debian and Fedora.
@@ -72,7 +72,7 @@ impl Conf {
         };
         let mut tls = tls::Files::default();
         if conf.add(file, 0, &mut tls)? {
-            conf.owner.tell(kept::file(&conf.directory));
+            conf.owner.tell(state_file::path(&conf.directory));
         }
         conf.choose_port(&tls)?;
         Ok(conf)
@@ -361,6 +361,7 @@ mod tests {
     fn what_keeps_other_nodes_out_is_said() {
         let obstacle = |text| read(text).issue("10.0.0.1").map(|(what, _)| what).unwrap_or_default();
         let database = Redis {
+            stall_timeout: None,
             config: "/etc/redis/redis.conf".into(),
             addresses: std::iter::empty().collect(),
             unit: "redis-server.service".to_owned(),

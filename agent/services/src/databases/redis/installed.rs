@@ -46,6 +46,7 @@ mod tests {
     #[test]
     fn a_server_is_where_its_package_has_put_it_unless_somebody_says_something_else() {
         let redis = |config: &str, unit: &str| Redis {
+            stall_timeout: None,
             config: config.into(),
             addresses: std::iter::empty().collect(),
             unit: unit.to_owned(),

@@ -4,6 +4,7 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
+use agent_core::replication::Dataset;
 use nix::unistd::Pid;
 use redis::aio::MultiplexedConnection;
 use redis::{
@@ -16,10 +17,13 @@ use tokio::task::spawn_local;
 use tokio::time::timeout;
 
 use super::conf::Conf;
+use crate::databases::engine::EngineError;
 use crate::databases::limited::{Allowance, Limited};
 
 /// The default of `repl-ping-replica-period`.
 const SILENT_SECONDS: u64 = 10;
+/// Time for the replicas to confirm all writes so far. They need less, unless they lag.
+const CONFIRM_LIMIT: Duration = Duration::from_millis(100);
 /// A server that takes longer to answer hangs.
 const ANSWER_LIMIT: Duration = Duration::from_secs(5);
 
@@ -40,6 +44,10 @@ pub(super) struct Info {
     pub(super) is_loading: bool,
     pub(super) has_data: bool,
     pub(super) is_append_only: bool,
+    /// The size of the append-only file.
+    pub(super) log_size: u64,
+    /// The replication ID, and the one from before the last promotion.
+    pub(super) ids: [String; 2],
     pub(super) is_replica: bool,
     /// How much was written since the database was created.
     pub(super) position: u64,
@@ -79,6 +87,15 @@ impl Session {
         }
         session.know_password(conf).await?;
         Ok(session)
+    }
+
+    /// Logs in at the server of this machine, and runs a command that a failed save does not forbid.
+    pub(super) async fn probe(conf: &Conf) -> RedisResult<()> {
+        Self::open_at(&conf.own_address().to_string(), conf)
+            .await?
+            .say::<String>(&["INFO", "cluster"])
+            .await
+            .map(drop)
     }
 
     /// Opens a session with the server of any node. All have the same port and password.
@@ -133,19 +150,18 @@ impl Session {
         self.say(&["CONFIG", "SET", setting, value]).await
     }
 
-    /// Asks the server for its state. A primary first lets its replicas report what they have. `patience`: how long they may take to get
-    /// everything written so far.
-    pub(super) async fn info(&mut self, patience: Duration) -> RedisResult<Info> {
-        let before = Info::of(&self.say::<String>(&["INFO"]).await?);
+    /// Asks the server for its state. A primary first lets its replicas report what they have.
+    pub(super) async fn info(&mut self) -> RedisResult<Info> {
+        let before = Info::parse(&self.say::<String>(&["INFO"]).await?);
         let online = before.replicas.iter().filter(|it| it.is_online).count();
         if before.is_replica || online == 0 {
             return Ok(before);
         }
         // Only a client that has written something can wait for replicas. This message goes to them, and changes no data.
         let _: i64 = self.say(&["PUBLISH", "xbeat", ""]).await?;
-        let (count, limit) = (online.to_string(), patience.as_millis().to_string());
+        let (count, limit) = (online.to_string(), CONFIRM_LIMIT.as_millis().to_string());
         let _: i64 = self.say(&["WAIT", &count, &limit]).await?;
-        let after = Info::of(&self.say::<String>(&["INFO"]).await?);
+        let after = Info::parse(&self.say::<String>(&["INFO"]).await?);
         Ok(Info { position: before.position, ..after })
     }
 
@@ -168,7 +184,26 @@ impl Info {
         self.follows && !self.is_silent
     }
 
-    fn of(answer: &str) -> Self {
+    /// Returns false while the data are being transferred or loaded.
+    pub(super) const fn is_complete(&self) -> bool {
+        self.copied.is_none() && !self.is_loading
+    }
+
+    pub(super) fn dataset(&self) -> Dataset {
+        let [id, previous_id] = self.ids.clone();
+        Dataset {
+            id,
+            previous_id,
+            offset: self.position,
+            has_keys: self.has_data,
+            is_from_log: self.is_append_only && self.has_data,
+            uptime: self.uptime,
+            has_followed: self.has_followed,
+            saved_at: None,
+        }
+    }
+
+    fn parse(answer: &str) -> Self {
         let said = InfoDict::new(answer);
         let number = |key| said.get::<u64>(key).unwrap_or_default();
         let text = |key| said.get::<String>(key).unwrap_or_default();
@@ -192,6 +227,8 @@ impl Info {
             is_silent: number("master_last_io_seconds_ago") > SILENT_SECONDS,
             has_followed: follows || down_for.is_some_and(|seconds| seconds <= number("uptime_in_seconds")),
             is_append_only: number("aof_enabled") == 1,
+            log_size: number("aof_current_size"),
+            ids: [text("master_replid"), text("master_replid2")],
             copied: is_copying.then(|| (number("master_sync_read_bytes"), number("master_sync_total_bytes"))),
             replicas: replicas.filter_map(|line| Follower::parse(&line)).collect(),
             is_full: text("maxmemory_policy") == "noeviction"
@@ -227,7 +264,23 @@ fn of_tls(error: io::Error) -> RedisError {
 
 /// Whether a server is alive, but refuses xbeat. It also closes the connection if it has too many clients.
 pub(super) fn is_refusal(error: &RedisError) -> bool {
-    !error.is_io_error() || error.is_connection_dropped() && !error.is_connection_refusal()
+    // A script that does not end blocks all clients.
+    let is_answer = !error.is_io_error() && error.code() != Some("BUSY");
+    is_answer || error.is_connection_dropped() && !error.is_connection_refusal()
+}
+
+pub(super) fn is_wrong_password(error: &RedisError) -> bool {
+    error.kind() == ErrorKind::AuthenticationFailed || error.code() == Some("NOAUTH")
+}
+
+impl From<RedisError> for EngineError {
+    fn from(error: RedisError) -> Self {
+        if is_refusal(&error) {
+            Self::Refused(error.to_string())
+        } else {
+            Self::Unreachable(error.to_string())
+        }
+    }
 }
 
 /// Why this node cannot ask its server, and what to do.
@@ -241,7 +294,7 @@ pub(super) fn explain(file: &Path, error: &RedisError) -> String {
     }
     let remedy = if error.is_io_error() {
         "it may have too many clients: raise its `maxclients`".to_owned()
-    } else if error.kind() == ErrorKind::AuthenticationFailed || error.code() == Some("NOAUTH") {
+    } else if is_wrong_password(error) {
         format!("write its password as `requirepass` into {file}")
     } else {
         "its user `default` must be allowed all commands".to_owned()
@@ -258,7 +311,7 @@ mod tests {
         let text = "# Replication\r\nrole:master\r\nconnected_slaves:2\r\nslave0:ip=10.0.0.2,port=6379,state=online,offset=42,lag=1\r\n\
                     slave1:ip=10.0.0.3,port=6379,state=wait_bgsave,offset=0,lag=0\r\nmaster_repl_offset:50\r\nprocess_id:7\r\nloading:0\r\n\
                     db20:keys=1,expires=0,avg_ttl=0\r\n";
-        let info = Info::of(text);
+        let info = Info::parse(text);
         assert!(!info.is_replica && info.has_data && !info.is_loading && info.copied.is_none());
         assert_eq!((info.position, info.process), (50, Some(Pid::from_raw(7))));
         let beta = Follower {
@@ -271,7 +324,7 @@ mod tests {
         assert!(info.replicas.last().is_some_and(|gamma| !gamma.is_online), "it gets a copy still");
         assert!(!info.is_full && !info.cannot_save);
         let full = "maxmemory:100\r\nused_memory:101\r\nmaxmemory_policy:noeviction\r\nrdb_last_bgsave_status:err\r\n";
-        assert!(Info::of(full).is_full && Info::of(full).cannot_save);
-        assert!(!Info::of(&full.replace("noeviction", "allkeys-lru")).is_full);
+        assert!(Info::parse(full).is_full && Info::parse(full).cannot_save);
+        assert!(!Info::parse(&full.replace("noeviction", "allkeys-lru")).is_full);
     }
 }

@@ -127,7 +127,7 @@ mod tests {
             let asked = async {
                 loop {
                     match Session::open_at("127.0.0.1", &conf).await {
-                        Ok(mut session) => return session.info(Duration::ZERO).await.unwrap(),
+                        Ok(mut session) => return session.info().await.unwrap(),
                         Err(_) => sleep(Duration::from_millis(20)).await,
                     }
                 }

@@ -33,7 +33,7 @@ async fn servers_that_want_a_password_stay_what_they_are() {
         for (node, client) in pair.nodes.iter().zip(&clients) {
             node.admit("local all all scram-sha-256", client).await;
             while node.sql("SELECT 1 AS found").await.is_some() {
-                tokio::time::sleep(SOON).await;
+                tokio::time::sleep(POLL).await;
             }
             client.rows_at_last(END).await.unwrap();
         }
@@ -72,8 +72,8 @@ struct StandIn {
 
 impl StandIn {
     async fn of(node: &Node) -> Self {
-        let place = Place::find(&node.settings).unwrap();
-        let socket = Files::read(&place).unwrap().postmaster.unwrap().socket();
+        let instance = Instance::find(&node.settings).unwrap();
+        let socket = Files::read(&instance).unwrap().postmaster.unwrap().socket();
         let (client, hidden) = (node.session().await, socket.with_extension("hidden"));
         fs::rename(&socket, &hidden).unwrap();
         let listener = UnixListener::bind(&socket).unwrap();
@@ -151,8 +151,7 @@ async fn a_server_that_only_says_that_it_starts_does_not_serve_yet() {
             }
         };
         tokio::select! {
-            found = alpha.database.carry_out(Action::Monitor) => assert_eq!(found, Outcome::TimedOut),
-            () = clients => {}
+            found = alpha.database.carry_out(Action::Monitor) => assert_eq!(found, Outcome::Halted(crate::sequence::Halt::Change)), () = clients => {}
         }
         server.leave();
         assert_eq!(alpha.database.carry_out(Action::Monitor).await, Outcome::Done);

@@ -21,8 +21,8 @@ async fn commits_wait_for_the_replica_or_for_the_reservation() {
         kill(sender, Signal::SIGSTOP).unwrap();
         pair.surroundings.dead.insert(NODES[1].to_owned());
         pair.surround();
-        let number = pair.nodes[0].database.wishes.borrow().number;
-        let reserve = pair.nodes[0].until(|status| status.number >= number).await.successors.edition;
+        let number = pair.nodes[0].database.orders.borrow().generation;
+        let reserve = pair.nodes[0].until(|status| status.generation >= number).await.sync_set.version;
         assert!(reserve > 0, "commits wait for a dead node");
         kill(sender, Signal::SIGCONT).unwrap();
         assert_eq!(pair.nodes[1].database.carry_out(Action::Kill).await, Outcome::Done);
@@ -37,7 +37,7 @@ async fn commits_wait_for_the_replica_or_for_the_reservation() {
         pair.surroundings.dead.clear();
         pair.surround();
         pair.nodes[1].database.order(ServicesOrder::Stop);
-        pair.nodes[0].until(|status| status.successors.edition == 0).await;
+        pair.nodes[0].until(|status| status.sync_set.version == 0).await;
         pair.nodes[0].until(commits(Commits::Replicated)).await;
         pair.nodes[1].has_rows(101).await;
     };
@@ -62,12 +62,12 @@ async fn a_commit_that_waits_goes_on_when_one_of_two_replicas_is_not_waited_for_
         assert_eq!(gamma.database.carry_out(Action::Kill).await, Outcome::Done);
         three.surroundings.dead.insert(NODES[2].to_owned());
         three.surround();
-        let named = alpha.until(|status| status.successors.edition > 0).await.successors;
+        let named = alpha.until(|status| status.sync_set.version > 0).await.sync_set;
         assert!(named.nodes.iter().eq([NODES[1]]), "{named:?}");
         let mut insert = std::pin::pin!(alpha.commit("INSERT INTO t VALUES (101)"));
         let early = tokio::time::timeout(Duration::from_secs(1), &mut insert).await;
         assert!(early.is_err(), "nobody has written down that gamma must not be promoted");
-        three.surroundings.written = named.edition;
+        three.surroundings.written = named.version;
         three.surround();
         // Without xbeat's message, the server itself would write something only after 15 seconds.
         tokio::time::timeout(Duration::from_secs(8), insert).await.unwrap();

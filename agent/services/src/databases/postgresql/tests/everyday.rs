@@ -18,7 +18,7 @@ impl Node {
 
     /// Runs a program of PostgreSQL that works as the servers' user until it is dropped.
     fn start(&self, program: &str, arguments: &[&str]) -> Program {
-        let programs = place::find_programs(None).unwrap();
+        let programs = instance::find_programs(None).unwrap();
         let mut command = Command::new(programs.join(program));
         command.args(arguments).current_dir("/");
         if Uid::effective().is_root() {
@@ -54,7 +54,7 @@ async fn a_replica_takes_over_although_somebody_reads_there() {
         let waits =
             "SELECT count(*) AS found FROM pg_stat_activity WHERE wait_event LIKE 'RecoveryConflict%'";
         while beta.sql(waits).await.as_deref() != Some("1") {
-            tokio::time::sleep(SOON).await;
+            tokio::time::sleep(POLL).await;
         }
         alpha.crash().await;
         pair.promote(1).await;
@@ -72,7 +72,7 @@ async fn a_replica_takes_over_although_it_does_not_let_xbeat_in() {
         let client = beta.session().await;
         beta.admit("local all all scram-sha-256", &client).await;
         while beta.sql("SELECT 1 AS found").await.is_some() {
-            tokio::time::sleep(SOON).await;
+            tokio::time::sleep(POLL).await;
         }
         client.rows_at_last(answers::END).await.unwrap();
         beta.until(|status| obstacle(status).contains("cannot ask it")).await;
@@ -114,7 +114,7 @@ async fn a_primary_that_cannot_start_again_names_the_same_successors() {
         alpha.database.order(ServicesOrder::Run);
         let started = alpha.database.carry_out(Action::Start).await;
         assert!(matches!(&started, Outcome::Failed(why) if why.contains("contains errors")), "{started:?}");
-        assert_eq!(alpha.database.status().successors, Successors::default(), "beta has everything");
+        assert_eq!(alpha.database.status().sync_set, SyncSet::default(), "beta has everything");
     };
     LocalSet::new().run_until(tokio::time::timeout(PATIENCE, work)).await.unwrap();
 }
@@ -138,7 +138,7 @@ async fn a_planned_move_waits_only_for_nodes_of_the_group() {
             alpha.start("pg_receivewal", &["-D", &archive, "-h", address, "-U", &name, "--no-password"]);
         let streams = "SELECT count(*) AS found FROM pg_stat_replication WHERE application_name = 'pg_receivewal' AND state = 'streaming'";
         while alpha.sql(streams).await.as_deref() != Some("1") {
-            tokio::time::sleep(SOON).await;
+            tokio::time::sleep(POLL).await;
         }
         kill(Pid::from_raw(consumer.0.id().try_into().unwrap()), Signal::SIGSTOP).unwrap();
         alpha.run("SELECT pg_switch_wal()").await;
@@ -147,13 +147,17 @@ async fn a_planned_move_waits_only_for_nodes_of_the_group() {
         pair.nodes[1].has_rows(101).await;
         pair.nodes[1].run("INSERT INTO t VALUES (102)").await;
         pair.nodes[0].has_rows(102).await;
-        let kept = "SELECT setting AS found FROM pg_settings WHERE name = 'max_slot_wal_keep_size'";
+        let user_files = "SELECT setting AS found FROM pg_settings WHERE name = 'max_slot_wal_keep_size'";
         assert_eq!(
-            pair.nodes[0].sql(kept).await.as_deref(),
+            pair.nodes[0].sql(user_files).await.as_deref(),
             Some("1024"),
             "in MB, for slots that nobody uses"
         );
-        assert_eq!(pair.nodes[1].sql(kept).await.as_deref(), Some("-1"), "a subscriber may be away for long");
+        assert_eq!(
+            pair.nodes[1].sql(user_files).await.as_deref(),
+            Some("-1"),
+            "a subscriber may be away for long"
+        );
     };
     LocalSet::new().run_until(tokio::time::timeout(PATIENCE, work)).await.unwrap();
 }
@@ -181,7 +185,7 @@ async fn a_replica_that_has_more_than_its_restored_primary_is_kept() {
         pair.promote(0).await;
         let beta = &pair.nodes[1];
         beta.until(|status| obstacle(status).contains("somebody went back to an earlier state")).await;
-        assert!(!Place::find(&beta.settings).unwrap().beside("xbeat-copy").exists());
+        assert!(!Instance::find(&beta.settings).unwrap().beside("xbeat-copy").exists());
         // Its server starts anew, and the primary goes on with other rows.
         beta.crash().await;
         pair.nodes[0].run("INSERT INTO t SELECT generate_series(20000, 30000)").await;
@@ -236,7 +240,7 @@ async fn nobody_is_told_that_commits_wait_when_a_setting_of_the_server_says_no()
         alpha.run("ALTER SYSTEM SET synchronous_commit = off").await;
         alpha.run("SELECT pg_reload_conf()").await;
         let status = alpha.until(|status| waits_for(status) == Some(Commits::Local)).await;
-        assert_eq!(status.caveats[0].code(), Code::PostgresqlCommitsAsync, "{status:?}");
+        assert_eq!(status.warnings[0].code(), Code::PostgresqlCommitsAsync, "{status:?}");
         alpha.run("ALTER SYSTEM RESET synchronous_commit").await;
         alpha.run("ALTER ROLE CURRENT_USER IN DATABASE template1 SET synchronous_commit = local").await;
         alpha.run("UPDATE pg_extension SET extname = 'gone'").await;
@@ -244,7 +248,7 @@ async fn nobody_is_told_that_commits_wait_when_a_setting_of_the_server_says_no()
         alpha.run("SELECT pg_reload_conf()").await;
         let expected =
             [Code::PostgresqlSomeCommitsAsync, Code::PostgresqlReadOnly, Code::PostgresqlExtensionMissing];
-        alpha.until(|status| status.caveats.iter().map(Problem::code).eq(expected)).await;
+        alpha.until(|status| status.warnings.iter().map(Problem::code).eq(expected)).await;
     };
     LocalSet::new().run_until(tokio::time::timeout(PATIENCE, work)).await.unwrap();
 }
@@ -284,7 +288,7 @@ async fn data_on_a_file_system_of_their_own_are_replaced_and_a_full_disk_is_told
         let beta = &pair.nodes[1];
         beta.crash().await;
         // A rewind was interrupted.
-        kept::begin_rewind(&Place::find(&beta.settings).unwrap()).unwrap();
+        user_files::begin_rewind(&Instance::find(&beta.settings).unwrap()).unwrap();
         pair.nodes[0].run("INSERT INTO t VALUES (101)").await;
         beta.database.order(ServicesOrder::Stop);
         beta.has_rows(101).await;

@@ -6,19 +6,19 @@ use super::*;
 
 /// Which nodes follow alpha, according to alpha, and the number of its successors. The number is 0 if all others may take over.
 async fn followers(alpha: &Node) -> (Vec<String>, u32) {
-    let status = alpha.database.look().await;
+    let status = alpha.database.observe(|status| status.service != Service::Starting).await;
     let role = status.replication.unwrap().role;
     let ReplicationRole::Primary { followers, .. } = role else { panic!("{role:?}") };
-    (followers.into_iter().map(|it| it.node).collect(), status.successors.edition)
+    (followers.into_iter().map(|it| it.node).collect(), status.sync_set.version)
 }
 
 /// Begins a copy as 0.2.0 does, with the name of its node. It takes minutes.
 fn begin_copy(alpha: &Node, name: &str) -> Child {
-    let place = Place::find(&alpha.settings).unwrap();
+    let instance = Instance::find(&alpha.settings).unwrap();
     let address = &alpha.settings.addresses[alpha.name];
-    let mut copy = Command::new(place.programs.join("pg_basebackup"));
+    let mut copy = Command::new(instance.programs.join("pg_basebackup"));
     copy.args(["-d", &format!("host={address} user=xbeat application_name={name}"), "-D"])
-        .arg(place.beside("copied"))
+        .arg(instance.beside("copied"))
         .args(["-X", "stream", "-c", "fast", "--max-rate", "100"])
         .current_dir("/")
         .stderr(Stdio::null());
@@ -33,8 +33,8 @@ fn begin_copy(alpha: &Node, name: &str) -> Child {
 async fn a_copy_does_not_go_by_the_name_of_its_node() {
     let work = async {
         let Some(pair) = followed_pair("named", true).await else { return };
-        let place = Place::find(&pair.nodes[0].settings).unwrap();
-        let log = fs::read_to_string(place.log).unwrap();
+        let instance = Instance::find(&pair.nodes[0].settings).unwrap();
+        let log = fs::read_to_string(instance.log).unwrap();
         let copied = log.lines().find(|line| line.contains("START_REPLICATION SLOT \"pg_basebackup"));
         assert!(copied.unwrap().starts_with("pg_basebackup "), "{copied:?}");
     };
@@ -47,12 +47,12 @@ async fn a_copy_is_no_replica_whatever_its_name_is() {
         let Some(mut pair) = followed_pair("copied", true).await else { return };
         let [alpha, beta] = &pair.nodes;
         beta.crash().await;
-        let reserve = alpha.until(|status| status.successors.edition > 0).await.successors.edition;
+        let reserve = alpha.until(|status| status.sync_set.version > 0).await.sync_set.version;
         let mut copy = begin_copy(alpha, beta.name);
         let flushed = "SELECT flush_lsn AS found FROM pg_stat_replication WHERE application_name = 'beta' AND state = 'streaming'";
         let begun = async {
             while alpha.sql(flushed).await.is_none() {
-                tokio::time::sleep(SOON).await;
+                tokio::time::sleep(POLL).await;
             }
         };
         tokio::time::timeout(PATIENCE, begun).await.unwrap();
@@ -76,11 +76,11 @@ async fn a_replica_does_not_take_over_while_an_archive_goes_by_its_name() {
     let work = async {
         let Some(pair) = followed_pair("archived", true).await else { return };
         let [alpha, beta] = &pair.nodes;
-        let place = Place::find(&alpha.settings).unwrap();
-        let directory = place.beside("archive");
-        place.owner.make_directory(&directory).unwrap();
+        let instance = Instance::find(&alpha.settings).unwrap();
+        let directory = instance.beside("archive");
+        instance.owner.make_directory(&directory).unwrap();
         let address = &alpha.settings.addresses[alpha.name];
-        let mut archive = Command::new(place.programs.join("pg_receivewal"));
+        let mut archive = Command::new(instance.programs.join("pg_receivewal"));
         archive
             .args([
                 "-d",
@@ -95,12 +95,12 @@ async fn a_replica_does_not_take_over_while_an_archive_goes_by_its_name() {
             agent_kernel::account::run_as(&user().name, &mut archive).unwrap();
         }
         let mut archive = archive.spawn().unwrap();
-        let status = alpha.until(|status| status.successors.edition > 0).await;
-        assert!(status.successors.nodes.is_empty(), "{status:?}");
+        let status = alpha.until(|status| status.sync_set.version > 0).await;
+        assert!(status.sync_set.nodes.is_empty(), "{status:?}");
         assert!(obstacle(&status).contains("calls itself beta"), "{status:?}");
         archive.kill().unwrap();
         archive.wait().unwrap();
-        let status = alpha.until(|status| status.successors.edition == 0).await;
+        let status = alpha.until(|status| status.sync_set.version == 0).await;
         assert_eq!(obstacle(&status), "");
     };
     LocalSet::new().run_until(work).await;
@@ -115,10 +115,10 @@ async fn an_old_primary_with_rows_that_nobody_else_has_is_no_replica() {
         // Everything that follows is in one file of WAL. The old primary would not even ask for another file.
         pair.nodes[0].run("SELECT pg_switch_wal()").await;
         pair.nodes[0].run(&fill("old", 100_000)).await;
-        pair.nodes[0].until(|status| status.successors.edition == 0).await;
+        pair.nodes[0].until(|status| status.sync_set.version == 0).await;
         let count = "SELECT count(*) AS found FROM old";
         while pair.nodes[1].sql(count).await.as_deref() != Some("100000") {
-            tokio::time::sleep(SOON).await;
+            tokio::time::sleep(POLL).await;
         }
         pair.nodes[1].crash().await;
         pair.nodes[0].run(&fill("load", 20_000)).await;
@@ -150,8 +150,8 @@ async fn an_old_primary_with_rows_that_nobody_else_has_is_no_replica() {
             }
         };
         tokio::time::timeout(PATIENCE, held).await.unwrap();
-        let (followers, successors) = followers(beta).await;
-        assert!(followers.is_empty() && successors > 0, "{followers:?} may take over: {successors}");
+        let (followers, sync_set) = followers(beta).await;
+        assert!(followers.is_empty() && sync_set > 0, "{followers:?} may take over: {sync_set}");
     };
     LocalSet::new().run_until(work).await;
 }
@@ -163,8 +163,8 @@ async fn only_who_has_the_role_of_the_nodes_counts_as_one() {
         let Some(pair) = followed_pair("role", false).await else { return };
         let session = pair.nodes[0].session().await;
         for (role, is_replica) in [("xbeat", true), ("other", false)] {
-            let found = look::connections(&session, role).await.unwrap();
-            let (beta, _) = found.iter().find(|(it, _)| it.node == "beta").unwrap();
+            let found = info::connections(&session, role).await.unwrap();
+            let (beta, _) = found.iter().find(|(it, _)| it.name == "beta").unwrap();
             assert_eq!(beta.position().is_some(), is_replica, "{role}");
         }
     };

@@ -10,7 +10,7 @@ const STRANGER: &str = "daemon";
 
 /// A data directory of the database's user, and a directory that only root may enter.
 struct Home {
-    place: Place,
+    instance: Instance,
     vault: PathBuf,
     directory: TempDir,
 }
@@ -29,20 +29,20 @@ impl Home {
         }
         make_home(&home.join("data"));
         make_home(&home);
-        let place = Place { owner, ..place(&home) };
-        Some(Self { place, vault, directory })
+        let instance = Instance { owner, ..instance(&home) };
+        Some(Self { instance, vault, directory })
     }
 
     /// Makes a file or a link of the database's user.
     fn write(&self, file: &str, text: &str) {
-        let file = self.place.directory.with_file_name(file);
+        let file = self.instance.directory.with_file_name(file);
         make_home(file.parent().unwrap());
         fs::write(&file, text).unwrap();
-        chown(&file, Some(self.place.owner.user.as_raw()), None).unwrap();
+        chown(&file, Some(self.instance.owner.user.as_raw()), None).unwrap();
     }
 
     fn link(&self, link: &str, to: &Path) {
-        let link = self.place.directory.with_file_name(link);
+        let link = self.instance.directory.with_file_name(link);
         make_home(link.parent().unwrap());
         symlink(to, link).unwrap();
     }
@@ -65,13 +65,13 @@ fn settings_are_not_written_where_a_link_leads() {
     let Some(home) = Home::new() else { return };
     home.write("data/postgresql.conf", "include_dir 'conf.d'\n");
     home.link("data/conf.d", &home.vault);
-    let error = Settings::default().write(&home.place).unwrap_err();
+    let error = Settings::default().write(&home.instance).unwrap_err();
     assert!(error.to_string().contains("permission denied"), "{error}");
     home.is_untouched();
-    fs::remove_file(home.place.directory.join("conf.d")).unwrap();
-    assert!(Settings::default().write(&home.place).unwrap());
-    let written = fs::metadata(settings::file(&home.place).unwrap()).unwrap();
-    assert_eq!(written.uid(), home.place.owner.user.as_raw());
+    fs::remove_file(home.instance.directory.join("conf.d")).unwrap();
+    assert!(Settings::default().write(&home.instance).unwrap());
+    let written = fs::metadata(settings::file(&home.instance).unwrap()).unwrap();
+    assert_eq!(written.uid(), home.instance.owner.user.as_raw());
 }
 
 #[test]
@@ -83,12 +83,12 @@ fn a_copy_gets_no_file_that_its_user_may_not_read() {
     home.write("data/postgresql.auto.conf", "own");
     home.write("data.xbeat-copy/PG_VERSION", "15");
     home.link("data.xbeat-copy/postgresql.auto.conf", &home.vault.join("new"));
-    let copy = home.place.beside("xbeat-copy");
-    assert!(kept::restore(&home.place, &copy).is_err());
+    let copy = home.instance.beside("xbeat-copy");
+    assert!(user_files::restore(&home.instance, &copy).is_err());
     home.is_untouched();
     assert!(!copy.join("pg_hba.conf").exists());
     fs::remove_file(copy.join("postgresql.auto.conf")).unwrap();
-    kept::restore(&home.place, &copy).unwrap();
+    user_files::restore(&home.instance, &copy).unwrap();
     assert_eq!(fs::read_to_string(copy.join("pg_ident.conf")).unwrap(), "own");
     assert!(!copy.join("pg_hba.conf").exists());
 }
@@ -100,22 +100,22 @@ fn old_data_take_nothing_with_them_that_is_not_theirs() {
     home.link("data.xbeat-old/pg_wal", &home.vault);
     home.link("data.xbeat-old/pg_tblspc/16400", &home.vault);
     home.write("space/xbeat-a/PG_15_202209061", "");
-    home.link("data.xbeat-old/pg_tblspc/16401", &home.place.directory.with_file_name("space/xbeat-a"));
-    exchange::tidy(&home.place).unwrap();
+    home.link("data.xbeat-old/pg_tblspc/16401", &home.instance.directory.with_file_name("space/xbeat-a"));
+    exchange::tidy(&home.instance).unwrap();
     home.is_untouched();
-    assert!(!home.place.beside("xbeat-old").exists());
-    assert!(!home.place.directory.with_file_name("space/xbeat-a").exists());
+    assert!(!home.instance.beside("xbeat-old").exists());
+    assert!(!home.instance.directory.with_file_name("space/xbeat-a").exists());
 }
 
 #[test]
 fn a_tablespace_is_made_only_where_its_user_may() {
     let Some(home) = Home::new() else { return };
-    let error = renew::begin_copy(&home.place, 0, vec![home.vault.clone()]).unwrap_err().to_string();
-    let remedy = format!("install -d -o {} {}", home.place.owner.name, home.vault.display());
+    let error = resync::begin_copy(&home.instance, 0, vec![home.vault.clone()]).unwrap_err().to_string();
+    let remedy = format!("install -d -o {} {}", home.instance.owner.name, home.vault.display());
     assert!(error.contains("permission denied") && error.contains(&remedy), "{error}");
     home.is_untouched();
-    let space = home.place.directory.with_file_name("space");
-    let made = renew::begin_copy(&home.place, 0, vec![space.clone()]).unwrap();
+    let space = home.instance.directory.with_file_name("space");
+    let made = resync::begin_copy(&home.instance, 0, vec![space.clone()]).unwrap();
     assert_eq!(made.first().map(|it| it.here.as_path()), Some(&*space.join("xbeat-a")));
 }
 
@@ -123,9 +123,9 @@ fn a_tablespace_is_made_only_where_its_user_may() {
 fn the_file_that_makes_a_replica_takes_the_place_of_a_link() {
     let Some(home) = Home::new() else { return };
     home.link("data/standby.signal", &home.vault.join("letter"));
-    files::make_replica(&home.place, &home.place.directory).unwrap();
+    files::make_replica(&home.instance, &home.instance.directory).unwrap();
     home.is_untouched();
-    assert!(fs::symlink_metadata(home.place.directory.join(files::FOLLOWS)).unwrap().is_file());
+    assert!(fs::symlink_metadata(home.instance.directory.join(files::FOLLOWS)).unwrap().is_file());
 }
 
 /// The data are a link to what a third user has, and say that the server's programs are there.
@@ -142,7 +142,7 @@ fn neither_a_link_nor_a_file_chooses_the_user_and_the_programs() {
     for path in [theirs.clone(), theirs.join("postgres")] {
         chown(path, Some(stranger), None).unwrap();
     }
-    let data = home.place.directory.with_file_name("linked");
+    let data = home.instance.directory.with_file_name("linked");
     symlink(&theirs, &data).unwrap();
     let settings = |directory: &Path, user: Option<&str>| Postgresql {
         directory: directory.to_owned(),
@@ -153,21 +153,22 @@ fn neither_a_link_nor_a_file_chooses_the_user_and_the_programs() {
         user: user.map(str::to_owned),
         port: None,
         channel_binding: None,
+        stall_timeout: None,
     };
-    let found = Place::find(&settings(&data, None)).unwrap();
+    let found = Instance::find(&settings(&data, None)).unwrap();
     assert_eq!((found.owner.name, found.owner.is_guessed), (user().name, false));
     assert_eq!(found.programs, programs);
     // An earlier release has worked for whoever has the directory itself.
-    let found = Place::find(&settings(&theirs, None)).unwrap();
+    let found = Instance::find(&settings(&theirs, None)).unwrap();
     assert_eq!(
         (&*found.owner.name, found.owner.is_guessed, &found.programs),
         (STRANGER, true, &theirs),
         "a server that its user has built"
     );
-    let found = Place::find(&settings(&theirs, Some("nobody"))).unwrap();
+    let found = Instance::find(&settings(&theirs, Some("nobody"))).unwrap();
     assert_eq!((&*found.owner.name, found.owner.is_guessed, found.programs), ("nobody", false, programs));
     for user in ["root", "nobody-else"] {
-        let error = Place::find(&settings(&theirs, Some(user))).unwrap_err().to_string();
+        let error = Instance::find(&settings(&theirs, Some(user))).unwrap_err().to_string();
         assert!(error.contains(&format!("there is no user {user} for a database")), "{error}");
     }
 }
@@ -207,12 +208,11 @@ async fn the_server_is_stopped_and_no_process_of_which_its_file_speaks() {
         let Some(pair) = Nodes::<2>::new("guarded", false) else { return };
         let node = &pair.nodes[0];
         let server = || Server {
-            place: Place::find(&node.settings).unwrap(),
-            systemd: Rc::default(),
-            cgroup: node.own.0.below("guarded").below("server"),
+            instance: Instance::find(&node.settings).unwrap(),
+            host: Rc::new(Host::new(Rc::default(), node.own.0.below("guarded").below("server"))),
         };
         server().start().await.unwrap();
-        let running = || Files::read(&server().place).unwrap().postmaster;
+        let running = || Files::read(&server().instance).unwrap().postmaster;
         let process = running().unwrap().process;
         let mut worker = Worker::start(&node.settings.directory, None);
         let file = node.settings.directory.join("postmaster.pid");
@@ -220,7 +220,10 @@ async fn the_server_is_stopped_and_no_process_of_which_its_file_speaks() {
         fs::write(&file, text.replacen(&process.to_string(), &worker.0.id().to_string(), 1)).unwrap();
         assert_eq!(running().unwrap().process, process);
         assert_eq!(
-            files::running(&server().place.owner).iter().filter(|it| **it == node.settings.directory).count(),
+            files::running(&server().instance.owner)
+                .iter()
+                .filter(|it| **it == node.settings.directory)
+                .count(),
             1
         );
         server().stop(server::Stop::Fast).await.unwrap();
@@ -239,6 +242,6 @@ fn only_servers_of_the_databases_user_are_found() {
     fs::create_dir(&theirs).unwrap();
     nix::unistd::mkfifo(&theirs.join("postmaster.pid"), nix::sys::stat::Mode::all()).unwrap();
     let mut worker = Worker::start(&theirs, Some(STRANGER));
-    assert!(!files::running(&home.place.owner).contains(&theirs));
+    assert!(!files::running(&home.instance.owner).contains(&theirs));
     assert!(worker.is_alive());
 }

@@ -11,18 +11,18 @@ async fn a_replica_is_made_takes_over_and_the_old_primary_returns() {
         pair.restart_executors();
         assert_eq!(pair.nodes[0].database.carry_out(Action::Probe).await, Outcome::Done);
         pair.is_followed(0).await;
-        pair.nodes[0].until(|status| status.successors.edition == 0).await;
+        pair.nodes[0].until(|status| status.sync_set.version == 0).await;
 
         // alpha dies, with a row that beta never gets.
         pair.nodes[1].database.order(ServicesOrder::Leave);
         assert_eq!(pair.nodes[0].database.carry_out(Action::Kill).await, Outcome::Done);
         pair.promote(1).await;
         pair.nodes[1].run("INSERT INTO t VALUES (101)").await;
-        assert!(pair.nodes[1].database.status().successors.edition > 0, "nobody else has the row");
+        assert!(pair.nodes[1].database.status().sync_set.version > 0, "nobody else has the row");
         pair.nodes[0].database.order(ServicesOrder::Stop);
         pair.is_followed(1).await;
         pair.nodes[0].has_rows(101).await;
-        pair.nodes[1].until(|status| status.successors.edition == 0).await;
+        pair.nodes[1].until(|status| status.sync_set.version == 0).await;
 
         pair.serve_at(0).await;
         pair.nodes[0].run("INSERT INTO t VALUES (102)").await;
@@ -42,18 +42,18 @@ async fn a_primary_that_stops_before_others_have_its_data_says_so_at_once() {
         alpha.run("INSERT INTO t VALUES (101)").await;
         alpha.database.order(ServicesOrder::Stop);
         assert_eq!(alpha.database.carry_out(Action::Stop).await, Outcome::Done);
-        let reserve = alpha.database.status().successors.edition;
+        let reserve = alpha.database.status().sync_set.version;
         assert!(reserve > 0, "beta would serve without the last row");
 
         // So the group stays. It moves once beta has everything.
         pair.promote(0).await;
-        assert!(pair.nodes[0].database.status().successors.edition >= reserve);
+        assert!(pair.nodes[0].database.status().sync_set.version >= reserve);
         pair.nodes[1].database.order(ServicesOrder::Stop);
         pair.nodes[1].has_rows(101).await;
-        pair.nodes[0].until(|status| status.successors.edition == 0).await;
+        pair.nodes[0].until(|status| status.sync_set.version == 0).await;
         pair.nodes[0].database.order(ServicesOrder::Stop);
         assert_eq!(pair.nodes[0].database.carry_out(Action::Stop).await, Outcome::Done);
-        assert_eq!(pair.nodes[0].database.status().successors.edition, 0);
+        assert_eq!(pair.nodes[0].database.status().sync_set.version, 0);
     };
     LocalSet::new().run_until(work).await;
 }
@@ -72,7 +72,7 @@ async fn a_move_that_would_lose_rows_is_called_off_before_anything_stops() {
         let before = alpha.sql(started).await;
         alpha.database.order(ServicesOrder::Stop);
         let agents = async {
-            alpha.until(|status| status.successors.edition > 0).await;
+            alpha.until(|status| status.sync_set.version > 0).await;
             alpha.database.order(ServicesOrder::Run);
         };
         let (stopped, ()) = tokio::join!(alpha.database.carry_out(Action::Stop), agents);
@@ -81,7 +81,7 @@ async fn a_move_that_would_lose_rows_is_called_off_before_anything_stops() {
         assert_eq!(alpha.sql(started).await, before);
         kill(receiver, Signal::SIGCONT).unwrap();
         beta.has_rows(101).await;
-        alpha.until(|status| status.successors.edition == 0).await;
+        alpha.until(|status| status.sync_set.version == 0).await;
 
         pair.serve_at(1).await;
     };
@@ -95,8 +95,8 @@ async fn of_two_nodes_that_were_promoted_from_the_same_data_one_gets_a_copy() {
         let Some(mut pair) = followed_pair("twins", false).await else { return };
         for node in [1, 0] {
             pair.nodes[node].crash().await;
-            let place = Place::find(&pair.nodes[node].settings).unwrap();
-            files::make_replica(&place, &place.directory).unwrap();
+            let instance = Instance::find(&pair.nodes[node].settings).unwrap();
+            files::make_replica(&instance, &instance.directory).unwrap();
         }
         for (node, row) in [(0, 1001), (1, 1002)] {
             pair.promote(node).await;
@@ -127,7 +127,7 @@ async fn a_primary_writes_to_its_disk_before_a_planned_move_and_not_while_client
         pair.surroundings.is_departing = true;
         pair.surround();
         let alpha = &pair.nodes[0];
-        alpha.until(|status| !status.must_prepare && status.server == Life::Primary).await;
+        alpha.until(|status| !status.must_prepare && status.service == Service::Primary).await;
         assert_ne!(alpha.sql(checkpoint).await, before);
         pair.surroundings.is_departing = false;
         pair.surround();

@@ -1,6 +1,6 @@
 //! Data that are rewound, or replaced by a copy.
 
-use agent_core::copies::Data;
+use agent_core::replication::Data;
 
 use super::*;
 use crate::databases::postgresql::programs::Programs;
@@ -13,10 +13,10 @@ async fn a_replica_that_does_not_start_because_of_its_data_gets_a_copy() {
         for node in &pair.nodes {
             node.database.order(ServicesOrder::Leave);
         }
-        let place = Place::find(&pair.nodes[0].settings).unwrap();
+        let instance = Instance::find(&pair.nodes[0].settings).unwrap();
         assert_eq!(pair.nodes[0].database.carry_out(Action::Kill).await, Outcome::Done);
-        files::make_replica(&place, &place.directory).unwrap();
-        for file in fs::read_dir(place.directory.join("pg_wal")).unwrap().flatten() {
+        files::make_replica(&instance, &instance.directory).unwrap();
+        for file in fs::read_dir(instance.directory.join("pg_wal")).unwrap().flatten() {
             if file.file_type().unwrap().is_file() {
                 fs::remove_file(file.path()).unwrap();
             }
@@ -80,33 +80,33 @@ async fn data_that_were_half_rewound_are_replaced_and_those_of_a_stranger_are_no
         let beta = &pair.nodes[1];
         beta.database.order(ServicesOrder::Leave);
         assert_eq!(beta.database.carry_out(Action::Kill).await, Outcome::Done);
-        let place = Place::find(&beta.settings).unwrap();
+        let instance = Instance::find(&beta.settings).unwrap();
         // What is left of the first copy is removed in the background.
-        until(|| !place.beside("xbeat-copy").exists()).await;
+        until(|| !instance.beside("xbeat-copy").exists()).await;
         // The power failed twice: during a rewind, which brings the files of the other node, and during the copy after it.
-        let file = place.directory.join("pg_ident.conf");
+        let file = instance.directory.join("pg_ident.conf");
         append(&file, "# beta's\n");
-        kept::begin_rewind(&place).unwrap();
+        user_files::begin_rewind(&instance).unwrap();
         fs::write(&file, "# alpha's\n").unwrap();
-        fs::write(place.directory.join("global/pg_filenode.map"), [7; 512]).unwrap();
-        place.owner.make_directory(&place.beside("xbeat-copy")).unwrap();
-        place.owner.touch(&place.beside("xbeat-copy").join("PG_VERSION")).unwrap();
+        fs::write(instance.directory.join("global/pg_filenode.map"), [7; 512]).unwrap();
+        instance.owner.make_directory(&instance.beside("xbeat-copy")).unwrap();
+        instance.owner.touch(&instance.beside("xbeat-copy").join("PG_VERSION")).unwrap();
         beta.database.order(ServicesOrder::Stop);
         beta.until(follows).await;
         beta.has_rows(100).await;
         assert!(fs::read_to_string(&file).unwrap().ends_with("# beta's\n"));
-        assert!(!place.beside("xbeat-rewind").exists());
-        until(|| !place.beside("xbeat-copy").exists()).await;
+        assert!(!instance.beside("xbeat-rewind").exists());
+        until(|| !instance.beside("xbeat-copy").exists()).await;
 
         beta.database.order(ServicesOrder::Leave);
         assert_eq!(beta.database.carry_out(Action::Kill).await, Outcome::Done);
         // From then on, what was ordered before does not touch the data any more.
-        beta.database.look().await;
-        fs::rename(&place.directory, place.beside("unused")).unwrap();
-        make_database(beta, &place.programs);
+        beta.database.observe(|status| status.service != Service::Starting).await;
+        fs::rename(&instance.directory, instance.beside("unused")).unwrap();
+        make_database(beta, &instance.programs);
         beta.database.order(ServicesOrder::Stop);
         beta.until(|status| obstacle(status).contains("another database")).await;
-        assert!(!place.directory.join(files::FOLLOWS).exists());
+        assert!(!instance.directory.join(files::FOLLOWS).exists());
         // alpha has gone, and beta is all that is left.
         beta.database.order(ServicesOrder::Run);
         let outcome = beta.database.carry_out(Action::Start).await;
@@ -115,7 +115,7 @@ async fn data_that_were_half_rewound_are_replaced_and_those_of_a_stranger_are_no
             "{outcome:?}"
         );
         beta.database.order(ServicesOrder::Stop);
-        fs::rename(&place.directory, place.beside("stranger")).unwrap();
+        fs::rename(&instance.directory, instance.beside("stranger")).unwrap();
         beta.has_rows(100).await;
     };
     LocalSet::new().run_until(work).await;
@@ -127,13 +127,13 @@ async fn the_data_of_a_replica_are_recovered_after_a_crash() {
         let Some(pair) = followed_pair("recovered", false).await else { return };
         let beta = &pair.nodes[1];
         beta.crash().await;
-        let place = Place::find(&beta.settings).unwrap();
-        let is_clean = || Files::read(&place).unwrap().control.unwrap().is_clean;
+        let instance = Instance::find(&beta.settings).unwrap();
+        let is_clean = || Files::read(&instance).unwrap().control.unwrap().is_clean;
         assert!(!is_clean(), "the server was not killed");
         let cgroup = beta.own.0.below("recovery");
-        let programs = Programs::new(&place, &cgroup);
-        let server = Server { place: place.clone(), systemd: Rc::default(), cgroup };
-        server.recover(Data::OfReplica, &programs).await.unwrap();
+        let programs = Programs::new(&instance, &cgroup);
+        let server = Server { instance: instance.clone(), host: Rc::new(Host::new(Rc::default(), cgroup)) };
+        server.recover(Data::Replica, &programs).await.unwrap();
         assert!(is_clean());
     };
     LocalSet::new().run_until(work).await;
@@ -142,12 +142,12 @@ async fn the_data_of_a_replica_are_recovered_after_a_crash() {
 #[test]
 fn a_copy_begins_only_where_it_has_room() {
     let directory = tempfile::tempdir().unwrap();
-    let place = place(directory.path());
-    let error = renew::begin_copy(&place, 1 << 60, Vec::new()).unwrap_err().to_string();
+    let instance = instance(directory.path());
+    let error = resync::begin_copy(&instance, 1 << 60, Vec::new()).unwrap_err().to_string();
     assert!(error.contains("needs 1210567579.8 GB") && error.contains("make room"), "{error}");
-    assert!(!place.beside("xbeat-copy").exists());
-    renew::begin_copy(&place, 0, Vec::new()).unwrap();
-    assert!(place.beside("xbeat-copy").exists());
+    assert!(!instance.beside("xbeat-copy").exists());
+    resync::begin_copy(&instance, 0, Vec::new()).unwrap();
+    assert!(instance.beside("xbeat-copy").exists());
 }
 
 /// After a network cut, the old primary starts as a replica before it can ask the new one. The fork is deep in a WAL segment.

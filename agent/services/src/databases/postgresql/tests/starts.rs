@@ -8,8 +8,8 @@ async fn a_start_that_is_cut_short_has_not_failed() {
         let Some(mut pair) = Nodes::<2>::new("cut", false) else { return };
         pair.held_by(0);
         let alpha = &pair.nodes[0];
-        let place = Place::find(&alpha.settings).unwrap();
-        let postmaster = || Files::read(&place).unwrap().postmaster;
+        let instance = Instance::find(&alpha.settings).unwrap();
+        let postmaster = || Files::read(&instance).unwrap().postmaster;
         alpha.database.order(ServicesOrder::Run);
         tokio::select! {
             outcome = alpha.database.carry_out(Action::Start) => panic!("{outcome:?}"),
@@ -18,7 +18,7 @@ async fn a_start_that_is_cut_short_has_not_failed() {
         kill(postmaster().unwrap().process, Signal::SIGSTOP).unwrap();
         alpha.database.order(ServicesOrder::Stop);
         assert_eq!(alpha.database.carry_out(Action::Stop).await, Outcome::Done);
-        let status = alpha.until(|status| status.server == Life::Replica).await;
+        let status = alpha.until(|status| status.service == Service::Standby).await;
         assert_eq!(obstacle(&status), "");
     };
     LocalSet::new().run_until(work).await;
@@ -29,8 +29,8 @@ async fn a_server_that_answers_late_is_found_at_work_by_the_next_executor() {
     let work = async {
         let Some(mut pair) = Nodes::<2>::new("late", false) else { return };
         pair.promote(0).await;
-        let place = Place::find(&pair.nodes[0].settings).unwrap();
-        let postmaster = || Files::read(&place).unwrap().postmaster.unwrap();
+        let instance = Instance::find(&pair.nodes[0].settings).unwrap();
+        let postmaster = || Files::read(&instance).unwrap().postmaster.unwrap();
         let (before, socket) = (postmaster(), postmaster().socket());
         let hidden = socket.with_extension("hidden");
         fs::rename(&socket, &hidden).unwrap();

@@ -7,8 +7,11 @@ use super::*;
 impl Node {
     /// The server, in the form in which people start it.
     fn server(&self) -> Server {
-        let place = Place::find(&self.settings).unwrap();
-        Server { place, systemd: Rc::default(), cgroup: self.own.0.below(self.name).below("server") }
+        let instance = Instance::find(&self.settings).unwrap();
+        Server {
+            instance,
+            host: Rc::new(Host::new(Rc::default(), self.own.0.below(self.name).below("server"))),
+        }
     }
 
     /// Replaces this node's data by a clone of those of a stopped server.
@@ -37,7 +40,7 @@ impl Node {
         };
         for _ in 0..2 {
             self.until(is_asked).await;
-            self.database.look().await;
+            self.database.observe(|status| status.service != Service::Starting).await;
         }
     }
 }
@@ -65,7 +68,7 @@ async fn the_database_of_a_cloned_machine_is_left_alone() {
         assert_eq!(seen.unwrap().others, [("alpha".to_owned(), examination::Other::Different)]);
 
         beta.server().stop(server::Stop::Fast).await.unwrap();
-        beta.until(|status| matches!(status.server, Life::Stopped(_))).await;
+        beta.until(|status| status.service == Service::Stopped).await;
         beta.asks(&remedy).await;
         beta.server().start().await.unwrap();
         assert_eq!(beta.sql(own).await.as_deref(), Some("7"));
@@ -88,7 +91,7 @@ async fn a_backup_of_the_primary_follows_it_once_people_say_that_it_is_one() {
         alpha.database.order(ServicesOrder::Leave);
         alpha.server().stop(server::Stop::Fast).await.unwrap();
         beta.clone_data(alpha);
-        fs::remove_file(beta.settings.directory.join(place::OWN_SETTINGS)).unwrap();
+        fs::remove_file(beta.settings.directory.join(instance::OWN_SETTINGS)).unwrap();
         fs::write(beta.marker(), "").unwrap();
         pair.promote(0).await;
         let [alpha, beta] = &pair.nodes;
@@ -114,7 +117,7 @@ async fn a_server_is_copied_only_once_the_holder_looks_after_it() {
         alpha.let_others_read().await;
         beta.database.order(ServicesOrder::Stop);
         pair.held_by(0);
-        let waits = "xbeat on alpha does not look after its server yet: run `xbeat reload` on alpha";
+        let waits = "xbeat on alpha does not manage its server yet: run `xbeat reload` on alpha";
         pair.nodes[1].until(|status| obstacle(status) == waits).await;
         assert!(!pair.nodes[1].settings.directory.join("PG_VERSION").exists());
         pair.promote(0).await;
@@ -130,7 +133,7 @@ async fn a_replica_that_people_have_made_goes_on() {
         let [alpha, beta] = &pair.nodes;
         alpha.server().start().await.unwrap();
         alpha.let_others_read().await;
-        let mut copy = Command::new(alpha.server().place.programs.join("pg_basebackup"));
+        let mut copy = Command::new(alpha.server().instance.programs.join("pg_basebackup"));
         let address = &alpha.settings.addresses[alpha.name];
         copy.args(["-R", "-c", "fast", "-U", "xbeat", "-h", address, "-D"]).arg(&beta.settings.directory);
         if Uid::effective().is_root() {

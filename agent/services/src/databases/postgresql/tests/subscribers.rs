@@ -24,11 +24,11 @@ async fn a_subscriber_continues_at_the_next_primary_without_a_lost_change() {
         while beta.sql(is_copied).await.as_deref() != Some("1") {
             alpha.run("INSERT INTO t VALUES (0)").await;
             alpha.sql(CHANGES).await;
-            tokio::time::sleep(SOON).await;
+            tokio::time::sleep(POLL).await;
         }
         alpha.run("INSERT INTO t VALUES (1001)").await;
         while beta.sql("SELECT max(i) AS found FROM t").await.as_deref() != Some("1001") {
-            tokio::time::sleep(SOON).await;
+            tokio::time::sleep(POLL).await;
         }
         alpha.crash().await;
         pair.promote(1).await;
@@ -40,7 +40,7 @@ async fn a_subscriber_continues_at_the_next_primary_without_a_lost_change() {
             while pair.nodes[from].sql(is_copied).await.as_deref() != Some("1") {
                 pair.nodes[to].run("INSERT INTO t VALUES (0)").await;
                 pair.nodes[to].sql(CHANGES).await;
-                tokio::time::sleep(SOON).await;
+                tokio::time::sleep(POLL).await;
             }
             if from == 0 {
                 pair.nodes[1].database.order(ServicesOrder::Stop);

@@ -8,7 +8,7 @@ async fn receives(replica: &Node, primary: &Node) {
     let has_it = format!("SELECT pg_last_wal_receive_lsn() >= '{written}' AS found");
     let received = async {
         while replica.sql(&has_it).await.as_deref() != Some("t") {
-            tokio::time::sleep(SOON).await;
+            tokio::time::sleep(POLL).await;
         }
     };
     tokio::time::timeout(PATIENCE, received).await.unwrap();
@@ -41,9 +41,8 @@ async fn a_replica_that_stands_at_a_moment_is_not_promoted_without_the_rows_afte
             beta.run(&format!("ALTER SYSTEM SET recovery_target_name = '{moment}'")).await;
             beta.crash().await;
             let server = Server {
-                place: Place::find(&beta.settings).unwrap(),
-                systemd: Rc::default(),
-                cgroup: beta.own.0.below(beta.name).below("server"),
+                instance: Instance::find(&beta.settings).unwrap(),
+                host: Rc::new(Host::new(Rc::default(), beta.own.0.below(beta.name).below("server"))),
             };
             server.start().await.unwrap();
             pair.is_followed(0).await;
@@ -51,7 +50,7 @@ async fn a_replica_that_stands_at_a_moment_is_not_promoted_without_the_rows_afte
             alpha.run("INSERT INTO t VALUES (101)").await;
             receives(beta, alpha).await;
             // Somebody may want that target, and xbeat was told to leave the server alone.
-            beta.database.look().await;
+            beta.database.observe(|status| status.service != Service::Starting).await;
             let paused = beta.sql("SELECT pg_is_wal_replay_paused() AS found").await;
             assert_eq!(paused.as_deref(), Some("t"));
             if moment == "noon" {
@@ -71,9 +70,10 @@ async fn a_replica_that_stands_at_a_moment_is_not_promoted_without_the_rows_afte
 #[test]
 fn a_moment_is_removed_from_a_replica_and_not_while_somebody_restores_the_database() {
     let home = tempfile::tempdir().unwrap();
-    let place = place(home.path());
-    let [last_file, signal] = ["postgresql.auto.conf", "recovery.signal"].map(|it| place.directory.join(it));
-    fs::create_dir(&place.directory).unwrap();
+    let instance = instance(home.path());
+    let [last_file, signal] =
+        ["postgresql.auto.conf", "recovery.signal"].map(|it| instance.directory.join(it));
+    fs::create_dir(&instance.directory).unwrap();
     let own = "port = 5433\nrecovery_target_action = 'pause'\n";
     let moment = "recovery_target_time = '2020-02-20 20:20:20+00'\n";
     let overridden = "recovery_target_time = ''\n";
@@ -88,13 +88,13 @@ fn a_moment_is_removed_from_a_replica_and_not_while_somebody_restores_the_databa
         ("recovery_target_timeline = 3\n", own.to_owned(), format!("{own}recovery_target_timeline = 'latest'\n")),
     ];
     for (settings, before, after) in table {
-        fs::write(&place.config, settings).unwrap();
+        fs::write(&instance.config, settings).unwrap();
         fs::write(&last_file, &before).unwrap();
         fs::write(&signal, "").unwrap();
-        target::remove_all(&place).unwrap();
+        target::remove_all(&instance).unwrap();
         assert_eq!(fs::read_to_string(&last_file).unwrap(), before);
         fs::remove_file(&signal).unwrap();
-        target::remove_all(&place).unwrap();
+        target::remove_all(&instance).unwrap();
         assert_eq!(fs::read_to_string(&last_file).unwrap(), after);
     }
 }

@@ -1,0 +1,664 @@
+use alloc::borrow::ToOwned as _;
+use alloc::collections::BTreeMap;
+use alloc::vec;
+
+use super::super::desired::ClusterView;
+use super::super::observation::{
+    Connection, Dataset, Peer, PrimaryState, Readiness, ReplicaState, Upstream, Wait, WriteBlock,
+};
+use super::*;
+
+const ON_DISK: Capabilities = Capabilities {
+    is_volatile: false,
+    resyncs_itself: false,
+    starts_without_loss: true,
+    reuses_positions: false,
+};
+const IN_MEMORY: Capabilities = Capabilities {
+    is_volatile: true,
+    resyncs_itself: true,
+    ..ON_DISK
+};
+const SERVE: Goal = Goal::Primary { attempt: 1 };
+
+fn beta() -> String {
+    "beta".to_owned()
+}
+
+fn at(millis: u64) -> Instant {
+    Instant::ZERO.after(Duration::from_millis(1_000_000 + millis))
+}
+
+/// A primary at `position`, with the position of beta if that is connected.
+fn primary(position: u64, replica: Option<u64>) -> PrimaryState {
+    let connection = replica.map(|flushed| Connection {
+        name: beta(),
+        id: "7".to_owned(),
+        is_streaming: true,
+        sent: Some(position),
+        flushed: Some(flushed),
+        replayed: Some(flushed),
+    });
+    PrimaryState {
+        position,
+        reads_settings: true,
+        connections: connection.into_iter().collect(),
+        ..PrimaryState::default()
+    }
+}
+
+fn replica(is_streaming: bool) -> Server {
+    Server::Replica(ReplicaState {
+        is_streaming,
+        awaits_data: true,
+        is_promotable: true,
+        ..ReplicaState::default()
+    })
+}
+
+fn upstream(history: History) -> Upstream {
+    Upstream::Primary {
+        history,
+        is_checkpointed: true,
+    }
+}
+
+fn follow(upstream: Option<String>) -> Action {
+    Action::Follow {
+        upstream,
+        may_restart: true,
+    }
+}
+
+fn lead() -> Action {
+    Action::Lead {
+        disconnect: Vec::new(),
+        is_departing: false,
+    }
+}
+
+/// The controller of alpha, in a synchronous pair with beta. It stores what it is told to, and its server obeys the standbys at once.
+struct Node {
+    controller: Controller,
+    desired: DesiredState,
+    observation: Observation,
+    probes: Probes,
+}
+
+impl Node {
+    fn new(capabilities: Capabilities, goal: Goal, server: Server, data: Data) -> Self {
+        let holder = if goal == Goal::Replica {
+            beta()
+        } else {
+            "alpha".to_owned()
+        };
+        let is_synchronous = !capabilities.is_volatile;
+        let desired = DesiredState {
+            goal,
+            node: "alpha".to_owned(),
+            peers: [beta()].into(),
+            is_synchronous,
+            in_maintenance: false,
+            stall_timeout: Duration::from_secs(30),
+            cluster: Some(ClusterView {
+                holder: Some(holder),
+                can_commit_without_predecessor: true,
+                ..ClusterView::default()
+            }),
+        };
+        let stored = PersistentState {
+            standbys: [beta()].into_iter().filter(|_| is_synchronous).collect(),
+            ..PersistentState::default()
+        };
+        let observation = Observation {
+            server,
+            data,
+            stored: Some(stored),
+            ..Observation::default()
+        };
+        Self {
+            controller: Controller::new(capabilities, at(0)),
+            desired,
+            observation,
+            probes: Probes::default(),
+        }
+    }
+
+    /// Returns a primary that serves, with beta in sync at position 100.
+    fn serving() -> Self {
+        let mut node = Self::new(ON_DISK, SERVE, Server::Unresponsive, Data::Primary);
+        assert_eq!(node.lead(primary(100, Some(100)), 0), lead());
+        assert_eq!(
+            (node.report().service, node.report().sync_set.version),
+            (Service::Primary, 0)
+        );
+        node
+    }
+
+    fn step(&mut self, millis: u64) -> Action {
+        self.controller.watch(self.probes, &self.desired, at(millis));
+        self.controller
+            .observed(&self.observation, &self.desired, at(millis));
+        let decision = self.controller.step(&self.observation, &self.desired, at(millis));
+        if decision.must_store {
+            self.observation.stored = Some(self.controller.state().clone());
+        }
+        decision.action
+    }
+
+    fn lead(&mut self, primary: PrimaryState, millis: u64) -> Action {
+        let standbys = self.observation.stored.clone().unwrap_or_default().standbys;
+        self.observation.server = Server::Primary(PrimaryState { standbys, ..primary });
+        self.step(millis)
+    }
+
+    fn done(&mut self, action: &Action, millis: u64) {
+        self.controller
+            .finished(action, Ok(Progress::Done), &self.desired, at(millis));
+    }
+
+    fn report(&self) -> &Report {
+        self.controller.report()
+    }
+
+    fn cluster(&mut self) -> &mut ClusterView {
+        self.desired.cluster.as_mut().unwrap()
+    }
+
+    /// Has a majority store the reported sync set.
+    fn commit(&mut self) {
+        self.cluster().committed = self.report().sync_set.version;
+    }
+
+    fn waits_for_beta(&self) -> bool {
+        self.controller.state().standbys.contains("beta")
+    }
+}
+
+/// Each row begins with a new controller, as after a restart of the executor.
+#[test]
+fn the_phase_and_the_action_follow_from_the_goal_and_the_observation() {
+    use History::{Ahead, Broken, Diverged, Foreign, Shared};
+    use Phase::{Demoting, Primary, Promoting, Replica, Stopped};
+    let (down, held) = (Server::Stopped(Hold::None), Server::Stopped(Hold::Expected));
+    let (writable, dormant) = (
+        Server::Primary(primary(9, Some(9))),
+        Server::Primary(PrimaryState {
+            is_read_only: true,
+            ..primary(9, None)
+        }),
+    );
+    let start = |role| Action::Start { role, upstream: None };
+    let (rewind, clone) = (Action::Rewind { from: beta() }, Action::Clone { from: beta() });
+    let (none, young) = (
+        Upstream::Unknown,
+        Upstream::Primary {
+            history: Shared,
+            is_checkpointed: false,
+        },
+    );
+    #[rustfmt::skip]
+    let table = [
+        (SERVE,         replica(true),        Data::Replica, none,               Promoting, Action::PreparePromotion),
+        (SERVE,         Server::Refusing,     Data::Replica, none,               Promoting, Action::PreparePromotion),
+        (SERVE,         writable.clone(),     Data::Primary, none,               Primary,   lead()),
+        (SERVE,         Server::Refusing,     Data::Primary, none,               Primary,   lead()),
+        (SERVE,         dormant.clone(),      Data::Primary, none,               Primary,   Action::ResumeWrites),
+        (SERVE,         down.clone(),         Data::Primary, none,               Stopped,   start(Role::Primary)),
+        (SERVE,         down.clone(),         Data::Replica, none,               Stopped,   start(Role::Replica)),
+        (SERVE,         down.clone(),         Data::Damaged, none,               Stopped,   Action::Wait),
+        (SERVE,         down.clone(),         Data::Absent,  none,               Stopped,   Action::Wait),
+        (Goal::Observe, writable.clone(),     Data::Primary, none,               Primary,   lead()),
+        (Goal::Observe, dormant.clone(),      Data::Primary, none,               Replica,   Action::Wait),
+        (Goal::Observe, down.clone(),         Data::Primary, none,               Stopped,   Action::Wait),
+        (Goal::Idle,    writable.clone(),     Data::Primary, none,               Demoting,  Action::StopWrites),
+        (Goal::Idle,    down.clone(),         Data::Primary, none,               Stopped,   Action::Wait),
+        (Goal::Replica, writable,             Data::Primary, none,               Demoting,  Action::Demote(Shutdown::Immediate)),
+        (Goal::Replica, dormant,              Data::Primary, none,               Demoting,  Action::Demote(Shutdown::Immediate)),
+        (Goal::Replica, down.clone(),         Data::Primary, none,               Stopped,   start(Role::Replica)),
+        (Goal::Replica, down.clone(),         Data::Primary, young,              Stopped,   Action::Wait),
+        (Goal::Replica, down.clone(),         Data::Primary, upstream(Shared),   Stopped,   rewind.clone()),
+        (Goal::Replica, down.clone(),         Data::Primary, upstream(Foreign),  Stopped,   Action::Wait),
+        (Goal::Replica, down.clone(),         Data::Replica, upstream(Shared),   Stopped,   start(Role::Replica)),
+        (Goal::Replica, held,                 Data::Replica, upstream(Shared),   Stopped,   Action::Wait),
+        (Goal::Replica, down.clone(),         Data::Damaged, none,               Stopped,   Action::Wait),
+        (Goal::Replica, down.clone(),         Data::Damaged, upstream(Shared),   Stopped,   clone.clone()),
+        (Goal::Replica, down,                 Data::Absent,  upstream(Shared),   Stopped,   clone.clone()),
+        (Goal::Replica, replica(true),        Data::Replica, none,               Replica,   follow(Some(beta()))),
+        (Goal::Replica, replica(false),       Data::Replica, none,               Replica,   follow(None)),
+        (Goal::Replica, replica(false),       Data::Replica, upstream(Shared),   Replica,   follow(Some(beta()))),
+        (Goal::Replica, replica(false),       Data::Replica, upstream(Ahead),    Replica,   follow(None)),
+        (Goal::Replica, replica(true),        Data::Replica, upstream(Diverged), Replica,   rewind),
+        (Goal::Replica, replica(false),       Data::Replica, upstream(Broken),   Replica,   clone),
+        (Goal::Replica, Server::Unresponsive, Data::Replica, upstream(Shared),   Replica,   Action::Wait),
+    ];
+    for (goal, server, data, upstream, phase, action) in table {
+        let mut node = Node::new(ON_DISK, goal, server, data);
+        node.observation.upstream = upstream;
+        assert_eq!(
+            (node.step(0), node.controller.phase()),
+            (action, phase),
+            "{goal:?} {:?}",
+            node.observation
+        );
+    }
+}
+
+#[test]
+fn a_promotion_waits_for_its_reservation_and_is_ordered_until_it_is_seen() {
+    let mut node = Node::new(ON_DISK, SERVE, replica(false), Data::Replica);
+    assert_eq!(node.step(0), Action::PreparePromotion);
+    node.done(&Action::PreparePromotion, 0);
+    assert_eq!(node.step(1), Action::Wait);
+    assert!(node.report().sync_set.version > 0 && node.report().sync_set.nodes.is_empty());
+    assert_eq!(
+        (node.step(1000), &node.report().notice),
+        (Action::Wait, &Some(Notice::NoMajority))
+    );
+    node.commit();
+    assert_eq!(
+        [node.step(1001), node.step(1006)],
+        [Action::Promote, Action::Promote]
+    );
+    assert!(node.report().must_wake, "a process may be stopped");
+    node.lead(primary(9, None), 1011);
+    assert!(node.report().service == Service::Primary && !node.waits_for_beta());
+}
+
+#[test]
+fn a_server_that_cannot_be_promoted_does_not_keep_its_peer_from_serving() {
+    let mut node = Node::new(ON_DISK, SERVE, Server::Refusing, Data::Replica);
+    node.step(0);
+    node.controller.finished(
+        &Action::PreparePromotion,
+        Err(ErrorKind::Refused),
+        &node.desired,
+        at(0),
+    );
+    assert!(node.report().failure.is_some() && node.report().sync_set.includes("beta"));
+
+    // This one has reserved the group before it finds that it cannot apply its log.
+    let mut node = Node::new(ON_DISK, SERVE, replica(false), Data::Replica);
+    node.step(0);
+    node.commit();
+    node.controller.finished(
+        &Action::PreparePromotion,
+        Err(ErrorKind::Corrupt),
+        &node.desired,
+        at(1),
+    );
+    node.step(2);
+    assert!(
+        node.report().is_outdated
+            && node.report().sync_set.nodes.contains("beta")
+            && node.report().failure.is_none()
+    );
+    node.commit();
+    node.step(3);
+    assert_eq!(
+        node.report().failure,
+        Some((1, Failure::Engine(ErrorKind::Corrupt)))
+    );
+}
+
+#[test]
+fn commits_stop_waiting_for_a_dead_replica_only_once_a_majority_knows() {
+    for goal in [SERVE, Goal::Observe] {
+        let mut node = Node::serving();
+        node.desired.goal = goal;
+        node.desired.in_maintenance = goal == Goal::Observe;
+        node.cluster().dead.insert(beta());
+        assert_eq!(
+            node.lead(primary(100, Some(100)), 1),
+            Action::Lead {
+                disconnect: vec!["7".to_owned()],
+                is_departing: false
+            }
+        );
+        assert!(!node.report().sync_set.includes("beta") && node.waits_for_beta());
+        node.commit();
+        node.lead(primary(100, None), 2);
+        assert!(!node.waits_for_beta());
+    }
+}
+
+#[test]
+fn a_replica_is_dropped_when_it_stops_confirming_and_is_awaited_again_only_when_it_is_close() {
+    let mut node = Node::serving();
+    // The columns: milliseconds, the positions of alpha and beta, whether beta is in sync, whether commits wait for it.
+    #[rustfmt::skip]
+    let table = [
+        (1000, 200,  100,  true,  true),
+        (3900, 200,  100,  true,  true),
+        (4000, 200,  100,  false, true),
+        (4001, 200,  100,  false, false),
+        (5000, 5000, 300,  false, false),
+        (6000, 6000, 3000, false, false),
+        (7000, 7000, 6900, false, false),
+        (7100, 7100, 7000, false, true),
+        (7101, 7200, 7200, false, true),
+        (7300, 7300, 7250, false, true),
+        (7301, 7400, 7300, true,  true),
+    ];
+    for (millis, position, confirmed, is_in_sync, is_awaited) in table {
+        node.lead(primary(position, Some(confirmed)), millis);
+        assert_eq!(
+            (node.report().sync_set.includes("beta"), node.waits_for_beta()),
+            (is_in_sync, is_awaited),
+            "{millis}"
+        );
+        node.commit();
+    }
+}
+
+#[test]
+fn a_recovered_primary_admits_clients_once_its_standby_has_caught_up_or_is_dropped() {
+    for does_return in [true, false] {
+        let mut node = Node::serving();
+        let recovered = |replica| PrimaryState {
+            run: "2".to_owned(),
+            ..primary(105, replica)
+        };
+        node.lead(recovered(None), 100);
+        assert_eq!(node.report().service, Service::Starting);
+        node.lead(recovered(does_return.then_some(100)), 1200);
+        assert_eq!(node.report().service, Service::Starting);
+        if !does_return {
+            node.commit();
+        }
+        node.lead(recovered(does_return.then_some(105)), 1300);
+        assert_eq!(node.report().service, Service::Primary);
+    }
+}
+
+#[test]
+fn a_switchover_waits_for_the_replica_and_can_be_cancelled() {
+    for (confirmed, expected) in [(105, Action::Demote(Shutdown::Orderly)), (101, Action::Wait)] {
+        let mut node = Node::serving();
+        let frozen = |confirmed| PrimaryState {
+            is_read_only: true,
+            ..primary(105, Some(confirmed))
+        };
+        node.desired.goal = Goal::Replica;
+        assert_eq!(node.lead(primary(105, Some(100)), 10), Action::StopWrites);
+        node.done(&Action::StopWrites, 10);
+        assert_eq!(
+            [node.lead(frozen(100), 15), node.lead(frozen(101), 900)],
+            [Action::Wait, Action::Wait]
+        );
+        assert_eq!(node.lead(frozen(confirmed), 1900), expected);
+        assert_eq!(node.report().sync_set.includes("beta"), confirmed == 105);
+        node.desired.goal = Goal::Observe;
+        assert_eq!(node.lead(frozen(confirmed), 1910), Action::ResumeWrites);
+    }
+}
+
+#[test]
+fn a_switchover_that_has_waited_in_vain_for_a_busy_pair_is_refused_before_writes_stop() {
+    let mut node = Node::serving();
+    let busy = PrimaryState {
+        readiness: Readiness::Busy,
+        ..primary(100, Some(100))
+    };
+    node.cluster().is_departing = true;
+    for (millis, must_prepare) in [(0, true), (29_000, true), (30_000, false)] {
+        node.lead(busy.clone(), millis);
+        assert_eq!(node.report().must_prepare, must_prepare);
+    }
+    node.desired.goal = Goal::Replica;
+    assert_eq!(node.lead(busy, 30_010), Action::Wait);
+    assert!(!node.report().sync_set.includes("beta"));
+}
+
+#[test]
+fn a_primary_with_a_hung_disk_is_reported_keeps_its_sync_set_and_is_killed_for_the_failover() {
+    let mut node = Node::serving();
+    node.probes.disk_since = Some(at(1000));
+    // The primary counts a commit that it cannot send, and then loses its replica.
+    for (millis, replica, stall, comes_last) in [
+        (2000, Some(100), None, false),
+        (3500, Some(100), Some(Stall::Disk), false),
+        (30_900, None, Some(Stall::Disk), false),
+        (31_000, None, Some(Stall::Disk), true),
+    ] {
+        node.lead(primary(101, replica), millis);
+        assert_eq!(
+            (node.report().stall, node.report().comes_last),
+            (stall, comes_last),
+            "{millis}"
+        );
+        assert!(node.report().sync_set.includes("beta") && node.report().service == Service::Primary);
+    }
+    node.desired.goal = Goal::Replica;
+    assert!(node.controller.must_kill(&node.desired, at(31_010)));
+    node.observation.server = Server::Unresponsive;
+    assert_eq!(node.step(31_010), Action::Kill);
+    node.done(&Action::Kill, 31_010);
+    node.step(32_000);
+    assert_eq!(
+        node.report().service,
+        Service::Stopped,
+        "although the disk still holds its processes"
+    );
+}
+
+#[test]
+fn a_slow_primary_that_makes_progress_is_never_replaced() {
+    let mut node = Node::serving();
+    node.probes.disk_since = Some(at(0));
+    for second in 1..300 {
+        node.observation.durable = second / 20;
+        node.lead(
+            PrimaryState {
+                waiting: Some((Wait::Disk, second / 20)),
+                ..primary(100, Some(100))
+            },
+            second * 1000,
+        );
+        assert!(
+            !node.report().comes_last && node.report().service == Service::Primary,
+            "{second}"
+        );
+    }
+}
+
+#[test]
+fn a_primary_that_admits_nobody_is_woken_then_replaced_and_else_restarted() {
+    let mut node = Node::serving();
+    node.probes.login_since = Some(at(0));
+    for (millis, must_wake, comes_last, service) in [
+        (2000, false, false, Service::Primary),
+        (2500, true, false, Service::Primary),
+        (30_000, true, true, Service::Primary),
+        (35_000, true, true, Service::Hung),
+    ] {
+        node.lead(primary(100, Some(100)), millis);
+        let report = node.report();
+        assert_eq!(
+            (report.must_wake, report.comes_last, report.service),
+            (must_wake, comes_last, service),
+            "{millis}"
+        );
+    }
+    node.probes.is_refused = true;
+    node.lead(primary(100, Some(100)), 36_000);
+    assert!(
+        !node.report().comes_last && node.report().notice == Some(Notice::LoginRefused),
+        "another node would refuse them, too"
+    );
+}
+
+#[test]
+fn in_maintenance_nothing_is_started_but_a_restarted_primary_is_reopened() {
+    let dormant = Server::Primary(PrimaryState {
+        is_read_only: true,
+        ..primary(9, None)
+    });
+    for (goal, server, data, expected) in [
+        (
+            Goal::Replica,
+            Server::Stopped(Hold::None),
+            Data::Replica,
+            Action::Wait,
+        ),
+        (
+            Goal::Replica,
+            Server::Stopped(Hold::None),
+            Data::Absent,
+            Action::Wait,
+        ),
+        (
+            Goal::Observe,
+            Server::Stopped(Hold::None),
+            Data::Primary,
+            Action::Wait,
+        ),
+        (Goal::Observe, replica(false), Data::Replica, Action::Wait),
+        (Goal::Observe, dormant, Data::Primary, Action::ResumeWrites),
+    ] {
+        let mut node = Node::new(ON_DISK, goal, server, data);
+        node.desired.in_maintenance = true;
+        node.observation.upstream = upstream(History::Shared);
+        assert_eq!(node.step(0), expected, "{:?}", node.observation);
+    }
+}
+
+#[test]
+fn a_restarted_in_memory_server_is_compared_with_every_living_node() {
+    let dataset = |offset| Dataset {
+        id: "a".to_owned(),
+        offset,
+        has_keys: true,
+        ..Dataset::default()
+    };
+    let answers = |offset| Peer::Answers {
+        dataset: dataset(offset),
+        is_member: true,
+    };
+    for (peer, action, is_outdated) in [
+        (answers(5), Action::PreparePromotion, false),
+        (answers(6), Action::Wait, true),
+        (Peer::Silent, Action::Wait, false),
+    ] {
+        let restarted = ReplicaState {
+            run: "2".to_owned(),
+            is_promotable: true,
+            dataset: dataset(5),
+            ..ReplicaState::default()
+        };
+        let mut node = Node::new(IN_MEMORY, SERVE, Server::Replica(restarted), Data::Replica);
+        // Before the restart, only this node had everything.
+        node.observation.stored = Some(PersistentState {
+            run: "1".to_owned(),
+            ..PersistentState::from_sync_set_line("4 4")
+        });
+        assert_eq!(
+            node.controller.observed(&node.observation, &node.desired, at(0)),
+            Remote::Peers(vec![beta()])
+        );
+        node.observation.peers = Some(BTreeMap::from([(beta(), peer)]));
+        assert_eq!((node.step(0), node.report().is_outdated), (action, is_outdated));
+        assert_eq!(node.report().sync_set.nodes.contains("beta"), is_outdated);
+    }
+}
+
+#[test]
+fn each_failed_remedy_leads_to_the_next_and_never_in_a_circle() {
+    let mut node = Node::new(ON_DISK, Goal::Replica, Server::Stopped(Hold::None), Data::Replica);
+    node.observation.upstream = upstream(History::Shared);
+    let (start, failed) = (
+        Action::Start {
+            role: Role::Replica,
+            upstream: None,
+        },
+        Err(ErrorKind::Other),
+    );
+    let (rewind, clone) = (Action::Rewind { from: beta() }, Action::Clone { from: beta() });
+    for (seconds, expected) in [
+        (0, &start),
+        (9, &Action::Wait),
+        (10, &start),
+        (20, &rewind),
+        (30, &rewind),
+        (30, &clone),
+        (39, &Action::Wait),
+        (40, &rewind),
+    ] {
+        assert_eq!(node.step(seconds * 1000), *expected, "{seconds}");
+        node.controller.job_finished(failed, at(seconds * 1000));
+    }
+
+    let mut node = Node::new(ON_DISK, Goal::Replica, replica(false), Data::Replica);
+    node.observation.upstream = upstream(History::Broken);
+    for _ in 0..2 {
+        assert_eq!(node.step(0), clone);
+        node.controller.job_finished(Ok(()), at(0));
+        assert_eq!(
+            node.controller.step_resync(0, &node.desired, at(0)).action,
+            Action::Install
+        );
+        node.controller.job_finished(Ok(()), at(0));
+    }
+    node.step(0);
+    assert_eq!(node.report().notice, Some(Notice::ClonesExhausted));
+}
+
+#[test]
+fn a_replica_that_gets_nothing_is_rewound_unless_its_disk_is_full() {
+    let mut node = Node::new(ON_DISK, Goal::Replica, replica(false), Data::Replica);
+    node.observation.upstream = upstream(History::Shared);
+    assert_eq!(
+        [node.step(0), node.step(4900)],
+        [follow(Some(beta())), follow(Some(beta()))]
+    );
+    node.observation.write_block = Some(WriteBlock::DiskFull);
+    assert_eq!(node.step(5000), follow(Some(beta())));
+    node.observation.write_block = None;
+    assert_eq!(node.step(5001), Action::Rewind { from: beta() });
+}
+
+#[test]
+fn a_clone_is_aborted_when_it_stalls_or_its_source_loses_the_group() {
+    let mut node = Node::new(ON_DISK, Goal::Replica, Server::Stopped(Hold::None), Data::Absent);
+    node.observation.upstream = upstream(History::Shared);
+    node.step(0);
+    for (seconds, copied, expected) in [
+        (500, 7, Action::Wait),
+        (1099, 7, Action::Wait),
+        (1100, 7, Action::AbortResync),
+        (1101, 8, Action::Wait),
+    ] {
+        assert_eq!(
+            node.controller
+                .step_resync(copied, &node.desired, at(seconds * 1000))
+                .action,
+            expected,
+            "{seconds}"
+        );
+    }
+    node.cluster().holder = Some("gamma".to_owned());
+    assert_eq!(
+        node.controller
+            .step_resync(9, &node.desired, at(1_102_000))
+            .action,
+        Action::AbortResync
+    );
+}
+
+#[test]
+fn a_failed_observation_or_store_changes_nothing_that_the_agent_relies_on() {
+    let mut node = Node::serving();
+    node.cluster().dead.insert(beta());
+    let before = node.observation.stored.clone();
+    node.lead(primary(100, None), 1);
+    node.observation.stored = before;
+    node.controller.observed(&node.observation, &node.desired, at(2));
+    assert!(
+        node.controller
+            .step(&node.observation, &node.desired, at(2))
+            .must_store,
+        "until it is read back"
+    );
+    node.controller.step_blind(ErrorKind::Other, &node.desired);
+    assert!(!node.report().sync_set.includes("beta"));
+}

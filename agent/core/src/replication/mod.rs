@@ -1,0 +1,42 @@
+//! The replication controller: one state machine that promotes, demotes and resyncs every database.
+//!
+//! ```text
+//! DesiredState (from the agent) ──┐                ┌──▶ Action (for the engine)
+//!                                 ├──▶ Controller ─┼──▶ PersistentState (stored before the action)
+//! Observation (from the engine) ──┘                └──▶ Report (for the agent)
+//! ```
+//!
+//! | file | decides |
+//! |---|---|
+//! | `controller` | the phase, and the action in each |
+//! | `leader` | what a primary does: the read barrier, and preparing a switchover |
+//! | `replicas` | the sync set, and the standbys that commits wait for |
+//! | `promotion`, `demotion` | the order of their steps |
+//! | `resync` | when a replica is started, rewound or cloned |
+//! | `restart` | whether a restarted in-memory server may be primary |
+//! | `health` | whether commits complete |
+//!
+//! An engine observes a server and has verbs, but makes no decisions. The executor has three engines, and the simulator is a fourth
+//! (`tests/src/cluster/databases.rs`). The realtime thread never calls this code, so it may allocate.
+
+mod controller;
+mod decision;
+mod demotion;
+mod desired;
+mod health;
+mod leader;
+mod observation;
+mod promotion;
+mod replicas;
+mod restart;
+mod resync;
+mod state;
+
+pub use controller::{Controller, Phase, Remote};
+pub use decision::{Action, Decision, Failure, Notice, Report, Service, Shutdown, Stall};
+pub use desired::{ClusterView, DesiredState, Goal};
+pub use observation::{
+    Capabilities, Connection, Data, Dataset, ErrorKind, History, Hold, Observation, Peer, PrimaryState,
+    Probes, Progress, Readiness, ReplicaState, Role, Server, Upstream, Wait, WriteBlock,
+};
+pub use state::{PersistentState, SyncSet};

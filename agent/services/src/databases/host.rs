@@ -1,0 +1,132 @@
+//! The machine's side of one database server: its systemd unit, its cgroups, and the threads that wait for its disk.
+
+use std::cell::Cell;
+use std::rc::Rc;
+
+use agent_core::replication::Hold;
+use agent_kernel::cgroup::Cgroup;
+use agent_kernel::clock;
+use tokio::task::{JoinHandle, spawn_local};
+
+use crate::kinds::systemd::Systemd;
+use crate::sequence::{Halt, Halted, Outcome};
+use crate::tools::blocking::Turn;
+
+pub(super) struct Host {
+    systemd: Rc<Systemd>,
+    cgroup: Cgroup,
+    /// What systemd was last told about starts by others.
+    may_start: Cell<Option<bool>>,
+    halted: Cell<Option<Halted>>,
+    /// Repeated reads and writes each hold at most one thread on a hung disk. No write overtakes one that has timed out.
+    pub(super) reads: Turn,
+    pub(super) writes: Turn,
+}
+
+impl Host {
+    pub(super) fn new(systemd: Rc<Systemd>, cgroup: Cgroup) -> Self {
+        Self {
+            systemd,
+            cgroup,
+            may_start: Cell::new(None),
+            halted: Cell::new(None),
+            reads: Turn::new(),
+            writes: Turn::new(),
+        }
+    }
+
+    /// Returns the cgroup of a server that has no unit.
+    pub(super) fn server_cgroup(&self) -> Cgroup {
+        self.cgroup.below("server")
+    }
+
+    /// Returns the cgroup of the tools that xbeat runs, such as `pg_rewind`.
+    pub(super) fn tools_cgroup(&self) -> Cgroup {
+        self.cgroup.below("programs")
+    }
+
+    pub(super) async fn cgroups(&self, unit: Option<&str>) -> Vec<Cgroup> {
+        match unit {
+            Some(unit) => self.systemd.cgroups(unit).await,
+            None => vec![self.server_cgroup()],
+        }
+    }
+
+    /// Lets packages and operators start the unit, or forbids it.
+    pub(super) fn allow_start(&self, unit: &str, may_start: bool) {
+        if self.may_start.replace(Some(may_start)) != Some(may_start) {
+            self.systemd.allow(unit, may_start);
+        }
+    }
+
+    pub(super) async fn start(&self, unit: &str) -> Outcome {
+        self.may_start.set(None);
+        self.systemd.start(unit).await
+    }
+
+    /// Stops the unit. Only xbeat may start it again, in the right role.
+    pub(super) async fn stop(&self, unit: &str) -> Outcome {
+        self.allow_start(unit, false);
+        self.systemd.stop(unit).await
+    }
+
+    /// Sends SIGKILL to the unit's processes, and does not wait for them.
+    pub(super) async fn kill(&self, unit: &str) -> Outcome {
+        self.allow_start(unit, false);
+        self.systemd.kill(unit).await
+    }
+
+    /// Returns why the unit does not run, and whether somebody else may be about to start it. `None` if it runs.
+    pub(super) async fn inspect(&self, unit: &str) -> Option<(Outcome, Hold)> {
+        let outcome = self.systemd.monitor(unit).await;
+        let before = self.halted.take();
+        let Outcome::Halted(halt) = outcome else {
+            return (outcome != Outcome::Done).then_some((outcome, Hold::None));
+        };
+        if halt == Halt::Return && self.may_start.get() == Some(false) {
+            // xbeat has stopped it.
+            return Some((Outcome::NotRunning, Hold::None));
+        }
+        self.halted.set(Halted::next(before, halt, clock::now()));
+        let hold = match (halt, self.halted.get()) {
+            (Halt::Change, _) => Hold::Changing,
+            (Halt::Return | Halt::Upgrade, Some(_)) => Hold::Expected,
+            (Halt::Return | Halt::Upgrade, None) => Hold::None,
+        };
+        Some((outcome, hold))
+    }
+
+    /// Records that the server answers.
+    pub(super) fn note_running(&self) {
+        self.halted.set(None);
+    }
+}
+
+/// A task that is aborted when it is dropped.
+pub(super) struct Task<T>(JoinHandle<T>);
+
+impl<T: 'static> Task<T> {
+    pub(super) fn spawn(work: impl Future<Output = T> + 'static) -> Self {
+        Self(spawn_local(work))
+    }
+
+    pub(super) fn is_finished(&self) -> bool {
+        self.0.is_finished()
+    }
+
+    /// Waits for the result. A panic of the task continues in the caller.
+    pub(super) async fn join(mut self) -> T {
+        match (&mut self.0).await {
+            Ok(result) => result,
+            Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+            // The runtime is ending, and with it the caller.
+            Err(_) => std::future::pending().await,
+        }
+    }
+}
+
+impl<T> Drop for Task<T> {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}

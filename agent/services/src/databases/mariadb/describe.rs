@@ -1,0 +1,184 @@
+//! Describes the server for operators.
+
+use agent_api::executor::protocol::Lag;
+use agent_api::problem::{Details, Problem};
+use agent_config::services::Dialect;
+use agent_core::replication::Data;
+
+use super::info::{Feeds, ServerInfo, is_same_series};
+use super::pace::Slowness;
+use super::peer::Answer;
+use super::wire::WireError;
+use super::{MariadbEngine, Snapshot, words};
+use crate::databases::engine::Description;
+
+/// `ER_CON_COUNT_ERROR`.
+const TOO_MANY: u16 = 1040;
+
+impl MariadbEngine {
+    pub(super) fn description(&self, snapshot: &Snapshot) -> Description {
+        let (instance, info, node) = (&snapshot.instance, snapshot.info.as_ref(), &snapshot.context.node);
+        let follower = snapshot.context.peers.first().zip(info.and_then(|info| snapshot.follower(info)));
+        let backlog = info.map(ServerInfo::unapplied).filter(|count| *count > 0);
+        Description {
+            name: instance.directory.clone(),
+            unit: Some(instance.unit.clone()),
+            exit: snapshot.exit.clone(),
+            disks: Some((instance.owner.clone(), instance.disks())),
+            problem: snapshot.data_problem().or_else(|| snapshot.server_problem()),
+            hint: snapshot.peer_problem(),
+            backlog: backlog.map(|count| {
+                format!(
+                    "{node} first applies what it has received ({count} to go): clients can write after that"
+                )
+            }),
+            warnings: self.warnings(snapshot),
+            follower_lags: follower
+                .map(|(node, replica)| (node.clone(), self.lag(replica)))
+                .into_iter()
+                .collect(),
+            lag: info.map(|info| self.lag(info)).unwrap_or_default(),
+            commits_wait: info.map(|info| info.waits),
+            reopen_command: format!("{} -e 'SET GLOBAL read_only = 0'", instance.dialect.word()),
+            discard_command: instance.how_to_put_aside(),
+            ..Description::default()
+        }
+    }
+
+    fn lag(&self, replica: &ServerInfo) -> Lag {
+        let transactions = self.pace.transactions();
+        // If nobody writes, the newest row may be old.
+        let follows = replica.follows.as_ref().filter(|_| transactions.unapplied + transactions.missing > 0);
+        Lag {
+            bytes: 0,
+            time: follows.map(|follows| follows.behind).unwrap_or_default(),
+            transactions: Some(transactions),
+        }
+    }
+
+    fn warnings(&self, snapshot: &Snapshot) -> Vec<Problem> {
+        let mut found = self.examination.problems();
+        let Some(info) = &snapshot.info else { return found };
+        if info.gets_data() {
+            found.extend(self.pace.slowness().map(slow_apply));
+            found.extend(
+                snapshot.peer.info().and_then(|primary| check_versions(&info.version, &primary.version)),
+            );
+        }
+        found.extend(check_feeds(
+            &snapshot.feeds,
+            info.max_connections,
+            snapshot.context.settings.synchronous,
+            snapshot.instance.dialect,
+        ));
+        found
+    }
+}
+
+impl Snapshot {
+    /// Until it is settled whose the data are, nothing else counts.
+    fn data_problem(&self) -> Option<String> {
+        let node = &self.context.node;
+        if self.data() == Data::Absent && !self.has_upstream {
+            return Some(format!(
+                "{node} has no database yet: create the first one on the node whose data are to be those of the group"
+            ));
+        }
+        (self.is_foreign() && self.has_upstream).then(|| {
+            let (directory, put_aside) = (self.instance.directory.display(), self.instance.how_to_put_aside());
+            format!("{directory} has data that the group never had, and is not touched: if nobody needs them, run {put_aside} on {node}")
+        })
+    }
+
+    fn server_problem(&self) -> Option<String> {
+        // A server without data is replaced, so xbeat need not get in.
+        if let Some(refusal) = self.refusal.as_ref().filter(|_| self.data() != Data::Absent) {
+            return Some(self.explain(refusal));
+        }
+        let is_primary = self.data() == Data::Primary;
+        if let Some(directory) = &self.files.full {
+            let effect = if is_primary { "clients cannot write" } else { "this node could not serve" };
+            return Some(format!("{effect}: the disk of {} is full: make room", directory.display()));
+        }
+        let info = self.info.as_ref()?;
+        if info.has_domains {
+            return Some("its transactions are in more than one GTID domain, so that nobody knows which copy is newer: use only domain 0".to_owned());
+        }
+        (is_primary && !info.can_lead).then(|| {
+            let (service, node) = (self.instance.service(), &self.context.node);
+            format!("no other node can follow yet: run `systemctl restart {service}` on {node} once, when its clients can bear it")
+        })
+    }
+
+    /// Returns what is wrong between the two servers.
+    fn peer_problem(&self) -> Option<String> {
+        let node = &self.context.node;
+        if let Answer::Refusal(cause) = &self.peer {
+            // A server that is still to get its copy knows no user of the group.
+            let is_needed = self.has_upstream || self.feeds.own.is_some();
+            return is_needed.then(|| format!("{node} cannot ask the other node's server: {cause}"));
+        }
+        let follows =
+            self.info.as_ref().filter(|info| self.has_upstream && !info.gets_data())?.follows.as_ref()?;
+        let error = follows.apply_error.or(follows.receive_error)?;
+        Some(format!("it does not follow ({error}): `SHOW REPLICA STATUS` on {node} has the details"))
+    }
+
+    /// Returns why this node cannot query its server, and what to do.
+    pub(super) fn explain(&self, error: &WireError) -> String {
+        if error.code() == Some(TOO_MANY) {
+            let remedy = Problem::from(Details::MysqlConnectionsExhausted {}).remedy();
+            return format!("its server runs, and does not let xbeat in ({error}). {}", remedy.trim_end());
+        }
+        self.instance.access_denied(error).to_string()
+    }
+}
+
+fn slow_apply(slowness: Slowness) -> Problem {
+    match slowness {
+        Slowness::Behind => Details::MysqlApplySlow {}.into(),
+        Slowness::Stalled => Details::MysqlApplyStalled {}.into(),
+    }
+}
+
+fn check_feeds(feeds: &Feeds, max_connections: u64, is_synchronous: bool, dialect: Dialect) -> Vec<Problem> {
+    let mut found = Vec::new();
+    if feeds.connections >= max_connections {
+        found.push(Details::MysqlConnectionsExhausted {}.into());
+    }
+    if feeds.others > 0 && is_synchronous {
+        let variable = format!("rpl_semi_sync_{}_enabled", words::of(dialect).replica);
+        found.push(Details::MysqlForeignSemisync { variable }.into());
+    }
+    found
+}
+
+/// A replica may be newer than its primary for a while, but the old primary could not follow it.
+fn check_versions(replica: &str, primary: &str) -> Option<Problem> {
+    let details = Details::MysqlVersionsDiffer { replica: replica.to_owned(), primary: primary.to_owned() };
+    (!is_same_series(replica, primary)).then(|| details.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use agent_api::problem::Code;
+
+    use super::*;
+
+    #[test]
+    fn risks_of_a_running_pair_are_reported() {
+        let feeds = |others, is_synchronous| {
+            let found =
+                check_feeds(&Feeds { others, ..Feeds::default() }, 151, is_synchronous, Dialect::Mariadb);
+            found.iter().map(Problem::code).collect::<Vec<_>>()
+        };
+        assert_eq!(feeds(1, true), [Code::MysqlForeignSemisync]);
+        assert_eq!([feeds(0, true), feeds(1, false)], [[], []]);
+        let versions = |replica| check_versions(replica, "10.11.9-MariaDB").map(|problem| problem.code());
+        assert_eq!(
+            [versions("11.4.3-MariaDB"), versions("10.11.19-MariaDB")],
+            [Some(Code::MysqlVersionsDiffer), None]
+        );
+        assert_eq!(slow_apply(Slowness::Behind).code(), Code::MysqlApplySlow);
+    }
+}

@@ -1,0 +1,164 @@
+//! Where a server's parts are, as its own settings say.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use agent_api::problem::{Details, Problem, Statements};
+use agent_config::services::{Dialect, Mariadb};
+
+use super::options::ServerOptions;
+use super::words::{self, DialectWords};
+use crate::databases::engine::EngineError;
+use crate::databases::exchange::Data;
+use crate::databases::owner::{Owner, Whose, system};
+use crate::databases::shell::put_aside;
+use crate::databases::state_file;
+use crate::tools::blocking;
+use crate::tools::program::{ANSWER_LIMIT, answer, as_user, command};
+
+/// The file that is read last.
+const OWN_SETTINGS: &str = "zz-xbeat.cnf";
+/// How the nodes log in to each other's server.
+const LOGIN: &str = "/etc/mysql/xbeat.cnf";
+const PORT: u16 = 3306;
+/// Where packages put the socket: Debian's, and Red Hat's.
+const SOCKETS: [&str; 2] = ["/run/mysqld/mysqld.sock", "/var/lib/mysql/mysql.sock"];
+/// The options for parts of the data. The second server that makes a copy would use the same files as the first one.
+const DIRECTORIES: [&str; 4] =
+    ["innodb-data-home-dir", "innodb-log-group-home-dir", "innodb-undo-directory", "aria-log-dir-path"];
+/// The user whom packages make for servers.
+const USER: &str = "mysql";
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Instance {
+    pub(super) dialect: Dialect,
+    pub(super) directory: PathBuf,
+    pub(super) socket: PathBuf,
+    pub(super) port: u16,
+    pub(super) unit: String,
+    pub(super) owner: Owner,
+    /// The file with the settings of xbeat.
+    pub(super) settings: PathBuf,
+    /// The file with the user and the password for the other node's server.
+    pub(super) login: PathBuf,
+    pub(super) options: ServerOptions,
+}
+
+impl Instance {
+    /// Finds the parts of a server.
+    pub(super) async fn find(database: &Mariadb) -> Result<Self, EngineError> {
+        let (dialect, DialectWords { settings, groups, .. }) =
+            (database.dialect, words::of(database.dialect));
+        let directory = settings.iter().find(|directory| system::exists(Path::new(directory)));
+        let directory = directory.ok_or_else(|| {
+            EngineError::NeedsOperator(format!("there is no {}: install {}", settings[0], dialect.name()))
+        })?;
+        let settings = Path::new(directory).join(OWN_SETTINGS);
+        let mut owner = owner(database)?;
+        for path in [settings.clone(), LOGIN.into(), state_file::path(&database.directory)] {
+            owner.tell(path);
+        }
+        let listed = ask(&owner, "my_print_defaults", groups).await?;
+        let (reader, file) = (owner.clone(), settings.clone());
+        let own = blocking::run(move || reader.text(&file)).await?;
+        let options = ServerOptions::of(&listed, &own.unwrap_or_default());
+        if let Some(other) = options.get("datadir").filter(|it| Path::new(it) != database.directory) {
+            return Err(EngineError::NeedsOperator(format!(
+                "the server's data are in {other}: write directory = \"{other}\""
+            )));
+        }
+        let usual = SOCKETS.into_iter().find(|it| system::exists(Path::new(it))).unwrap_or(SOCKETS[0]);
+        Ok(Self {
+            dialect,
+            directory: database.directory.clone(),
+            socket: options.get("socket").unwrap_or(usual).into(),
+            port: options.get("port").and_then(|port| port.parse().ok()).unwrap_or(PORT),
+            unit: database.unit.clone(),
+            owner,
+            settings,
+            login: LOGIN.into(),
+            options,
+        })
+    }
+
+    /// Whether the users want events to run. In MySQL they do, unless somebody says no.
+    pub(super) fn runs_events(&self) -> bool {
+        self.options.is_on("event-scheduler").unwrap_or(self.dialect == Dialect::Mysql)
+    }
+
+    /// The version that is installed, from a text such as `mariadbd  Ver 10.11.19-MariaDB-0+deb12u1 for debian-linux-gnu`.
+    pub(super) async fn version(&self) -> Result<String, EngineError> {
+        let program = words::of(self.dialect).server;
+        let said = ask(&self.owner, program, &["--version"]).await?;
+        let version = said.split_whitespace().skip_while(|word| *word != "Ver").nth(1);
+        version
+            .map(str::to_owned)
+            .ok_or_else(|| EngineError::Other(format!("{program} has no version: {said}")))
+    }
+
+    /// The path of a kind of logs, without their numbers. `option`: `log-bin` or `relay-log`. `None` if the users leave it to the server.
+    pub(super) fn logs(&self, option: &str) -> Option<PathBuf> {
+        let name = self.options.get(option).filter(|name| !name.is_empty())?;
+        Some(self.directory.join(name).with_extension(""))
+    }
+
+    /// Returns the directories that a commit writes to.
+    pub(super) fn disks(&self) -> Vec<PathBuf> {
+        let binary_logs = self.logs("log-bin").and_then(|stem| Some(stem.parent()?.to_owned()));
+        let redo_log =
+            self.options.get("innodb-log-group-home-dir").map(|directory| self.directory.join(directory));
+        let others = binary_logs.into_iter().chain(redo_log).filter(|directory| *directory != self.directory);
+        [self.directory.clone()].into_iter().chain(others).collect()
+    }
+
+    /// The first option that puts a part of the data outside of their directory.
+    pub(super) fn other_directory(&self) -> Option<&'static str> {
+        let is_elsewhere = |path: &str| Path::new(path).is_absolute();
+        DIRECTORIES.into_iter().find(|option| self.options.get(option).is_some_and(is_elsewhere))
+    }
+
+    pub(super) fn data(&self) -> Data<'_> {
+        Data { owner: &self.owner, directory: &self.directory }
+    }
+
+    /// The unit, as people type it.
+    pub(super) fn service(&self) -> &str {
+        self.unit.trim_end_matches(".service")
+    }
+
+    /// What people do so that xbeat gets in at the server's socket.
+    pub(super) fn access_denied(&self, error: &impl ToString) -> Problem {
+        let (user, by_socket) = (&self.owner.name, words::of(self.dialect).by_socket);
+        let statements = vec![
+            format!("CREATE USER IF NOT EXISTS {user}@localhost {by_socket}"),
+            format!("GRANT ALL ON *.* TO {user}@localhost WITH GRANT OPTION"),
+        ];
+        Details::MysqlAccessDenied { error: error.to_string(), statements: Statements(statements) }.into()
+    }
+
+    /// What people type to have the data replaced by a copy.
+    pub(super) fn how_to_put_aside(&self) -> String {
+        format!("`systemctl stop {}`, then `{}`", self.service(), put_aside(&self.directory))
+    }
+}
+
+/// Whose the server is.
+fn owner(database: &Mariadb) -> io::Result<Owner> {
+    let (configured, unit) = (database.user.as_deref(), Some(database.unit.as_str()));
+    let found = Whose { configured, path: &database.directory, unit, usual: &[USER] }.find()?;
+    found.ok_or_else(|| {
+        io::Error::other(format!("there is no user {USER}: install {}", database.dialect.name()))
+    })
+}
+
+/// What a program of the server's package prints.
+async fn ask(owner: &Owner, program: &str, arguments: &[&str]) -> Result<String, EngineError> {
+    let ask = async {
+        let command = as_user(command(program, arguments.iter().copied()), Some(owner.name.clone())).await?;
+        answer(command, ANSWER_LIMIT).await
+    };
+    let said = ask.await.map_err(|error| {
+        EngineError::NeedsOperator(format!("{program} does not run ({error}): install its package"))
+    })?;
+    Ok(String::from_utf8_lossy(&said.stdout).into_owned())
+}

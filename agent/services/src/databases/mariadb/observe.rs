@@ -1,0 +1,283 @@
+//! Observes the local server and its data directory.
+
+use std::time::Duration;
+
+use agent_config::services::Mariadb;
+use agent_core::replication::{
+    Connection, Data, Dataset, Observation, PersistentState, PrimaryState, Readiness, ReplicaState, Server,
+    Wait, WriteBlock,
+};
+use agent_kernel::clock;
+
+use super::files::{self, Files};
+use super::info::{Feeds, Receiving, ServerInfo};
+use super::instance::Instance;
+use super::login::{self, Login};
+use super::pace::Pace;
+use super::peer::{Answer, Peer};
+use super::wire::WireError;
+use super::{MariadbEngine, Snapshot};
+use crate::databases::engine::{Context, EngineError};
+
+/// Interval at which the parts of a server that does not run are located again.
+const LOCATE_INTERVAL: Duration = Duration::from_secs(10);
+/// A replica under load always has a few transactions to apply, and needs only milliseconds for this many.
+const FEW: u64 = 50;
+/// Maximum lag for a switchover. Servers count it in whole seconds, so one second may be a millisecond.
+const LAG_MAX: Duration = Duration::from_secs(1);
+
+impl MariadbEngine {
+    pub(super) async fn observe_server(
+        &mut self,
+        context: Context<Mariadb>,
+    ) -> Result<(Snapshot, Observation), EngineError> {
+        let instance = self.locate(&context.settings).await?;
+        let reader = instance.clone();
+        let files = self.host.reads.run(move || Files::read(&reader)).await?;
+        // Taken first, so that the replica's position is never newer than the primary's.
+        let peer = self.peer_answer(&context, &instance).await;
+        let mut snapshot = Snapshot {
+            context,
+            instance,
+            files,
+            info: None,
+            refusal: None,
+            exit: None,
+            feeds: Feeds::default(),
+            peer,
+            has_upstream: false,
+        };
+        let server = self.query(&mut snapshot).await;
+        self.measure_pace(&snapshot);
+        let observation = Observation {
+            server,
+            data: snapshot.data(),
+            is_foreign: snapshot.is_foreign(),
+            stored: snapshot.stored(),
+            durable: snapshot.info.as_ref().map_or(0, |info| info.applied),
+            write_block: snapshot.files.full.as_ref().map(|_| WriteBlock::DiskFull),
+            ..Observation::default()
+        };
+        Ok((snapshot, observation))
+    }
+
+    /// Finds the server's parts. They change only while it does not run.
+    async fn locate(&mut self, database: &Mariadb) -> Result<Instance, EngineError> {
+        let now = clock::now();
+        if let Some((known, found_at, instance)) = &self.located
+            && known == database
+            && (self.process.is_some() || now < found_at.after(LOCATE_INTERVAL))
+        {
+            return Ok(instance.clone());
+        }
+        let instance = Instance::find(database).await?;
+        let mended = instance.clone();
+        self.host
+            .reads
+            .run(move || {
+                mended.data().mend(|old| mended.owner.exists(&old.join(files::OF_EACH)).unwrap_or(false))
+            })
+            .await?;
+        self.located = Some((database.clone(), now, instance.clone()));
+        Ok(instance)
+    }
+
+    /// Returns the last answer of the other node's server, and starts polling it if the login is known.
+    async fn peer_answer(&mut self, context: &Context<Mariadb>, instance: &Instance) -> Answer {
+        let Some(host) = context.peers.first().and_then(|node| context.settings.addresses.get(node)) else {
+            return Answer::Silence;
+        };
+        // The file is read again while its password is refused.
+        let is_current = self
+            .peer
+            .as_ref()
+            .is_some_and(|peer| peer.login().host == *host && !matches!(peer.answer(), Answer::Refusal(_)));
+        if !is_current {
+            match Login::read(instance, host).await {
+                Ok(login) if self.peer.as_ref().is_some_and(|peer| *peer.login() == login) => {}
+                Ok(login) => self.peer = Some(Peer::new(login)),
+                Err(error) => {
+                    self.peer = None;
+                    return Answer::Refusal(error.to_string());
+                }
+            }
+        }
+        let Some(peer) = &self.peer else { return Answer::Silence };
+        peer.set_interval(context.interval);
+        peer.answer()
+    }
+
+    async fn query(&mut self, snapshot: &mut Snapshot) -> Server {
+        let had_session = self.session.is_some();
+        let mut result = self.query_once(snapshot).await;
+        if had_session && matches!(result, Err(WireError::Connection(_) | WireError::Odd)) {
+            // Only the session may have ended.
+            result = self.query_once(snapshot).await;
+        }
+        let error = match result {
+            Ok(server) => return server,
+            Err(error) => error,
+        };
+        if let Some((exit, hold)) = self.host.inspect(&snapshot.instance.unit).await {
+            self.process = None;
+            snapshot.exit = Some(exit);
+            return Server::Stopped(hold);
+        }
+        snapshot.refusal = error.is_refusal().then_some(error);
+        if snapshot.refusal.is_some() { Server::Refusing } else { Server::Unresponsive }
+    }
+
+    /// Keeps the session only if it has worked.
+    async fn query_once(&mut self, snapshot: &mut Snapshot) -> Result<Server, WireError> {
+        let mut session = match self.session.take().filter(super::Session::is_idle) {
+            Some(session) => session,
+            None => {
+                let (process, session) = login::open(&snapshot.instance).await?;
+                self.process = process;
+                session
+            }
+        };
+        let mut info = ServerInfo::query(&mut session).await?;
+        self.replica.complete(&mut info, self.process).await;
+        let run = self.process.map(|process| process.to_string()).unwrap_or_default();
+        let server = if snapshot.is_primary(&info) {
+            let user = self.peer.as_ref().map(|peer| peer.login().user.as_str());
+            snapshot.feeds = Feeds::query(&mut session, user.unwrap_or_default()).await?;
+            Server::Primary(PrimaryState {
+                run,
+                waiting: self.waiting(snapshot, &info).await,
+                ..snapshot.primary_state(&info)
+            })
+        } else {
+            Server::Replica(replica_state(run, &info))
+        };
+        snapshot.info = Some(info);
+        self.session = Some(session);
+        Ok(server)
+    }
+
+    async fn waiting(&self, snapshot: &Snapshot, info: &ServerInfo) -> Option<(Wait, u64)> {
+        let feeds = &snapshot.feeds;
+        if feeds.awaits_replica {
+            return Some((Wait::Standby, feeds.completed));
+        }
+        if !feeds.is_committing {
+            return None;
+        }
+        // A large transaction is one commit, which makes progress as long as the log grows.
+        let instance = snapshot.instance.clone();
+        let length = self.host.reads.run(move || files::newest_log_length(&instance)).await;
+        Some((Wait::Disk, info.position.wrapping_add(length.unwrap_or_default())))
+    }
+
+    fn measure_pace(&mut self, snapshot: &Snapshot) {
+        let Some(info) = &snapshot.info else { return };
+        if let Some(replica) = snapshot.follower(info) {
+            self.pace.look(replica.applied, replica.position, replica.asked_at);
+            self.pace.compare((replica.asked_at, replica.position), (info.asked_at, info.position));
+        } else if info.gets_data() {
+            self.pace.look(info.applied, info.position, info.asked_at);
+        } else {
+            self.pace = Pace::default();
+        }
+    }
+}
+
+fn replica_state(run: String, info: &ServerInfo) -> ReplicaState {
+    let follows = info.follows.as_ref();
+    let is_applying = info.unapplied() > 0 && follows.is_some_and(|follows| follows.applies);
+    // No resync fixes a wrong password or a closed port.
+    let cannot_connect = follows.is_some_and(|follows| follows.receive_error.is_some() && !follows.lacks_log);
+    ReplicaState {
+        run,
+        is_streaming: info.gets_data(),
+        awaits_data: !is_applying && !cannot_connect,
+        replayed: info.applied,
+        is_promotable: follows.is_none_or(|follows| follows.apply_error.is_none()),
+        dataset: Dataset::default(),
+    }
+}
+
+impl Snapshot {
+    /// A primary is read-only after each start. The option file may have been copied from the other node, so what the server says counts first.
+    pub(super) fn is_primary(&self, info: &ServerInfo) -> bool {
+        !info.only_reads
+            || self.files.has_led() && info.receiving() == Receiving::Stopped && !self.has_followed(info)
+    }
+
+    /// Returns whether the other node is configured as the server's source, connected or not.
+    pub(super) fn has_followed(&self, info: &ServerInfo) -> bool {
+        info.follows.as_ref().is_some_and(|follows| {
+            self.context.settings.addresses.values().any(|address| *address == follows.host)
+        })
+    }
+
+    pub(super) fn data(&self) -> Data {
+        let is_primary = match &self.info {
+            Some(info) => self.is_primary(info),
+            None => self.files.settings.is_none_or(|settings| settings.leads),
+        };
+        match is_primary {
+            _ if !self.files.has_data || self.files.is_new => Data::Absent,
+            true => Data::Primary,
+            false => Data::Replica,
+        }
+    }
+
+    pub(super) fn is_foreign(&self) -> bool {
+        self.files.state.is_none() && self.data() != Data::Absent
+    }
+
+    /// The standbys are in the option file. A replica has none there, because its promotion writes them.
+    fn stored(&self) -> Option<PersistentState> {
+        let waits = self
+            .files
+            .settings
+            .filter(|settings| settings.leads)
+            .map_or(self.context.settings.synchronous, |settings| settings.waits);
+        let standbys = self.context.peers.iter().filter(|_| waits).cloned().collect();
+        Some(PersistentState { standbys, ..self.files.state.clone()? })
+    }
+
+    /// Returns what the other node's server says, if it follows this primary.
+    pub(super) fn follower(&self, primary: &ServerInfo) -> Option<&ServerInfo> {
+        let replica = self.peer.info()?;
+        let is_fed = self.feeds.own.is_some() && replica.gets_data();
+        let has_more = replica.history.is_ahead_of(&primary.history) || replica.position > primary.position;
+        (is_fed && !has_more).then_some(replica)
+    }
+
+    fn primary_state(&self, info: &ServerInfo) -> PrimaryState {
+        let replica = self.follower(info);
+        let is_behind = replica.is_some_and(|replica| {
+            let is_late = replica.follows.as_ref().is_some_and(|follows| follows.behind > LAG_MAX);
+            replica.unapplied() > if is_late { 0 } else { FEW }
+        });
+        let name = self.context.peers.first().cloned().unwrap_or_default();
+        let base =
+            Connection { name, is_streaming: true, sent: Some(info.position), ..Connection::default() };
+        // A replica that may lack a commit, because one has completed without it, is as good as a new one.
+        let id = format!("{} {}", self.feeds.own.unwrap_or_default(), self.feeds.alone);
+        let replica = replica.map(|replica| Connection {
+            id,
+            flushed: Some(replica.position),
+            replayed: Some(replica.applied),
+            ..base.clone()
+        });
+        // A commit waits for any one client, so another program may confirm it instead of the replica.
+        let other = (self.feeds.others > 0).then(|| Connection {
+            id: "another".to_owned(),
+            flushed: Some(info.position),
+            ..base
+        });
+        PrimaryState {
+            is_read_only: info.only_reads,
+            position: info.position,
+            standbys: self.context.peers.iter().filter(|_| info.waits && info.is_safe).cloned().collect(),
+            reads_settings: true,
+            connections: replica.into_iter().chain(other).collect(),
+            readiness: if is_behind { Readiness::Busy } else { Readiness::Ready },
+            ..PrimaryState::default()
+        }
+    }
+}

@@ -1,0 +1,140 @@
+//! The server of the other node. A task of its own asks it again and again, so that nobody here waits for another machine.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
+use std::rc::Rc;
+use std::time::Duration;
+
+use agent_core::Instant;
+use tokio::sync::Notify;
+use tokio::task::{AbortHandle, spawn_local};
+use tokio::time::timeout;
+
+use super::events;
+use super::info::ServerInfo;
+use super::login::Login;
+use super::wire::{Session, WireError};
+
+/// A server that takes longer to answer counts as dead.
+const LIMIT: Duration = Duration::from_secs(1);
+/// Bounds of the polling interval. Only a switchover needs the lower one.
+const INTERVAL_MIN: Duration = Duration::from_millis(5);
+const INTERVAL_MAX: Duration = Duration::from_secs(1);
+/// Minimum backoff after a failure.
+const BACKOFF: Duration = Duration::from_millis(100);
+/// How often a primary is asked for its events.
+const EVENTS_EVERY: Duration = Duration::from_secs(5);
+
+/// What the other node's server said last.
+#[derive(Clone, Debug, Default)]
+pub(super) enum Answer {
+    /// The server does not answer, or nobody has asked it yet.
+    #[default]
+    Silence,
+    /// The other server does not let this node in, for this reason.
+    Refusal(String),
+    Says(Box<ServerInfo>),
+}
+
+impl Answer {
+    pub(super) fn info(&self) -> Option<&ServerInfo> {
+        if let Self::Says(info) = self { Some(info) } else { None }
+    }
+}
+
+pub(super) struct Peer {
+    login: Login,
+    shared: Rc<Shared>,
+    work: AbortHandle,
+}
+
+#[derive(Default)]
+struct Shared {
+    answer: RefCell<Answer>,
+    /// The events that were switched off while that server was primary, and when it was asked for them.
+    idle_events: RefCell<BTreeSet<String>>,
+    events_at: Cell<Instant>,
+    pause: Cell<Duration>,
+    is_urgent: Notify,
+}
+
+impl Peer {
+    pub(super) fn new(login: Login) -> Self {
+        let shared = Rc::new(Shared::default());
+        shared.pause.set(BACKOFF);
+        let work = spawn_local(watch(login.clone(), Rc::clone(&shared))).abort_handle();
+        Self { login, shared, work }
+    }
+
+    pub(super) const fn login(&self) -> &Login {
+        &self.login
+    }
+
+    pub(super) fn answer(&self) -> Answer {
+        self.shared.answer.borrow().clone()
+    }
+
+    pub(super) fn idle_events(&self) -> BTreeSet<String> {
+        self.shared.idle_events.borrow().clone()
+    }
+
+    pub(super) fn set_interval(&self, interval: Duration) {
+        let pause = interval.clamp(INTERVAL_MIN, INTERVAL_MAX);
+        if pause < self.shared.pause.replace(pause) {
+            self.shared.is_urgent.notify_one();
+        }
+    }
+}
+
+impl Drop for Peer {
+    fn drop(&mut self) {
+        self.work.abort();
+    }
+}
+
+async fn watch(login: Login, shared: Rc<Shared>) {
+    loop {
+        let error = match login.connect().await {
+            Ok(session) => shared.keep_asking(session).await,
+            Err(error) => error,
+        };
+        if error.is_refusal() {
+            shared.answer.replace(Answer::Refusal(error.to_string()));
+            // A server logs each connection that it refuses.
+            tokio::time::sleep(INTERVAL_MAX).await;
+        } else {
+            shared.answer.take();
+            shared.rest(shared.pause.get().max(BACKOFF)).await;
+        }
+    }
+}
+
+impl Shared {
+    /// Returns why the session is of no more use.
+    async fn keep_asking(&self, mut session: Session) -> WireError {
+        loop {
+            match timeout(LIMIT, self.ask(&mut session)).await {
+                Ok(Ok(())) => self.rest(self.pause.get()).await,
+                Ok(Err(error)) => return error,
+                Err(_) => return WireError::Late,
+            }
+        }
+    }
+
+    async fn ask(&self, session: &mut Session) -> Result<(), WireError> {
+        let info = ServerInfo::query(session).await?;
+        // A new primary switches its events on before it forgets its old primary.
+        let has_settled = !info.only_reads && info.follows.is_none();
+        let now = info.asked_at;
+        self.answer.replace(Answer::Says(Box::new(info)));
+        if has_settled && now >= self.events_at.get().after(EVENTS_EVERY) {
+            self.events_at.set(now);
+            self.idle_events.replace(events::idle(session).await?);
+        }
+        Ok(())
+    }
+
+    async fn rest(&self, pause: Duration) {
+        let _ = timeout(pause, self.is_urgent.notified()).await;
+    }
+}

@@ -1,0 +1,218 @@
+//! What a server is told: to follow another one, to lead, and to stop taking writes.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use agent_config::services::Dialect;
+
+use super::info::ServerInfo;
+use super::instance::Instance;
+use super::login::{self, Login};
+use super::wire::{Session, WireError};
+use super::words::{self, DialectWords, literal};
+use super::{events, settings};
+use crate::databases::host::Task;
+
+/// MariaDB's thread that receives.
+const RECEIVERS: &str = "SELECT ID AS id FROM information_schema.PROCESSLIST WHERE COMMAND = 'Slave_IO'";
+/// Everybody who could write, or hold a lock.
+const CLIENTS: &str = "SELECT ID AS id FROM information_schema.PROCESSLIST WHERE COMMAND NOT LIKE 'Binlog Dump%' AND COMMAND NOT LIKE 'Slave%' \
+     AND COMMAND <> 'Daemon' AND USER NOT IN ('system user', 'event_scheduler')";
+/// How long one question for the end of the replay takes at most.
+const REPLAY: Duration = Duration::from_millis(200);
+/// How long a replica may take to stop following. It first ends the transaction that it applies.
+const FORGET: Duration = Duration::from_secs(90);
+/// How often sessions are ended for which a server would wait that is to take no more writes.
+const AGAIN: Duration = Duration::from_millis(5);
+
+/// Has the server receive nothing more. What it has received stays.
+pub(super) async fn stop_receiving(session: &mut Session) -> Result<(), WireError> {
+    match session.dialect {
+        // `STOP SLAVE` would first look for the dead primary, for seconds.
+        Dialect::Mariadb => end_sessions(session, RECEIVERS, &[]).await,
+        Dialect::Mysql => session.run("STOP REPLICA IO_THREAD").await,
+    }
+}
+
+/// A MariaDB that no longer receives would throw away what it has not applied.
+pub(super) async fn start_applying(session: &mut Session) -> Result<(), WireError> {
+    session.run(&format!("START {} SQL_THREAD", words::of(session.dialect).replica)).await
+}
+
+/// Ends the delay of a replica that receives.
+pub(super) async fn end_delay(session: &mut Session) -> Result<(), WireError> {
+    let statements: &[&str] = match session.dialect {
+        // It can only be told to follow anew, once its relay log is applied.
+        Dialect::Mariadb => &["STOP SLAVE"],
+        Dialect::Mysql => &[
+            "STOP REPLICA SQL_THREAD",
+            "CHANGE REPLICATION SOURCE TO SOURCE_DELAY = 0",
+            "START REPLICA SQL_THREAD",
+        ],
+    };
+    for statement in statements {
+        session.rows_within(FORGET, statement).await?;
+    }
+    Ok(())
+}
+
+/// Waits for a moment at most until the server has applied what it has `received`. Returns whether it has.
+pub(super) async fn wait_until_applied(session: &mut Session, received: &str) -> Result<bool, WireError> {
+    let wait = words::of(session.dialect).wait_until;
+    let question = format!("SELECT {wait}({}, {}) AS late", literal(received), REPLAY.as_secs_f32());
+    Ok(session.row(&question).await?.text("late") == "0")
+}
+
+/// Ends the sessions of all clients.
+pub(super) async fn end_clients(session: &mut Session) -> Result<(), WireError> {
+    end_sessions(session, CLIENTS, &[]).await
+}
+
+/// Ends the sessions that a `question` finds, but for the one that asks and those that are `spared`.
+async fn end_sessions(session: &mut Session, question: &str, spared: &[u32]) -> Result<(), WireError> {
+    let found = session.rows(question).await?;
+    for id in found.iter().filter_map(|row| row.number::<u32>("id")) {
+        if id != session.id && !spared.contains(&id) {
+            kill(session, id).await?;
+        }
+    }
+    Ok(())
+}
+
+async fn kill(session: &mut Session, id: u32) -> Result<(), WireError> {
+    match session.run(&format!("KILL {id}")).await {
+        Err(error) if !error.is_refusal() => Err(error),
+        // The session may have ended by itself.
+        Ok(()) | Err(_) => Ok(()),
+    }
+}
+
+/// Has the server follow another one, from the last transaction that it has applied. What it has only received is thrown away.
+pub(super) async fn follow(
+    session: &mut Session,
+    instance: &Instance,
+    login: &Login,
+) -> Result<(), WireError> {
+    let DialectWords { source, replica, read_only, .. } = words::of(session.dialect);
+    stop_receiving(session).await?;
+    forget_source(session).await?;
+    let role = format!(
+        "SET GLOBAL {read_only} = 1, GLOBAL event_scheduler = OFF, GLOBAL rpl_semi_sync_{source}_enabled = 0, \
+         GLOBAL rpl_semi_sync_{replica}_enabled = 1"
+    );
+    session.run(&role).await?;
+    // The server may not have been started since it came into the group.
+    for (name, value) in settings::following(instance) {
+        session.run(&format!("SET GLOBAL {name} = {value}")).await?;
+    }
+    let threads = instance.options.get("slave-parallel-threads").and_then(|count| count.parse::<u32>().ok());
+    if let Some(threads) = threads.filter(|_| instance.dialect == Dialect::Mariadb) {
+        // A replay of the relay log has set it to 0.
+        session.run(&format!("SET GLOBAL slave_parallel_threads = {threads}")).await?;
+    }
+    if let Some(last) = ServerInfo::query(session).await?.last {
+        // What it wrote itself counts, too.
+        session.run(&format!("SET GLOBAL gtid_slave_pos = '{last}'")).await?;
+    }
+    session.run(&change_source(login)).await?;
+    session.run(&format!("START {replica}")).await
+}
+
+fn change_source(login: &Login) -> String {
+    let DialectWords { source, change_source, by_position, .. } = words::of(login.dialect);
+    let mut options = vec![
+        ("HOST", literal(&login.host)),
+        ("PORT", login.port.to_string()),
+        ("USER", literal(&login.user)),
+        ("PASSWORD", literal(&login.password)),
+        ("CONNECT_RETRY", "1".to_owned()),
+        ("HEARTBEAT_PERIOD", "1".to_owned()),
+    ];
+    if let Some((file, _)) = &login.authority {
+        let by_any_name = ("SSL_VERIFY_SERVER_CERT", "0".to_owned());
+        options.extend([("SSL", "1".to_owned()), ("SSL_CA", literal(&file.to_string_lossy())), by_any_name]);
+    }
+    let options: String =
+        options.iter().map(|(name, value)| format!(", {source}_{name} = {value}")).collect();
+    format!("{change_source} {by_position}{options}")
+}
+
+async fn forget_source(session: &mut Session) -> Result<(), WireError> {
+    let replica = words::of(session.dialect).replica;
+    session.rows_within(FORGET, &format!("STOP {replica}")).await?;
+    session.run(&format!("RESET {replica} ALL")).await
+}
+
+/// Has commits wait for the replica, or no longer.
+pub(super) async fn set_waiting(session: &mut Session, waits: bool) -> Result<(), WireError> {
+    let source = words::of(session.dialect).source;
+    session.run(&format!("SET GLOBAL rpl_semi_sync_{source}_enabled = {}", u8::from(waits))).await
+}
+
+/// Gives a server that runs the settings on which the promise of its commits rests.
+pub(super) async fn make_safe(session: &mut Session) -> Result<(), WireError> {
+    let safe = settings::safe(session.dialect).map(|(name, value)| format!("GLOBAL {name} = {value}"));
+    session.run(&format!("SET {}", safe.collect::<Vec<_>>().join(", "))).await
+}
+
+/// Lets clients write, and runs the events if the user wants that.
+pub(super) async fn thaw(session: &mut Session, instance: &Instance) -> Result<(), WireError> {
+    session
+        .run(if instance.runs_events() {
+            "SET GLOBAL read_only = 0, GLOBAL event_scheduler = ON"
+        } else {
+            "SET GLOBAL read_only = 0"
+        })
+        .await
+}
+
+/// Enables the events of a new primary, except `idle_events`. Its source is removed last, and so shows that this is still to do.
+pub(super) async fn settle(instance: &Instance, idle_events: &BTreeSet<String>) -> Result<(), WireError> {
+    let (_, mut session) = login::open(instance).await?;
+    let resumed = events::resume(&mut session, idle_events).await;
+    forget_source(&mut session).await.and(resumed)
+}
+
+/// Stops the applier of a MySQL that has applied all whole transactions, and rolls back half a one.
+///
+/// `STOP REPLICA` alone waits a minute for the rest, and holds the row locks meanwhile (MySQL bug 96400).
+pub(super) async fn stop_applying(session: &mut Session, instance: &Instance) -> Result<(), WireError> {
+    let (_, mut other) = login::open(instance).await?;
+    let stop =
+        Task::spawn(async move { other.rows_within(FORGET, "STOP REPLICA SQL_THREAD").await.map(drop) });
+    while !stop.is_finished() {
+        // `UUID:7#12`: the transaction, and the session that applies it.
+        let owned = session.row("SELECT @@GLOBAL.gtid_owned AS owned").await?;
+        for worker in owned
+            .text("owned")
+            .split([',', ':'])
+            .filter_map(|owned| owned.split_once('#')?.1.trim().parse::<u32>().ok())
+        {
+            kill(session, worker).await?;
+        }
+        tokio::time::sleep(AGAIN).await;
+    }
+    stop.join().await
+}
+
+/// Has the server take no more writes. It would wait for statements and locks, so all sessions end.
+pub(super) async fn freeze(
+    session: &mut Session,
+    instance: &Instance,
+    limit: Duration,
+) -> Result<(), WireError> {
+    let (_, mut other) = login::open(instance).await?;
+    let spared = [other.id];
+    let close =
+        format!("SET GLOBAL {} = 1, GLOBAL event_scheduler = OFF", words::of(instance.dialect).read_only);
+    let lock = Task::spawn(async move { other.rows_within(limit, &close).await.map(drop) });
+    loop {
+        // Some users may write in spite of the lock, so sessions are ended once more after it.
+        let is_locked = lock.is_finished();
+        end_sessions(session, CLIENTS, &spared).await?;
+        if is_locked {
+            return lock.join().await;
+        }
+        tokio::time::sleep(AGAIN).await;
+    }
+}

@@ -1,0 +1,94 @@
+//! What the group tells the runner of its database.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use agent_api::executor::protocol::Surroundings;
+use agent_config::services::ServiceKind;
+use agent_core::ServicesOrder;
+use agent_core::replication::{ClusterView, DesiredState, Goal, Role};
+
+use super::engine::Context;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Orders {
+    /// Grows with each change, and with each request for a fresh observation.
+    pub(super) generation: u64,
+    pub(super) settings: ServiceKind,
+    pub(super) order: ServicesOrder,
+    pub(super) promotion: Promotion,
+    pub(super) in_maintenance: bool,
+    /// The name of this node and the agent's view, once an agent has sent them.
+    pub(super) cluster: Option<(String, Surroundings)>,
+}
+
+/// What the group's sequence has last asked for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Promotion {
+    /// Nothing since the executor's start, or since a switchover was cancelled. A primary may continue.
+    Undecided,
+    /// The attempt is numbered by the generation in which it began.
+    Wanted(u64),
+    Unwanted,
+}
+
+impl Orders {
+    pub(super) const fn new(settings: ServiceKind) -> Self {
+        Self {
+            generation: 1,
+            settings,
+            order: ServicesOrder::Leave,
+            promotion: Promotion::Undecided,
+            in_maintenance: false,
+            cluster: None,
+        }
+    }
+
+    pub(super) fn desired(&self) -> DesiredState {
+        let goal = match (self.order, self.promotion) {
+            (ServicesOrder::Leave, _) | (ServicesOrder::Run, Promotion::Undecided) => Goal::Observe,
+            (ServicesOrder::Run, Promotion::Wanted(attempt)) => Goal::Primary { attempt },
+            (ServicesOrder::Run, Promotion::Unwanted) => Goal::Idle,
+            (ServicesOrder::Stop | ServicesOrder::Kill, _) => Goal::Replica,
+        };
+        let node = self.cluster.as_ref().map(|(node, _)| node.clone()).unwrap_or_default();
+        let nodes = self.settings.addresses().into_iter().flat_map(BTreeMap::keys);
+        DesiredState {
+            goal,
+            peers: nodes.filter(|peer| **peer != node).cloned().collect(),
+            node,
+            is_synchronous: self.settings.is_synchronous(),
+            in_maintenance: self.in_maintenance,
+            stall_timeout: self.settings.stall_timeout(),
+            cluster: self.cluster.as_ref().map(|(_, view)| ClusterView {
+                holder: view.holder.clone(),
+                dead: view.dead.clone(),
+                committed: view.written,
+                can_commit_without_predecessor: view.can_write_without_predecessor,
+                is_departing: view.is_departing,
+            }),
+        }
+    }
+
+    pub(super) fn context<S>(&self, settings: S, interval: Duration) -> Context<S> {
+        let desired = self.desired();
+        let view = self.cluster.as_ref().map(|(_, view)| view);
+        // An executor that has just started knows only who holds the group. Any other has seen the server become primary.
+        let assumed_role = match desired.goal {
+            Goal::Observe if desired.is_holder() => Some(Role::Primary),
+            Goal::Observe if view.is_none_or(|view| view.holder.is_none()) => None,
+            Goal::Observe | Goal::Primary { .. } | Goal::Idle | Goal::Replica => Some(Role::Replica),
+        };
+        Context {
+            settings,
+            group: view.map(|view| view.group.clone()).unwrap_or_default(),
+            expected_upstream: desired.expected_upstream().cloned(),
+            assumed_role,
+            is_managed: self.order != ServicesOrder::Leave && !self.in_maintenance,
+            in_maintenance: self.in_maintenance,
+            interval,
+            node: desired.node,
+            peers: desired.peers,
+        }
+    }
+}

@@ -1,0 +1,58 @@
+//! Describes the server for operators.
+
+use super::{PostgresqlEngine, Snapshot};
+use crate::databases::engine::Description;
+
+impl PostgresqlEngine {
+    pub(super) fn description(&self, snapshot: &Snapshot) -> Description {
+        let (instance, info) = (&snapshot.server.instance, snapshot.info.as_ref());
+        let follower_lags = snapshot.context.peers.iter().filter_map(|node| {
+            let connections = snapshot.connections.iter().filter(|(connection, _)| connection.is_named(node));
+            let (_, lag) = connections.max_by_key(|(connection, _)| connection.position())?;
+            Some((node.clone(), *lag))
+        });
+        let disks = vec![instance.directory.clone(), instance.directory.join("pg_wal")];
+        Description {
+            name: instance.directory.clone(),
+            unit: instance.unit.clone(),
+            exit: snapshot.exit.clone(),
+            disks: Some((instance.owner.clone(), disks)),
+            problem: snapshot.problem.clone().or_else(|| self.write_problem(snapshot)),
+            hint: self
+                .overridden()
+                .or_else(|| snapshot.files.start_disabled_by.as_deref().map(super::files::start_disabled)),
+            warnings: self
+                .reach
+                .warning(snapshot)
+                .into_iter()
+                .chain(self.advice.iter().flat_map(|advice| advice.caveats.clone()))
+                .collect(),
+            follower_lags: follower_lags.collect(),
+            lag: info.map(|info| info.lag).unwrap_or_default(),
+            newest_age: info.and_then(|info| info.newest_age),
+            commits_wait: info.map(|info| !info.standbys.is_empty()),
+            ignores_standbys: self.advice.as_ref().is_some_and(|advice| !advice.lets_wait),
+            ..Description::default()
+        }
+    }
+
+    /// Returns a known cause for which clients cannot write, or could not after a promotion.
+    fn write_problem(&self, snapshot: &Snapshot) -> Option<String> {
+        let is_primary = snapshot.info.as_ref().is_some_and(|info| !info.is_replica);
+        if snapshot.files.is_full {
+            let effect = if is_primary { "clients cannot write" } else { "this node could not serve" };
+            return Some(format!(
+                "{effect}: the disk of {} is full: make room",
+                snapshot.server.instance.directory.display()
+            ));
+        }
+        let info = snapshot.info.as_ref()?;
+        match self.overridden().filter(|_| snapshot.context.settings.synchronous) {
+            Some(cause) if !is_primary => Some(format!("commits would hang if this node served: {cause}")),
+            Some(cause) if info.has_hanging_commit => Some(format!("commits wait for a replica: {cause}")),
+            Some(_) | None => (is_primary && info.is_crowded).then(|| {
+                "new clients are refused: raise `max_connections`, or have the clients use fewer".to_owned()
+            }),
+        }
+    }
+}

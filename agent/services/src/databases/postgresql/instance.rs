@@ -1,0 +1,355 @@
+//! Where a server's parts are: its programs, settings, unit and user. Users write only the data directory.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use agent_config::services::Postgresql;
+
+use crate::databases::exchange::beside;
+use crate::databases::owner::{Owner, Whose, system};
+
+const DEBIAN: &str = "/etc/postgresql";
+/// The name of the server's program.
+pub(super) const SERVER: &str = "postgres";
+/// The programs with which units start a server.
+const STARTERS: [&str; 3] = [SERVER, "postmaster", "pg_ctl"];
+/// Where packages install the programs of each version. `*` is the version.
+const PROGRAMS: [&str; 3] = ["/usr/lib/postgresql/*/bin", "/usr/pgsql-*/bin", "/usr/bin"];
+/// The name of the file with the settings of xbeat.
+pub(super) const OWN_SETTINGS: &str = "xbeat.conf";
+pub(super) const DEFAULT_PORT: u16 = 5432;
+/// The user whom packages make for servers.
+const USER: &str = "postgres";
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Instance {
+    pub(super) directory: PathBuf,
+    /// The directory with `postgres`, `pg_ctl` and the other programs.
+    pub(super) programs: PathBuf,
+    /// The path of `postgresql.conf`.
+    pub(super) config: PathBuf,
+    /// The file for messages that a server writes before it has read its settings.
+    pub(super) log: PathBuf,
+    /// The systemd unit that runs the server, if any.
+    pub(super) unit: Option<String>,
+    pub(super) owner: Owner,
+    pub(super) port: u16,
+}
+
+impl Instance {
+    /// Finds the parts of a server. This reads files, so the main loop must not call it.
+    pub(super) fn find(settings: &Postgresql) -> io::Result<Self> {
+        let directory = &settings.directory;
+        let Some(first) = owner(settings, directory)? else {
+            return Err(io::Error::other("there is no user postgres: install PostgreSQL"));
+        };
+        let mut clues = Clues::read(first, directory)?;
+        let config = clues.config();
+        // Before there are data, the settings tell whose they will be.
+        if !clues.owner.exists(directory)?
+            && let Some(owner) = owner(settings, &config)?
+        {
+            clues.owner = owner;
+            clues.owner.tell(directory.clone());
+        }
+        let unit = clues.unit(settings.unit.as_deref());
+        let (programs, log) = (clues.programs(unit.as_deref())?, clues.log());
+        if clues.are_roots_settings(&config, unit.as_deref()) {
+            clues.owner.tell(config.clone());
+            clues.owner.tell(config.with_file_name(OWN_SETTINGS));
+        }
+        let owner = clues.owner;
+        let port = port(&settings_of(&owner, &config, directory)?).or(settings.port).unwrap_or(DEFAULT_PORT);
+        Ok(Self { directory: directory.clone(), programs, config, log, unit, owner, port })
+    }
+
+    /// Whether the settings are outside of the data directory. A copy then does not replace them by those of another node.
+    pub(super) fn has_settings_elsewhere(&self) -> bool {
+        !self.config.starts_with(&self.directory)
+    }
+
+    /// The directory that has the data directory.
+    pub(super) fn parent(&self) -> &Path {
+        self.directory.parent().unwrap_or(Path::new("/"))
+    }
+
+    /// A path beside the data directory, on the same file system unless the directory is a mount itself.
+    pub(super) fn beside(&self, name: &str) -> PathBuf {
+        beside(&self.directory, name)
+    }
+}
+
+/// The unit of a server, for [`crate::kinds::systemd::Systemd::adopt`]. Reads files.
+pub(crate) fn unit(settings: &Postgresql) -> Option<String> {
+    let debian = || Debian::find(&owner(settings, &settings.directory).ok()??, &settings.directory).ok()?;
+    debian().as_ref().map(Debian::unit).or_else(|| unit_of(&settings.directory))
+}
+
+/// Whose the server is. `path`: its data or its settings.
+fn owner(settings: &Postgresql, path: &Path) -> io::Result<Option<Owner>> {
+    let unit = settings.unit.clone().or_else(|| unit_of(&settings.directory));
+    let configured = settings.user.as_deref();
+    Whose { configured, path, unit: unit.as_deref(), usual: &[USER] }.find()
+}
+
+/// The facts from which the server's parts are found. A new node may have none of them.
+struct Clues<'a> {
+    owner: Owner,
+    directory: &'a Path,
+    debian: Option<Debian>,
+    started: Option<Started>,
+}
+
+impl<'a> Clues<'a> {
+    fn read(owner: Owner, directory: &'a Path) -> io::Result<Self> {
+        let (debian, started) = (Debian::find(&owner, directory)?, Started::read(&owner, directory)?);
+        Ok(Self { owner, directory, debian, started })
+    }
+
+    fn config(&self) -> PathBuf {
+        let of_debian = self.debian.as_ref().map(|it| it.directory.join("postgresql.conf"));
+        let of_last_start = || self.started.as_ref()?.config.clone();
+        of_debian.or_else(of_last_start).unwrap_or_else(|| self.directory.join("postgresql.conf"))
+    }
+
+    fn programs(&self, unit: Option<&str>) -> io::Result<PathBuf> {
+        if let Some(found) =
+            unit.and_then(|unit| programs_of(&system::unit(unit))).filter(|it| has_server(it))
+        {
+            return Ok(found);
+        }
+        // The programs of the last start may have been removed since. The server's user could name those of a third one.
+        let of_last_start = self.started.as_ref().map(|it| &it.programs);
+        if let Some(found) = of_last_start.filter(|it| self.owner.may_run(&it.join(SERVER))) {
+            return Ok(found.clone());
+        }
+        let version = self.version()?;
+        find_programs(version.as_deref()).ok_or_else(|| {
+            let version = version.map(|version| format!(" {version}")).unwrap_or_default();
+            io::Error::other(format!("PostgreSQL{version} is not installed here: install its server"))
+        })
+    }
+
+    fn version(&self) -> io::Result<Option<String>> {
+        if let Some(debian) = &self.debian {
+            return Ok(Some(debian.version.clone()));
+        }
+        let text = self.owner.text(&self.directory.join("PG_VERSION"))?;
+        Ok(text.map(|text| text.trim().to_owned()))
+    }
+
+    fn log(&self) -> PathBuf {
+        match &self.debian {
+            Some(Debian { version, name, .. }) => {
+                format!("/var/log/postgresql/postgresql-{version}-{name}.log").into()
+            }
+            None => beside(self.directory, "log"),
+        }
+    }
+
+    /// The systemd unit. `configured`: the one in the configuration.
+    fn unit(&self, configured: Option<&str>) -> Option<String> {
+        let found = || self.debian.as_ref().map(Debian::unit).or_else(|| unit_of(self.directory));
+        configured.map(str::to_owned).or_else(found).filter(|_| crate::kinds::systemd::is_here())
+    }
+
+    /// Whether root has chosen where the settings are: in Debian's place for them, or in the unit. Anything else is what the last server said.
+    fn are_roots_settings(&self, config: &Path, unit: Option<&str>) -> bool {
+        let names_it = |word: &str| {
+            let value = word.trim_start_matches('-').strip_prefix("config_file=");
+            value.is_some_and(|value| Path::new(value) == config)
+        };
+        let is_in_unit = || {
+            let text = unit.map(system::unit).unwrap_or_default();
+            text.split([' ', '\n', '"', '\'']).any(names_it)
+        };
+        !config.starts_with(self.directory) && (self.debian.is_some() || is_in_unit())
+    }
+}
+
+/// Debian's layout: each cluster has a version and a name, and its settings are in `/etc/postgresql/VERSION/NAME`.
+struct Debian {
+    version: String,
+    name: String,
+    directory: PathBuf,
+}
+
+impl Debian {
+    fn find(owner: &Owner, directory: &Path) -> io::Result<Option<Self>> {
+        for version in owner.entries(Path::new(DEBIAN))? {
+            for cluster in owner.entries(&version)? {
+                let text = owner.text(&cluster.join("postgresql.conf"))?.unwrap_or_default();
+                if setting(&text, "data_directory").is_some_and(|it| Path::new(&it) == directory) {
+                    let name =
+                        |path: &Path| path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+                    return Ok(Some(Self {
+                        version: name(&version),
+                        name: name(&cluster),
+                        directory: cluster,
+                    }));
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    fn unit(&self) -> String {
+        format!("postgresql@{}-{}.service", self.version, self.name)
+    }
+}
+
+/// How the server was last started.
+struct Started {
+    programs: PathBuf,
+    config: Option<PathBuf>,
+}
+
+impl Started {
+    fn read(owner: &Owner, directory: &Path) -> io::Result<Option<Self>> {
+        let text = owner.text(&directory.join("postmaster.opts"))?;
+        Ok(text.and_then(|text| Self::parse(&text)))
+    }
+
+    /// `/usr/lib/postgresql/15/bin/postgres "-D" "/srv/pg" "-c" "config_file=/etc/db/postgresql.conf"`
+    fn parse(text: &str) -> Option<Self> {
+        let (program, arguments) = text.trim().split_once(" \"").unwrap_or((text.trim(), ""));
+        // Each argument is in double quotes.
+        let config =
+            arguments.split('"').find_map(|it| Some(PathBuf::from(it.strip_prefix("config_file=")?)));
+        Some(Self { programs: Path::new(program).parent()?.to_owned(), config })
+    }
+}
+
+pub(super) fn find_programs(version: Option<&str>) -> Option<PathBuf> {
+    let places = PROGRAMS.iter().flat_map(|pattern| match pattern.split_once('*') {
+        Some((before, after)) => versions(before, after),
+        None => vec![(String::new(), PathBuf::from(pattern))],
+    });
+    let fits = |(found, instance): &(String, PathBuf)| {
+        has_server(instance) && (found.is_empty() || version.is_none_or(|version| version == found))
+    };
+    places.filter(fits).map(|(_, instance)| instance).next()
+}
+
+fn has_server(programs: &Path) -> bool {
+    system::exists(&programs.join(SERVER))
+}
+
+/// The directories between `before` and `after`, the newest version first.
+fn versions(before: &str, after: &str) -> Vec<(String, PathBuf)> {
+    let (parent, prefix) = before.rsplit_once('/').unwrap_or(("", before));
+    let version = |path: PathBuf| {
+        let version = path.file_name()?.to_string_lossy().strip_prefix(prefix)?.to_owned();
+        Some((version, path.join(after.trim_start_matches('/'))))
+    };
+    let mut found: Vec<_> = system::entries(Path::new(parent)).into_iter().filter_map(version).collect();
+    found.sort_by_key(|(version, _)| std::cmp::Reverse(version.parse::<u32>().unwrap_or(0)));
+    found
+}
+
+/// The unit whose environment names this data directory, as on Red Hat. A template, as Debian has it, does not name the data.
+fn unit_of(directory: &Path) -> Option<String> {
+    let is_server =
+        |unit: &str| unit.starts_with("postgresql") && unit.ends_with(".service") && !unit.contains('@');
+    let mut units = system::units(is_server).into_iter();
+    units.find(|(_, text)| names_data(text, directory)).map(|(unit, _)| unit)
+}
+
+/// The directory of the server that a unit starts. It may be of another version than those of packages.
+fn programs_of(unit_text: &str) -> Option<PathBuf> {
+    let start = unit_text.lines().rev().find_map(|line| line.trim().strip_prefix("ExecStart="))?;
+    let words =
+        start.split_whitespace().map(|word| Path::new(word.trim_start_matches(['-', '@', ':', '+', '!'])));
+    let mut programs = words.filter(|word| STARTERS.iter().any(|name| word.ends_with(name)));
+    programs.next()?.parent().filter(|directory| directory.is_absolute()).map(Path::to_owned)
+}
+
+/// Whether a unit gives its server this data directory.
+fn names_data(text: &str, directory: &Path) -> bool {
+    let mut lines = text.lines().filter_map(|line| line.trim().strip_prefix("Environment="));
+    lines.any(|line| {
+        let data = line.trim_matches('"').strip_prefix("PGDATA=");
+        data.is_some_and(|data| Path::new(data) == directory)
+    })
+}
+
+/// The text of the files that a server reads, in its order. Files that they include are left out.
+pub(super) fn settings_of(owner: &Owner, config: &Path, directory: &Path) -> io::Result<String> {
+    let included = owner.entries(&config.with_file_name("conf.d"))?;
+    let files = [config.to_owned()].into_iter().chain(included);
+    let files = files.chain([directory.join("postgresql.auto.conf")]);
+    let texts =
+        files.filter_map(|file| owner.text(&file).transpose()).collect::<io::Result<Vec<String>>>()?;
+    Ok(texts.join("\n"))
+}
+
+fn port(text: &str) -> Option<u16> {
+    setting(text, "port")?.parse().ok()
+}
+
+/// The last value of a setting in a file of settings. Included files are not read.
+pub(super) fn setting(text: &str, name: &str) -> Option<String> {
+    let value = |line: &str| {
+        let rest = line.trim_start().strip_prefix(name)?;
+        let value = rest.trim_start().trim_start_matches('=').trim_start();
+        // The name of another setting may begin with this one.
+        let is_name = rest.starts_with([' ', '\t', '=', '\'']);
+        is_name.then(|| match value.strip_prefix('\'') {
+            Some(quoted) => quoted.split('\'').next().unwrap_or_default().to_owned(),
+            None => value.split([' ', '\t', '#']).next().unwrap_or_default().to_owned(),
+        })
+    };
+    text.lines().filter_map(value).next_back()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[test]
+    fn how_a_server_was_started_says_where_its_parts_are() {
+        let text = "/usr/lib/postgresql/15/bin/postgres \"-D\" \"/srv/a b\" \"-c\" \"config_file=/etc/d b/postgresql.conf\"\n";
+        let started = Started::parse(text).unwrap();
+        assert_eq!(started.programs, Path::new("/usr/lib/postgresql/15/bin"));
+        assert_eq!(started.config.as_deref(), Some(Path::new("/etc/d b/postgresql.conf")));
+        let plain = Started::parse("/opt/bin/postgres \"-D\" \"/srv/pg\"\n").unwrap();
+        assert_eq!((plain.programs.as_path(), plain.config), (Path::new("/opt/bin"), None));
+    }
+
+    #[test]
+    fn a_unit_names_the_programs_of_its_server() {
+        for (start, expected) in [
+            ("/opt/pg17/bin/postgres -D /srv/pg", Some("/opt/pg17/bin")),
+            ("-/usr/pgsql-16/bin/postmaster -D ${PGDATA}", Some("/usr/pgsql-16/bin")),
+            ("/usr/bin/numactl -i all /opt/pg/bin/pg_ctl start -D /srv/pg", Some("/opt/pg/bin")),
+            ("-/usr/bin/pg_ctlcluster --skip-systemctl-redirect %i start", None),
+        ] {
+            let text = format!("[Service]\nExecStart=/old/postgres\nExecStart=\nExecStart={start}\n");
+            assert_eq!(programs_of(&text).as_deref(), expected.map(Path::new), "{start}");
+        }
+    }
+
+    #[test]
+    fn settings_are_read_as_the_server_does() {
+        let text = "#port = 1\nport = 5433 # two\nports = 7\n data_directory '/srv/x y'\nport=5434\n";
+        assert_eq!(port(text), Some(5434));
+        assert_eq!(setting(text, "data_directory").as_deref(), Some("/srv/x y"));
+        assert_eq!(setting(text, "listen_addresses"), None);
+
+        let (me, home) = (Owner::me(), tempfile::tempdir().unwrap());
+        let (config, data) = (home.path().join("postgresql.conf"), home.path().join("data"));
+        assert_eq!(port(&settings_of(&me, &config, &data).unwrap()), None);
+        fs::create_dir_all(home.path().join("conf.d")).unwrap();
+        fs::create_dir(&data).unwrap();
+        for (file, expected) in [
+            (&config, 5433),
+            (&home.path().join("conf.d/own.conf"), 5434),
+            (&data.join("postgresql.auto.conf"), 5435),
+        ] {
+            fs::write(file, format!("port = {expected}")).unwrap();
+            assert_eq!(port(&settings_of(&me, &config, &data).unwrap()), Some(expected));
+        }
+    }
+}

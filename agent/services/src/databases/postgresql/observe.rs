@@ -1,0 +1,253 @@
+//! Observes the local server and its data directory.
+
+use std::io;
+use std::rc::Rc;
+
+use agent_config::services::Postgresql;
+use agent_core::replication::{self, Dataset, Hold, Observation, PrimaryState, ReplicaState, WriteBlock};
+use agent_kernel::clock;
+
+use super::files::{self, Files, Postmaster};
+use super::info::{self, ServerInfo};
+use super::instance::Instance;
+use super::programs::Programs;
+use super::readiness::{Contact, Readiness};
+use super::server::Server;
+use super::session::{Session, SessionError};
+use super::settings::{self, Settings};
+use super::{PostgresqlEngine, SETTLE_TIME, Snapshot, exchange};
+use crate::databases::engine::{Context, EngineError};
+use crate::databases::shell::put_aside;
+use crate::sequence::Outcome;
+use crate::tools::blocking;
+
+impl PostgresqlEngine {
+    pub(super) fn programs(&self, snapshot: &Snapshot) -> Programs {
+        Programs::new(&snapshot.server.instance, &self.host.tools_cgroup())
+    }
+
+    pub(super) fn session(&self) -> Result<&Session, EngineError> {
+        self.session.as_ref().map(|(_, session)| session).ok_or_else(EngineError::no_session)
+    }
+
+    pub(super) async fn observe_server(
+        &mut self,
+        context: Context<Postgresql>,
+    ) -> Result<(Snapshot, Observation), EngineError> {
+        let server = self.locate(&context.settings).await?;
+        let instance = server.instance.clone();
+        let (files, written) = self
+            .host
+            .reads
+            .run(move || io::Result::Ok((Files::read(&instance)?, Settings::read(&instance)?)))
+            .await?;
+        let is_known = files.control.is_some_and(|control| control.system == written.system);
+        let stored = is_known.then(|| written.state.clone());
+        self.adopt_settings(written);
+        let mut snapshot = Snapshot {
+            context,
+            server,
+            files,
+            info: None,
+            connections: Vec::new(),
+            upstream: None,
+            exit: None,
+            problem: None,
+        };
+        self.check_identity(&snapshot).await?;
+
+        let server = match snapshot.files.postmaster.clone() {
+            Some(postmaster) => self.query(&mut snapshot, &postmaster).await,
+            None => self.stopped(&mut snapshot).await,
+        };
+        let observation = Observation {
+            server,
+            data: snapshot.files.data(),
+            is_foreign: snapshot.files.control.is_some() && !is_known,
+            stored,
+            durable: snapshot.info.as_ref().map_or(0, |info| info.position),
+            write_block: self.write_block(&snapshot),
+            ..Observation::default()
+        };
+        Ok((snapshot, observation))
+    }
+
+    /// Finds the server's parts. They change only while it does not run.
+    async fn locate(&mut self, settings: &Postgresql) -> Result<Server, EngineError> {
+        let now = clock::now();
+        if let Some((known, found_at, server)) = &self.located
+            && known == settings
+            && (self.session.is_some() || now < found_at.after(SETTLE_TIME))
+        {
+            return Ok(server.clone());
+        }
+        let database = settings.clone();
+        let found = self.host.reads.run(move || {
+            Instance::find(&database).and_then(|instance| exchange::mend(&instance).map(|()| instance))
+        });
+        let server = Server { instance: found.await?, host: Rc::clone(&self.host) };
+        self.located = Some((settings.clone(), now, server.clone()));
+        Ok(server)
+    }
+
+    /// Continues with the settings file that an earlier executor, a rewind or a clone has written.
+    fn adopt_settings(&mut self, mut written: Settings) {
+        let was_resynced = self.resync.take().is_some();
+        if self.settings.system == 0 || was_resynced && written.system != 0 {
+            written.proven.append(&mut self.settings.proven);
+            self.settings = written;
+        }
+    }
+
+    /// Fails if the group had another database here. Whoever has replaced it may not know that clients would now get this one.
+    async fn check_identity(&self, snapshot: &Snapshot) -> Result<(), EngineError> {
+        if self.settings.system == 0
+            || snapshot.files.control.is_none_or(|control| control.system == self.settings.system)
+        {
+            return Ok(());
+        }
+        let instance = snapshot.server.instance.clone();
+        let file = blocking::run(move || settings::file(&instance)).await.unwrap_or_default();
+        let directory = &snapshot.server.instance.directory;
+        Err(EngineError::NeedsOperator(format!(
+            "{} has another database than the group had there, and is neither served nor replaced: if nobody needs it, stop its server and run \
+             `{}`; if it is to be served, remove {}, then run `systemctl restart xbeat-executor`",
+            directory.display(),
+            put_aside(directory),
+            file.display()
+        )))
+    }
+
+    async fn stopped(&mut self, snapshot: &mut Snapshot) -> replication::Server {
+        self.session = None;
+        self.silent_since = None;
+        let inspected = match &snapshot.server.instance.unit {
+            Some(unit) => self.host.inspect(unit).await,
+            None => None,
+        };
+        // systemd may not have noticed the end yet.
+        let (exit, hold) =
+            inspected.unwrap_or((Outcome::Failed("its server does not run any more".to_owned()), Hold::None));
+        snapshot.exit = Some(exit);
+        replication::Server::Stopped(hold)
+    }
+
+    async fn query(&mut self, snapshot: &mut Snapshot, postmaster: &Postmaster) -> replication::Server {
+        self.session.take_if(|(process, _)| *process != postmaster.process);
+        let had_session = self.session.is_some();
+        let mut result = self.query_once(snapshot, postmaster).await;
+        if had_session && result.as_ref().is_err_and(|error| !matches!(error, SessionError::Late)) {
+            // Only the session may have ended.
+            result = self.query_once(snapshot, postmaster).await;
+        }
+        match result {
+            Ok(info) => {
+                self.silent_since = None;
+                let server = self.classify(&info, snapshot);
+                snapshot.info = Some(info);
+                server
+            }
+            Err(error) => self.unanswered(&error, snapshot, postmaster).await,
+        }
+    }
+
+    /// Keeps the session only if it has worked.
+    async fn query_once(
+        &mut self,
+        snapshot: &mut Snapshot,
+        postmaster: &Postmaster,
+    ) -> Result<ServerInfo, SessionError> {
+        let (instance, role) = (&snapshot.server.instance, &snapshot.context.settings.role);
+        let session = match self.session.take() {
+            Some((_, session)) => session,
+            None => Session::open(postmaster, &instance.owner).await?,
+        };
+        let mut info = ServerInfo::query(&session).await?;
+        // A replica notices only after a timeout that the primary has died, from which xbeat had told it to stream.
+        let expected = snapshot
+            .context
+            .expected_upstream
+            .as_ref()
+            .and_then(|node| snapshot.context.settings.addresses.get(node));
+        info.is_streaming &= info.source != self.settings.source
+            || expected.is_none_or(|host| super::upstream::names_host(&info.source, host));
+        if info.loaded_at != self.loaded_at {
+            if let Ok(theirs) = info::theirs(&session).await {
+                self.settings.theirs = theirs.into_iter().collect();
+            }
+            self.loaded_at.clone_from(&info.loaded_at);
+        }
+        if !info.is_replica {
+            snapshot.connections = info::connections(&session, role).await?;
+            if snapshot.connections.iter().all(|(connection, _)| connection.position().is_none()) {
+                let readiness = Readiness::ask(&session, role).await.ok();
+                snapshot.problem =
+                    readiness.and_then(|readiness| readiness.obstacle(role, &Contact::new(instance)));
+            }
+        }
+        self.session = Some((postmaster.process, session));
+        Ok(info)
+    }
+
+    fn classify(&self, info: &ServerInfo, snapshot: &Snapshot) -> replication::Server {
+        if info.is_replica {
+            return replication::Server::Replica(ReplicaState {
+                run: info.run.clone(),
+                is_streaming: info.is_streaming,
+                awaits_data: !info.source.is_empty(),
+                replayed: info.replayed,
+                is_promotable: !info.has_target && !info.is_paused,
+                dataset: Dataset::default(),
+            });
+        }
+        replication::Server::Primary(PrimaryState {
+            run: info.run.clone(),
+            is_read_only: false,
+            position: info.position,
+            standbys: settings::parse_standbys(&info.standbys),
+            reads_settings: info.reads_settings,
+            connections: snapshot.connections.iter().map(|(connection, _)| connection.clone()).collect(),
+            waiting: info.waiting,
+            readiness: self.checkpoints.readiness(),
+        })
+    }
+
+    async fn unanswered(
+        &mut self,
+        error: &SessionError,
+        snapshot: &mut Snapshot,
+        postmaster: &Postmaster,
+    ) -> replication::Server {
+        let now = clock::now();
+        // The socket appears some time after the process.
+        let is_late = now >= self.silent_since.get_or_insert(now).after(SETTLE_TIME);
+        let instance = &snapshot.server.instance;
+        if error.is_passing() && !postmaster.is_stopping {
+            // This reads all processes, so a quick start is spared it.
+            let (owner, postmaster) = (instance.owner.clone(), postmaster.clone());
+            let replayed = if is_late {
+                blocking::run(move || files::replayed(&owner, &postmaster)).await
+            } else {
+                None
+            };
+            return replication::Server::Starting { replayed };
+        }
+        if is_late {
+            let cause = error
+                .remedy(instance)
+                .map_or_else(|| format!(": {error}"), |remedy| format!(" ({error}): {remedy}"));
+            snapshot.problem = Some(format!("the server runs, and xbeat cannot ask it{cause}"));
+        }
+        if error.is_refusal() { replication::Server::Refusing } else { replication::Server::Unresponsive }
+    }
+
+    fn write_block(&self, snapshot: &Snapshot) -> Option<WriteBlock> {
+        if snapshot.files.is_full {
+            return Some(WriteBlock::DiskFull);
+        }
+        let would_hang =
+            snapshot.info.as_ref().is_some_and(|info| info.is_replica || info.has_hanging_commit);
+        (would_hang && snapshot.context.settings.synchronous && self.overridden().is_some())
+            .then_some(WriteBlock::Setting)
+    }
+}

@@ -1,0 +1,58 @@
+//! The verbs that promote a replica.
+
+use agent_core::replication::Progress;
+use tracing::info;
+
+use super::server::Stop;
+use super::{PostgresqlEngine, Snapshot, listening, restore};
+use crate::databases::engine::VerbResult;
+use crate::tools::blocking;
+
+/// Ends the sessions that hold up the replay. Clients need the new primary more.
+const END_READERS: &str = "SELECT pg_terminate_backend(reader.pid) FROM pg_stat_activity reader, pg_stat_activity startup \
+     WHERE startup.backend_type = 'startup' AND reader.backend_type = 'client backend' AND reader.pid <> pg_backend_pid() \
+     AND (startup.wait_event LIKE 'RecoveryConflict%' OR startup.wait_event_type IN ('BufferPin', 'Lock')) \
+     AND (reader.backend_xmin IS NOT NULL OR reader.pid = ANY (pg_blocking_pids(startup.pid)))";
+
+impl PostgresqlEngine {
+    /// Stops a replica whose settings would lose rows or lock clients out, and fixes them. It is promoted after its next start.
+    pub(super) async fn make_promotable(&mut self, snapshot: &Snapshot) -> VerbResult {
+        // A promotion needs no login.
+        let Some(info) = &snapshot.info else { return Ok(Progress::Done) };
+        if info.has_target && info.replayed < info.position {
+            self.remove_target(snapshot).await?;
+            return Ok(Progress::Pending);
+        }
+        if self.raise_limits(snapshot).await? {
+            return Ok(Progress::Pending);
+        }
+        let (listens, port) = (info.listens.clone(), snapshot.server.instance.port);
+        if blocking::run(move || listening::misses_any(&listens, port)).await {
+            info!(
+                "{} is restarted, to listen at {}",
+                snapshot.server.instance.directory.display(),
+                info.listens
+            );
+            self.session = None;
+            snapshot.server.stop(Stop::Fast).await?;
+            return Ok(Progress::Pending);
+        }
+        restore::limit(snapshot).await?;
+        Ok(Progress::Done)
+    }
+
+    /// A postmaster that is starting removes the trigger file, and a replica that was about to wait for its old primary sleeps for
+    /// `wal_retrieve_retry_interval`. So this is repeated until the server is primary.
+    pub(super) async fn order_promotion(&self, snapshot: &Snapshot) -> VerbResult {
+        let Some(postmaster) = &snapshot.files.postmaster else { return Ok(Progress::Pending) };
+        if snapshot.server.promote(postmaster).await? {
+            return Ok(Progress::Pending);
+        }
+        snapshot.server.reload(postmaster).await;
+        if let Ok(session) = self.session() {
+            // This fails if the session is about to end, or the server is primary by now.
+            let _ = session.rows(END_READERS).await;
+        }
+        Ok(Progress::Pending)
+    }
+}

@@ -1,0 +1,138 @@
+//! The verbs that start a server, and make a replica follow.
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+
+use agent_core::replication::{PersistentState, Progress, Role};
+use tracing::warn;
+
+use super::resync::Resync;
+use super::settings::Settings;
+use super::{PostgresqlEngine, Snapshot, exchange, files, limits, restore, target};
+use crate::databases::engine::{EngineError, Job, VerbResult, failed_job};
+use crate::databases::host::Task;
+use crate::tools::blocking;
+
+impl PostgresqlEngine {
+    fn replica_settings(
+        &self,
+        snapshot: &Snapshot,
+        upstream: Option<&str>,
+        state: &PersistentState,
+    ) -> Settings {
+        let source =
+            upstream.and_then(|node| self.upstream(snapshot, node)).map(|upstream| upstream.for_server());
+        Settings { follows: true, source: source.unwrap_or_default(), ..self.settings_with(snapshot, state) }
+    }
+
+    pub(super) fn start_job(
+        &mut self,
+        snapshot: &Snapshot,
+        role: Role,
+        upstream: Option<&str>,
+        state: &PersistentState,
+    ) -> Job {
+        if let Some(file) = &snapshot.files.start_disabled_by {
+            return failed_job(EngineError::NeedsOperator(files::start_disabled(file)));
+        }
+        self.settings =
+            Settings { follows: role == Role::Replica, ..self.replica_settings(snapshot, upstream, state) };
+        let (settings, server, programs) =
+            (self.settings.clone(), snapshot.server.clone(), self.programs(snapshot));
+        Box::pin(async move {
+            let instance = server.instance.clone();
+            let prepared = server.host.writes.run(move || {
+                settings.write(&instance)?;
+                if role == Role::Replica {
+                    target::remove_all(&instance)?;
+                    files::make_replica(&instance, &instance.directory)?;
+                }
+                std::io::Result::Ok(())
+            });
+            prepared.await?;
+            match server.start().await {
+                // A replica does not start with lower limits than its primary has.
+                Err(_)
+                    if role == Role::Replica
+                        && limits::raise_all(&server.instance, &programs).await == Ok(true) =>
+                {
+                    server.start().await
+                }
+                started => started,
+            }
+        })
+    }
+
+    pub(super) async fn follow_upstream(
+        &mut self,
+        snapshot: &Snapshot,
+        upstream: Option<&str>,
+        may_restart: bool,
+        state: &PersistentState,
+    ) -> VerbResult {
+        self.slots.in_use.clear();
+        self.configure(snapshot, self.replica_settings(snapshot, upstream, state)).await?;
+        let Some(info) = &snapshot.info else { return Ok(Progress::Done) };
+        self.free_from_slot(snapshot).await?;
+        restore::unlimit(snapshot).await?;
+        if may_restart && self.raise_limits(snapshot).await? {
+            return Ok(Progress::Pending);
+        }
+        if may_restart && info.is_streaming && info.has_target {
+            self.remove_target(snapshot).await?;
+            return Ok(Progress::Pending);
+        }
+        Ok(Progress::Done)
+    }
+
+    /// Returns a rewind or a clone from the primary that has just been compared.
+    pub(super) fn resync_job(
+        &mut self,
+        snapshot: &Snapshot,
+        state: &PersistentState,
+        work: impl AsyncFnOnce(&Resync) -> Result<(), EngineError> + 'static,
+    ) -> Job {
+        let Some((upstream, answer)) = snapshot.upstream.clone() else {
+            return failed_job(EngineError::no_session());
+        };
+        let settings = Settings {
+            follows: true,
+            system: answer.system,
+            source: upstream.for_server(),
+            ..self.settings_with(snapshot, state)
+        };
+        let resync = Rc::new(Resync {
+            server: snapshot.server.clone(),
+            programs: self.programs(snapshot),
+            source: upstream,
+            primary: answer,
+            settings,
+            bytes: Cell::new(0),
+            tablespaces: RefCell::default(),
+            target: RefCell::default(),
+        });
+        self.resync = Some(Rc::clone(&resync));
+        self.session = None;
+        let cleanup = self.cleanup.take();
+        Box::pin(async move {
+            // It would remove the new copy, too.
+            if let Some(cleanup) = cleanup {
+                cleanup.join().await;
+            }
+            work(&resync).await
+        })
+    }
+
+    /// Removes old data and interrupted clones, once after each resync and after the executor's start.
+    pub(super) fn clean_up(&mut self, snapshot: &Snapshot) {
+        if self.cleanup.is_some() || snapshot.info.is_none() {
+            return;
+        }
+        let instance = snapshot.server.instance.clone();
+        self.cleanup = Some(Task::spawn(blocking::run(move || {
+            if let Err(error) = exchange::tidy(&instance) {
+                warn!("old data of {} stay: {error}", instance.directory.display());
+            }
+        })));
+    }
+}

@@ -1,0 +1,84 @@
+//! Health probes that run beside the observations, so that one that hangs is noticed, and delays nothing.
+
+use std::cell::Cell;
+use std::path::PathBuf;
+use std::rc::Rc;
+use std::time::Duration;
+
+use agent_core::Instant;
+use agent_core::replication::{ErrorKind, Probes};
+use agent_kernel::clock;
+
+use super::engine::Job;
+use super::host::Task;
+use super::owner::Owner;
+use crate::tools::blocking;
+
+const INTERVAL: Duration = Duration::from_secs(1);
+
+type Disks = (Owner, Vec<PathBuf>);
+
+#[derive(Default)]
+pub(super) struct Prober {
+    results: Rc<Cell<Probes>>,
+    disks: Option<(Disks, Task<()>)>,
+    /// The last login, and when it began.
+    login: Option<(Task<()>, Instant)>,
+}
+
+impl Prober {
+    pub(super) fn results(&self) -> Probes {
+        self.results.get()
+    }
+
+    /// Probes these directories from now on.
+    pub(super) fn watch_disks(&mut self, disks: Option<&Disks>) {
+        if self.disks.as_ref().map(|(known, _)| known) == disks {
+            return;
+        }
+        self.results.update(|probes| Probes { disk_since: None, ..probes });
+        self.disks = disks
+            .map(|disks| (disks.clone(), Task::spawn(probe_disks(disks.clone(), Rc::clone(&self.results)))));
+    }
+
+    /// Begins a login, unless the last one is recent or still pending.
+    pub(super) fn probe_login(&mut self, login: impl FnOnce() -> Job) {
+        let now = clock::now();
+        if self
+            .login
+            .as_ref()
+            .is_some_and(|(task, began_at)| !task.is_finished() || now < began_at.after(INTERVAL))
+        {
+            return;
+        }
+        let (login, results) = (login(), Rc::clone(&self.results));
+        results.update(|probes| Probes { login_since: probes.login_since.or(Some(now)), ..probes });
+        let task = Task::spawn(async move {
+            let result = login.await;
+            results.update(|probes| match result {
+                Ok(()) => {
+                    Probes { login_since: None, is_refused: false, logged_in_at: clock::now(), ..probes }
+                }
+                Err(error) => Probes { is_refused: error.kind() == ErrorKind::Refused, ..probes },
+            });
+        });
+        self.login = Some((task, now));
+    }
+
+    /// Forgets the logins at a server that is gone, or is changing its role.
+    pub(super) fn forget_logins(&mut self) {
+        self.login = None;
+        self.results.update(|probes| Probes { login_since: None, is_refused: false, ..probes });
+    }
+}
+
+async fn probe_disks(disks: Disks, results: Rc<Cell<Probes>>) {
+    loop {
+        results.update(|probes| Probes { disk_since: probes.disk_since.or(Some(clock::now())), ..probes });
+        let (owner, directories) = disks.clone();
+        if blocking::run(move || directories.iter().all(|directory| owner.takes_writes(directory))).await {
+            results.update(|probes| Probes { disk_since: None, ..probes });
+        }
+        tokio::time::sleep(INTERVAL).await;
+    }
+}

@@ -1,0 +1,295 @@
+//! Observes the local server and those of other nodes.
+
+use std::io;
+use std::time::Duration;
+
+use agent_api::executor::protocol::Lag;
+use agent_config::services::Redis;
+use agent_core::replication::{
+    Connection, Data, Dataset, Observation, Peer, PersistentState, PrimaryState, ReplicaState, Role, Server,
+    WriteBlock,
+};
+use agent_kernel::clock;
+use redis::RedisResult;
+use tokio::time::timeout;
+
+use super::conf::{self, Conf, FOLLOWS_NOBODY, NOBODY};
+use super::server::{self, Follower, Info, Session};
+use super::{RedisEngine, Snapshot, rdb};
+use crate::databases::engine::{Context, Description, EngineError};
+use crate::databases::owner::Owner;
+use crate::databases::state_file;
+
+/// Timeout for a reply from another node's server.
+const PEER_TIMEOUT: Duration = Duration::from_secs(1);
+/// Time between a disconnected replica's probes of its primary, and before the first.
+const PROBE_INTERVAL: Duration = Duration::from_secs(5);
+
+/// What the server's files say.
+struct Files {
+    conf: Conf,
+    state: Option<PersistentState>,
+    /// Read only if the state has a time to compare it with.
+    saved_at: Option<u64>,
+    /// Why xbeat's line cannot be added to the configuration.
+    problem: Option<String>,
+}
+
+impl Files {
+    /// Also makes sure that a server of the group follows nobody after its next start. This may block.
+    fn read(database: &Redis, owner: Option<Owner>, may_write: bool) -> io::Result<Self> {
+        let mut conf = Conf::read_as(owner.map_or_else(|| conf::owner(database), Ok)?, &database.config)?;
+        let state = state_file::read(&conf.owner, &conf.directory)?;
+        let mut problem = None;
+        if may_write && state.is_some() && !conf.follows_nobody() {
+            let error = conf.follow_nobody(&database.config).err();
+            problem = error.map(|error| format!("{error}: write `{FOLLOWS_NOBODY}` there, so that no server that starts takes itself for the primary"));
+            conf = Conf::read_as(conf.owner, &database.config)?;
+        }
+        let header = state.as_ref().and_then(|state| state.alone_since).and_then(|_| {
+            conf.owner.read_part(&conf.directory.join(&conf.snapshot), 0, rdb::RDB_HEADER).ok()
+        });
+        Ok(Self { saved_at: header.and_then(|header| rdb::snapshot_time(&header)), conf, state, problem })
+    }
+}
+
+impl RedisEngine {
+    pub(super) async fn observe_server(
+        &mut self,
+        context: Context<Redis>,
+    ) -> Result<(Snapshot, Observation), EngineError> {
+        let (database, may_write) = (context.settings.clone(), context.is_managed);
+        let owner = self.owner.take().filter(|(known, _)| *known == database).map(|(_, owner)| owner);
+        let Files { conf, state, saved_at, problem } =
+            self.host.reads.run(move || Files::read(&database, owner, may_write)).await?;
+        self.owner = Some((context.settings.clone(), conf.owner.clone()));
+        let mut snapshot =
+            Snapshot { context, conf, info: None, is_foreign: false, refusal: None, exit: None, problem };
+        let server = self.query(&mut snapshot, saved_at).await;
+
+        let is_stopped = matches!(server, Server::Stopped(_));
+        snapshot.is_foreign = state.is_none()
+            && !is_stopped
+            && snapshot.info.as_ref().is_none_or(|info| info.has_data && !snapshot.follows_peer(info));
+        let is_primary = self
+            .known
+            .as_ref()
+            .map_or(snapshot.context.assumed_role != Some(Role::Replica), |info| !info.is_replica);
+        let observation = Observation {
+            server,
+            data: if is_primary && !is_stopped { Data::Primary } else { Data::Replica },
+            is_foreign: snapshot.is_foreign,
+            stored: state,
+            durable: snapshot.info.as_ref().map_or(0, |info| info.log_size),
+            write_block: snapshot.info.as_ref().filter(|info| info.cannot_save).map(|_| WriteBlock::DiskFull),
+            wall_clock: Duration::from_nanos(clock::wall_ns()).as_secs(),
+            ..Observation::default()
+        };
+        Ok((snapshot, observation))
+    }
+
+    async fn query(&mut self, snapshot: &mut Snapshot, saved_at: Option<u64>) -> Server {
+        let settings = &snapshot.context.settings;
+        let error = match self.info(&snapshot.conf, settings.addresses.get(&snapshot.context.node)).await {
+            Ok(info) => {
+                let server = snapshot.classify(&info, saved_at);
+                self.known = Some(info.clone());
+                snapshot.info = Some(info);
+                return server;
+            }
+            Err(error) => error,
+        };
+        if let Some((exit, hold)) = self.host.inspect(&settings.unit).await {
+            self.known = None;
+            snapshot.exit = Some(exit);
+            return Server::Stopped(hold);
+        }
+        // A new executor must first learn which node holds the group.
+        let has_role = self.known.is_some() || snapshot.context.assumed_role.is_some();
+        snapshot.refusal =
+            (has_role && server::is_refusal(&error)).then(|| server::explain(&settings.config, &error));
+        if snapshot.refusal.is_none() {
+            return Server::Unresponsive;
+        }
+        self.known.get_or_insert(Info {
+            is_replica: snapshot.context.assumed_role == Some(Role::Replica),
+            ..Info::default()
+        });
+        Server::Refusing
+    }
+
+    /// Keeps the session only if it has worked.
+    async fn info(&mut self, conf: &Conf, address: Option<&String>) -> RedisResult<Info> {
+        if let Some(mut session) = self.session.take() {
+            let info = async {
+                session.know_password(conf).await?;
+                session.info().await
+            };
+            match info.await {
+                // Only the session may have ended.
+                Err(error) if error.is_connection_dropped() => {}
+                info => {
+                    self.session = info.is_ok().then_some(session);
+                    return info;
+                }
+            }
+        }
+        let mut session = Session::open(conf, address).await?;
+        let info = session.info().await?;
+        self.session = Some(session);
+        Ok(info)
+    }
+
+    /// Finds out why a replica stays disconnected. Redis itself reports only that its link is down.
+    pub(super) async fn diagnose_link(&mut self, snapshot: &mut Snapshot, primary: &str) {
+        let Some(info) = &snapshot.info else { return };
+        let file = snapshot.context.settings.config.display();
+        if snapshot.is_foreign {
+            snapshot.problem = Some(format!(
+                "the server of {file} has data that the group never had, and is not touched: if nobody needs them, run `{0} REPLICAOF NO ONE` there, then `{0} FLUSHALL`",
+                snapshot.conf.client()
+            ));
+            return;
+        }
+        if info.is_receiving() || info.copied.is_some() {
+            self.upstream_probe = None;
+            return;
+        }
+        let (due_at, problem) = self.upstream_probe.get_or_insert((clock::now().after(PROBE_INTERVAL), None));
+        if clock::now() >= *due_at {
+            *due_at = clock::now().after(PROBE_INTERVAL);
+            *problem = query_peer(&snapshot.context.settings, &snapshot.conf, primary).await.err().map(|error| {
+                if server::is_wrong_password(&error) {
+                    format!("the server of {primary} rejects its password: give `requirepass` in {file} the same value on all nodes")
+                } else {
+                    format!("it cannot connect to the server of {primary} ({error}): allow TCP port {} between the nodes", snapshot.conf.port)
+                }
+            });
+        }
+        snapshot.problem = problem.clone().or(snapshot.problem.take());
+    }
+}
+
+impl Snapshot {
+    fn follows_peer(&self, info: &Info) -> bool {
+        info.is_replica && self.context.settings.addresses.values().any(|address| *address == info.source.0)
+    }
+
+    /// Returns the nodes that are connected to this primary.
+    fn followers<'a>(&'a self, info: &'a Info) -> impl Iterator<Item = (&'a String, &'a Follower)> {
+        let addresses =
+            self.context.settings.addresses.iter().filter(|(node, _)| self.context.peers.contains(*node));
+        addresses.filter_map(|(node, address)| {
+            Some((node, info.replicas.iter().find(|replica| replica.address == *address)?))
+        })
+    }
+
+    fn classify(&self, info: &Info, saved_at: Option<u64>) -> Server {
+        if info.is_replica {
+            return Server::Replica(ReplicaState {
+                run: info.run.clone(),
+                is_streaming: info.follows && info.is_complete(),
+                awaits_data: true,
+                replayed: info.position,
+                is_promotable: info.is_complete(),
+                dataset: Dataset { saved_at, ..info.dataset() },
+            });
+        }
+        if info.is_loading {
+            return Server::Starting { replayed: None };
+        }
+        // A replica applies what it receives at once.
+        let connections = self.followers(info).map(|(node, replica)| {
+            let position = Some(replica.position);
+            Connection {
+                name: node.clone(),
+                id: String::new(),
+                is_streaming: replica.is_online,
+                sent: position,
+                flushed: position,
+                replayed: position,
+            }
+        });
+        Server::Primary(PrimaryState {
+            run: info.run.clone(),
+            position: info.position,
+            connections: connections.collect(),
+            ..PrimaryState::default()
+        })
+    }
+
+    pub(super) fn description(&self) -> Description {
+        let (settings, info) = (&self.context.settings, self.info.as_ref());
+        let follower_lags = info.into_iter().flat_map(|info| {
+            self.followers(info).map(|(node, replica)| {
+                let bytes = info.position.saturating_sub(replica.position);
+                (
+                    node.clone(),
+                    Lag {
+                        bytes,
+                        time: if bytes > 0 { replica.age } else { Duration::ZERO },
+                        transactions: None,
+                    },
+                )
+            })
+        });
+        // Without an append-only file, no write of a primary waits for the disk. A promotion does.
+        let needs_disk = info.is_none_or(|info| info.is_replica || info.is_append_only);
+        Description {
+            name: settings.config.clone(),
+            unit: Some(settings.unit.clone()),
+            is_unsafe_to_start: !self.conf.follows_nobody(),
+            exit: self.exit.clone(),
+            disks: needs_disk.then(|| (self.conf.owner.clone(), vec![self.conf.directory.clone()])),
+            problem: self.refusal.clone().or_else(|| self.write_problem()),
+            hint: self.problem.clone(),
+            warnings: settings
+                .addresses
+                .get(&self.context.node)
+                .and_then(|address| self.conf.problem(settings, address))
+                .into_iter()
+                .collect(),
+            follower_lags: follower_lags.collect(),
+            transfer: info.and_then(|info| info.copied),
+            ..Description::default()
+        }
+    }
+
+    fn write_problem(&self) -> Option<String> {
+        let (info, file) = (self.info.as_ref()?, self.context.settings.config.display());
+        if info.is_full && !info.is_replica {
+            return Some(format!(
+                "the server of {file} has used up its `maxmemory`, and refuses writes: raise that on all nodes, or choose another `maxmemory-policy`"
+            ));
+        }
+        info.cannot_save.then(|| format!("the server of {file} cannot save its data, and refuses writes for that: make room on its disk, and look at its log"))
+    }
+}
+
+pub(super) async fn peer(settings: &Redis, conf: &Conf, node: &str) -> Peer {
+    match query_peer(settings, conf, node).await {
+        Ok(info) if info.is_loading => Peer::Silent,
+        Ok(info) => {
+            let has_own_source = info.source.0 == NOBODY.0
+                || settings.addresses.values().any(|address| *address == info.source.0);
+            Peer::Answers { dataset: info.dataset(), is_member: info.is_replica && has_own_source }
+        }
+        Err(error) if server::is_refusal(&error) => Peer::Refusing,
+        Err(_) => Peer::Silent,
+    }
+}
+
+/// Returns whether the server of `node` may be a replica with data.
+pub(super) async fn would_copy(settings: &Redis, conf: &Conf, node: &str) -> bool {
+    query_peer(settings, conf, node)
+        .await
+        .map_or_else(|error| server::is_refusal(&error), |info| info.has_data && info.is_replica)
+}
+
+async fn query_peer(settings: &Redis, conf: &Conf, node: &str) -> RedisResult<Info> {
+    let address = settings.addresses.get(node).map(String::as_str).unwrap_or_default();
+    let query = async { Session::open_at(address, conf).await?.info().await };
+    timeout(PEER_TIMEOUT, query)
+        .await
+        .unwrap_or_else(|_| Err(io::Error::from(io::ErrorKind::TimedOut).into()))
+}

@@ -1,0 +1,517 @@
+//! Connects an engine to the controller, with all timeouts and jobs.
+//!
+//! ```text
+//!  ┌─▶ observe ──▶ decide ──▶ report ──▶ store the state ──▶ act ──┐
+//!  └──── after the interval, at new orders, or when the server ends ◀──┘
+//! ```
+//!
+//! Any of these steps may hang on a dead disk. Meanwhile the health is still reported, and an order to stop the primary cancels the step.
+
+use std::collections::BTreeMap;
+use std::pin::pin;
+use std::rc::Rc;
+use std::time::Duration;
+
+use agent_api::executor::protocol::ReplicationRole;
+use agent_core::replication::{
+    Action, Controller, Decision, DesiredState, Observation, Phase, Progress, Remote, Server, Stall,
+};
+use agent_kernel::clock;
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+use tracing::{info, warn};
+
+use super::engine::{Engine, EngineError, Job, VerbResult};
+use super::host::{Host, Task};
+use super::orders::Orders;
+use super::probes::Prober;
+use super::status::{Findings, Reporter, Status};
+
+/// Timeout for an observation. A query times out after 5 s, so only a disk takes longer.
+const OBSERVE_TIMEOUT: Duration = Duration::from_secs(12);
+/// Timeout for storing the state. A write that ends later is seen by the next observation.
+const STORE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Timeout for a verb. Stopping a server takes less than a minute.
+const VERB_TIMEOUT: Duration = Duration::from_secs(180);
+/// Interval of health reports while a step is pending.
+const TICK: Duration = Duration::from_millis(100);
+/// Polling interval after a verb that has more to do.
+const PENDING: Duration = Duration::from_millis(100);
+/// Minimum interval between two SIGCONTs.
+const WAKE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The runner's end of the connection to its group.
+#[derive(Clone)]
+pub(super) struct Channel {
+    pub(super) orders: watch::Receiver<Orders>,
+    pub(super) status: watch::Sender<Status>,
+    /// Called when the status has news for the agent.
+    pub(super) notify: Rc<dyn Fn()>,
+}
+
+/// Runs until the service is removed.
+pub(super) async fn run<E: Engine>(channel: Channel, host: Rc<Host>) {
+    // The controller begins the work of an earlier executor again.
+    let tools = host.tools_cgroup();
+    tools.kill();
+    let _ = tools.emptied().await;
+
+    let mut runner = Runner::<E> {
+        engine: E::new(Rc::clone(&host)),
+        snapshot: None,
+        job: None,
+        supervisor: Supervisor::new::<E>(channel, host),
+    };
+    let mut interval = Duration::ZERO;
+    loop {
+        interval = runner.turn(interval).await;
+        if !runner.sleep(interval).await {
+            return;
+        }
+    }
+}
+
+struct Runner<E: Engine> {
+    engine: E,
+    snapshot: Option<E::Snapshot>,
+    job: Option<Task<Result<(), EngineError>>>,
+    supervisor: Supervisor,
+}
+
+impl<E: Engine> Runner<E> {
+    /// Returns false once the service is gone.
+    async fn sleep(&mut self, interval: Duration) -> bool {
+        let supervisor = &mut self.supervisor;
+        tokio::select! {
+            changed = supervisor.channel.orders.changed() => changed.is_ok(),
+            () = self.engine.ended() => true,
+            () = sleep(interval) => true,
+        }
+    }
+
+    /// Returns the time until the next turn.
+    async fn turn(&mut self, last_interval: Duration) -> Duration {
+        let orders = self.supervisor.take_orders();
+        self.reap_job().await;
+        let decision = if self.supervisor.controller.is_resyncing() {
+            self.decide_resync().await
+        } else {
+            self.decide(&orders, last_interval).await
+        };
+        let Some(decision) = decision else { return Duration::ZERO };
+        self.supervisor.publish();
+        self.supervisor.update_unit();
+        if decision.must_store && !self.store().await && decision.action.needs_stored_state() {
+            return decision.interval.max(PENDING);
+        }
+        self.act(&decision).await
+    }
+
+    async fn reap_job(&mut self) {
+        let Some(job) = self.job.take_if(|job| job.is_finished()) else { return };
+        let result = job.join().await;
+        self.supervisor
+            .controller
+            .job_finished(result.as_ref().copied().map_err(EngineError::kind), clock::now());
+        self.supervisor.findings.resync = None;
+        self.supervisor.set_error(result.err());
+    }
+
+    async fn decide_resync(&mut self) -> Option<Decision> {
+        let Supervisor { controller, desired, findings, .. } = &mut self.supervisor;
+        let mut copied = 0;
+        let began_at = clock::now();
+        if let (Some(ReplicationRole::Copying { done_bytes, total_bytes, .. }), Some(snapshot)) =
+            (&mut findings.resync, &self.snapshot)
+        {
+            if let Ok((done, total)) = timeout(OBSERVE_TIMEOUT, self.engine.clone_progress(snapshot)).await {
+                *done_bytes = done;
+                *total_bytes = total;
+            }
+            copied = *done_bytes;
+        }
+        let mut decision = controller.step_resync(copied, desired, clock::now());
+        // Measuring a clone with many files takes long, and competes with it.
+        decision.interval = decision.interval.max(clock::now().since(began_at) * 10);
+        Some(decision)
+    }
+
+    /// Returns `None` if new orders have made the observation useless.
+    async fn decide(&mut self, orders: &Orders, interval: Duration) -> Option<Decision> {
+        let mut observation = match self.observe(orders, interval).await {
+            Ok(observation) => observation,
+            Err(error) => {
+                let supervisor = &mut self.supervisor;
+                let decision = supervisor.controller.step_blind(error.kind(), &supervisor.desired);
+                supervisor.findings.is_blind = true;
+                supervisor.set_error(Some(error));
+                return Some(decision);
+            }
+        };
+        let (engine, supervisor, snapshot) =
+            (&mut self.engine, &mut self.supervisor, self.snapshot.as_mut()?);
+        match supervisor.controller.observed(&observation, &supervisor.desired, clock::now()) {
+            Remote::Nothing => {}
+            Remote::Upstream(node) => {
+                observation.upstream =
+                    supervisor.unless_reordered(engine.observe_upstream(snapshot, &node)).await?
+            }
+            Remote::Peers(nodes) => {
+                let mut peers = BTreeMap::new();
+                for node in nodes {
+                    let peer = supervisor.unless_reordered(engine.observe_peer(snapshot, &node)).await?;
+                    peers.insert(node, peer);
+                }
+                observation.peers = Some(peers);
+            }
+        }
+        if std::mem::take(&mut supervisor.findings.is_blind) {
+            supervisor.set_error(None);
+        }
+        supervisor.findings.description = engine.describe(snapshot);
+        supervisor.prober.watch_disks(supervisor.findings.description.disks.as_ref());
+        Some(supervisor.step(observation))
+    }
+
+    async fn observe(&mut self, orders: &Orders, interval: Duration) -> Result<Observation, EngineError> {
+        let settings = E::settings(&orders.settings)
+            .ok_or_else(|| EngineError::NeedsOperator("its type has changed".to_owned()))?;
+        let supervisor = &mut self.supervisor;
+        match (&self.snapshot, supervisor.controller.phase()) {
+            (Some(snapshot), Phase::Primary | Phase::Replica) => {
+                supervisor.prober.probe_login(|| self.engine.probe_login(snapshot))
+            }
+            (_, Phase::Demoting) => {}
+            (None, _) | (_, Phase::Stopped | Phase::Resyncing | Phase::Promoting) => {
+                supervisor.prober.forget_logins()
+            }
+        }
+        supervisor.controller.observation_began(clock::now());
+        let observed = supervisor
+            .supervise(OBSERVE_TIMEOUT, self.engine.observe(orders.context(settings.clone(), interval)))
+            .await;
+        match (observed, &self.snapshot) {
+            (Some(observed), _) => {
+                let (snapshot, observation) = observed?;
+                self.snapshot = Some(snapshot);
+                Ok(observation)
+            }
+            (None, None) => Err(EngineError::Unreachable("its disk does not answer".to_owned())),
+            (None, Some(_)) => {
+                supervisor.take_orders();
+                let Observation { server, data, is_foreign, stored, .. } =
+                    supervisor.findings.observation.clone();
+                let server = if matches!(server, Server::Stopped(_)) { server } else { Server::Unresponsive };
+                Ok(Observation { server, data, is_foreign, stored, ..Observation::default() })
+            }
+        }
+    }
+
+    /// Returns whether the state is on disk.
+    async fn store(&mut self) -> bool {
+        let Some(snapshot) = &self.snapshot else { return false };
+        let state = self.supervisor.controller.state().clone();
+        let stored = self.supervisor.supervise(STORE_TIMEOUT, self.engine.store(snapshot, &state)).await;
+        let timed_out = || {
+            Err(EngineError::Unreachable(
+                "its state file cannot be written: the disk does not answer".to_owned(),
+            ))
+        };
+        let Err(error) = stored.unwrap_or_else(timed_out) else { return true };
+        self.supervisor.set_error(Some(error));
+        false
+    }
+
+    /// Returns the time until the next turn.
+    async fn act(&mut self, Decision { action, interval, .. }: &Decision) -> Duration {
+        let (engine, supervisor) = (&mut self.engine, &mut self.supervisor);
+        let Some(snapshot) = &self.snapshot else { return *interval };
+        let state = supervisor.controller.state().clone();
+        if let Some(job) = begin_job(engine, snapshot, action, supervisor) {
+            self.job = Some(Task::spawn(job));
+            return *interval;
+        }
+        if matches!(action, Action::Demote(_) | Action::Kill) {
+            self.job = None;
+        }
+        let verb = async {
+            match action {
+                Action::Follow { upstream, may_restart } => {
+                    engine.follow(snapshot, upstream.as_deref(), *may_restart, &state).await
+                }
+                Action::PreparePromotion => engine.prepare_promotion(snapshot).await,
+                Action::Promote => engine.promote(snapshot, &state).await,
+                Action::Lead { disconnect, is_departing } => {
+                    engine.lead(snapshot, disconnect, *is_departing, &state).await
+                }
+                Action::StopWrites => engine.stop_writes(snapshot).await,
+                Action::ResumeWrites => engine.resume_writes(snapshot, &state).await,
+                Action::Demote(shutdown) => engine.demote(snapshot, *shutdown).await,
+                Action::Kill => {
+                    engine.kill(snapshot).await;
+                    Ok(Progress::Done)
+                }
+                Action::Wait
+                | Action::Start { .. }
+                | Action::Rewind { .. }
+                | Action::Clone { .. }
+                | Action::Install
+                | Action::AbortResync => Ok(Progress::Done),
+            }
+        };
+        let result = if *action == Action::Kill {
+            Some(verb.await)
+        } else {
+            supervisor.supervise(VERB_TIMEOUT, verb).await
+        };
+        let Some(result) = result else { return Duration::ZERO };
+        let is_steady =
+            result == Ok(Progress::Done) && matches!(action, Action::Follow { .. } | Action::Lead { .. });
+        let next = supervisor.finished(action, result, *interval);
+        if is_steady && supervisor.unless_reordered(engine.do_chores(snapshot)).await.is_none() {
+            return Duration::ZERO;
+        }
+        next
+    }
+}
+
+fn begin_job<E: Engine>(
+    engine: &mut E,
+    snapshot: &E::Snapshot,
+    action: &Action,
+    supervisor: &mut Supervisor,
+) -> Option<Job> {
+    let (state, findings) = (supervisor.controller.state(), &mut supervisor.findings);
+    let name = findings.description.name.display();
+    match action {
+        Action::Start { role, upstream } => Some(engine.start(snapshot, *role, upstream.as_deref(), state)),
+        Action::Rewind { from } => {
+            info!("{name} is rewinding writes that {from} never received");
+            findings.resync = Some(ReplicationRole::Rewinding { from: from.clone() });
+            Some(engine.rewind(snapshot, state))
+        }
+        Action::Clone { from } => {
+            info!("{name} gets a copy of {from}");
+            findings.resync =
+                Some(ReplicationRole::Copying { from: from.clone(), done_bytes: 0, total_bytes: 0 });
+            Some(engine.clone_upstream(snapshot, state))
+        }
+        Action::Install => Some(engine.install_clone(snapshot, state)),
+        Action::AbortResync => {
+            warn!(
+                "the resync of {name} is aborted: it makes no progress, or its source is no longer the primary"
+            );
+            supervisor.host.tools_cgroup().kill();
+            None
+        }
+        Action::Wait
+        | Action::Follow { .. }
+        | Action::PreparePromotion
+        | Action::Promote
+        | Action::Lead { .. }
+        | Action::StopWrites
+        | Action::ResumeWrites
+        | Action::Demote(_)
+        | Action::Kill => None,
+    }
+}
+
+/// The part of the runner that keeps working while the engine is busy.
+struct Supervisor {
+    controller: Controller,
+    channel: Channel,
+    host: Rc<Host>,
+    prober: Prober,
+    /// The orders of the present turn.
+    desired: DesiredState,
+    generation: u64,
+    /// The generation that the last decision was based on.
+    decided: u64,
+    findings: Findings,
+    waker: Option<Task<()>>,
+    /// The phase and the stall that were last logged.
+    logged: (Phase, Option<Stall>),
+}
+
+impl Supervisor {
+    fn new<E: Engine>(channel: Channel, host: Rc<Host>) -> Self {
+        Self {
+            controller: Controller::new(E::CAPABILITIES, clock::now()),
+            channel,
+            host,
+            prober: Prober::default(),
+            desired: DesiredState::default(),
+            generation: 0,
+            decided: 0,
+            findings: Findings::default(),
+            waker: None,
+            logged: (Phase::default(), None),
+        }
+    }
+
+    fn take_orders(&mut self) -> Orders {
+        let orders = self.channel.orders.borrow_and_update().clone();
+        self.desired = orders.desired();
+        self.generation = orders.generation;
+        orders
+    }
+
+    fn step(&mut self, observation: Observation) -> Decision {
+        let standbys = self.controller.state().standbys.clone();
+        self.controller.watch(self.prober.results(), &self.desired, clock::now());
+        let decision = self.controller.step(&observation, &self.desired, clock::now());
+        self.findings.observation = observation;
+        let state = self.controller.state();
+        if self.controller.phase() == Phase::Primary && state.standbys != standbys {
+            let names: Vec<&str> = state.standbys.iter().map(String::as_str).collect();
+            let names = if names.is_empty() { "no replica".to_owned() } else { names.join(" and ") };
+            info!("commits of {} wait for {names} from now on", self.findings.description.name.display());
+        }
+        if decision.action == Action::Kill && self.controller.phase() == Phase::Demoting {
+            warn!("{} is killed: an orderly shutdown would hang", self.findings.description.name.display());
+        }
+        decision
+    }
+
+    /// Returns the time until the next turn.
+    fn finished(&mut self, action: &Action, result: VerbResult, interval: Duration) -> Duration {
+        let progress = result.as_ref().copied().map_err(EngineError::kind);
+        let is_following =
+            matches!(action, Action::Follow { .. }) && self.findings.observation.is_streaming();
+        let is_settled = is_following || matches!(action, Action::Lead { .. });
+        if result.is_err() || is_settled {
+            self.set_error(result.err());
+        }
+        let is_urgent = self.controller.finished(action, progress, &self.desired, clock::now());
+        self.publish();
+        match progress {
+            _ if is_urgent => Duration::ZERO,
+            Ok(Progress::Done) => interval,
+            Ok(Progress::Pending) => interval.min(PENDING),
+            Err(_) => interval.max(PENDING),
+        }
+    }
+
+    fn set_error(&mut self, error: Option<EngineError>) {
+        if let Some(error) = error.as_ref().filter(|_| error != self.findings.error) {
+            warn!("{}: {error}", self.findings.description.name.display());
+        }
+        self.findings.error = error;
+    }
+
+    /// Lets packages and operators start the unit of a server that is in its role, and any unit in maintenance mode.
+    fn update_unit(&self) {
+        let Findings { observation, description, is_blind, .. } = &self.findings;
+        let Some(unit) = description.unit.as_ref().filter(|_| !is_blind && !self.controller.is_resyncing())
+        else {
+            return;
+        };
+        let answers = matches!(observation.server, Server::Primary(_) | Server::Replica(_));
+        if answers {
+            self.host.note_running();
+        }
+        if self.desired.in_maintenance {
+            self.host.allow_start(unit, true);
+        } else if answers && matches!(self.controller.phase(), Phase::Primary | Phase::Replica) {
+            self.host.allow_start(unit, !description.is_unsafe_to_start);
+        }
+    }
+
+    /// Publishes the decision of this turn.
+    fn publish(&mut self) {
+        self.decided = self.generation;
+        self.republish();
+    }
+
+    fn republish(&mut self) {
+        let reporter =
+            Reporter { controller: &self.controller, desired: &self.desired, findings: &self.findings };
+        let status = reporter.status(self.decided, &self.channel.status.borrow());
+        self.log(&status);
+        let is_news = status.is_news(&self.channel.status.borrow());
+        self.channel.status.send_replace(status);
+        if is_news {
+            (self.channel.notify)();
+        }
+        self.wake_server();
+    }
+
+    fn log(&mut self, status: &Status) {
+        let name = self.findings.description.name.display();
+        let (phase, stall) = (self.controller.phase(), self.controller.report().stall);
+        if phase != self.logged.0 {
+            let state = match phase {
+                Phase::Stopped => "is stopped",
+                Phase::Resyncing => "is being resynced",
+                Phase::Replica => "is a replica",
+                Phase::Promoting => "is being promoted",
+                Phase::Primary => "is the primary",
+                Phase::Demoting => "is being demoted",
+            };
+            info!("{name} {state}");
+        }
+        match status.replication.as_ref().and_then(|replication| replication.obstacle.as_ref()) {
+            _ if stall == self.logged.1 => {}
+            Some(problem) if stall.is_some() => warn!("{name}: {problem}"),
+            Some(_) | None => info!("{name} is no longer stalled"),
+        }
+        self.logged = (phase, stall);
+    }
+
+    fn wake_server(&mut self) {
+        if !self.controller.report().must_wake
+            || self.waker.as_ref().is_some_and(|waker| !waker.is_finished())
+        {
+            return;
+        }
+        let (host, unit) = (Rc::clone(&self.host), self.findings.description.unit.clone());
+        self.waker = Some(Task::spawn(async move {
+            for cgroup in host.cgroups(unit.as_deref()).await {
+                // A server that has just ended has no processes.
+                let _ = cgroup.resume();
+            }
+            sleep(WAKE_INTERVAL).await;
+        }));
+    }
+
+    /// Runs a step of the engine. Returns `None` if it times out, or if it hangs while the server should do something else.
+    async fn supervise<T>(&mut self, limit: Duration, step: impl Future<Output = T>) -> Option<T> {
+        self.run_until(timeout(limit, step), |controller, before, newest| {
+            let is_stuck =
+                controller.report().stall.is_some_and(Stall::is_local) && newest.goal != before.goal;
+            is_stuck || controller.must_kill(newest, clock::now())
+        })
+        .await?
+        .ok()
+    }
+
+    /// Runs a step that clients must never wait for. Returns `None` if the desired state changes meanwhile.
+    async fn unless_reordered<T>(&mut self, step: impl Future<Output = T>) -> Option<T> {
+        self.run_until(step, |_, before, newest| before != newest).await
+    }
+
+    async fn run_until<T>(
+        &mut self,
+        step: impl Future<Output = T>,
+        must_cancel: impl Fn(&Controller, &DesiredState, &DesiredState) -> bool,
+    ) -> Option<T> {
+        let mut step = pin!(step);
+        // The original receiver must still wake the next turn.
+        let mut orders = self.channel.orders.clone();
+        loop {
+            tokio::select! {
+                biased;
+                result = &mut step => return Some(result),
+                Ok(()) = orders.changed() => {}
+                () = sleep(TICK) => {}
+            }
+            self.controller.watch(self.prober.results(), &self.desired, clock::now());
+            if self.decided > 0 {
+                self.republish();
+            }
+            if must_cancel(&self.controller, &self.desired, &orders.borrow().desired()) {
+                return None;
+            }
+        }
+    }
+}

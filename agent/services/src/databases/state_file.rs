@@ -1,0 +1,100 @@
+//! The state file beside a server's data. Its presence means that the data belong to the group.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use agent_core::replication::PersistentState;
+
+use super::owner::Owner;
+
+const FILE: &str = "xbeat";
+const AHEAD: &str = "newer than the primary";
+const ALONE: &str = "without replicas since ";
+const HEADING: &str = "# Written by xbeat: these data belong to a group. On a node that follows, those of its primary replace them.\n";
+
+/// Returns `None` if the data were never in the group. The file has no standbys. This may block.
+pub(super) fn read(owner: &Owner, directory: &Path) -> io::Result<Option<PersistentState>> {
+    let text = match owner.read(&path(directory)) {
+        Ok(text) => text,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        Err(error) => return Err(error),
+    };
+    let mut lines = text.lines().filter(|line| !line.starts_with('#'));
+    let [sync_set, run, remark] = std::array::from_fn(|_| lines.next().unwrap_or_default());
+    Ok(Some(PersistentState {
+        run: run.to_owned(),
+        is_ahead: remark == AHEAD,
+        alone_since: remark.strip_prefix(ALONE).and_then(|seconds| seconds.parse().ok()),
+        ..PersistentState::from_sync_set_line(sync_set)
+    }))
+}
+
+/// Writes the file, unless it is up to date. This may block.
+pub(super) fn write(owner: &Owner, directory: &Path, state: &PersistentState) -> io::Result<()> {
+    let mut text = format!("{HEADING}{}\n{}\n", state.sync_set_line(), state.run);
+    if state.is_ahead {
+        text += AHEAD;
+    } else if let Some(seconds) = state.alone_since {
+        text += &format!("{ALONE}{seconds}");
+    }
+    let path = path(directory);
+    if owner.text(&path)?.is_some_and(|before| before == text) {
+        return Ok(());
+    }
+    owner.replace(&path, &text, 0o644)
+}
+
+pub(super) fn path(directory: &Path) -> PathBuf {
+    directory.join(FILE)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_is_written_is_read_again() {
+        let (me, directory) = (Owner::me(), tempfile::tempdir().unwrap());
+        assert_eq!(read(&me, directory.path()).unwrap(), None);
+        let ahead = PersistentState {
+            run: "f00".to_owned(),
+            is_ahead: true,
+            ..PersistentState::from_sync_set_line("3 8 beta")
+        };
+        for state in [ahead, PersistentState { alone_since: Some(7), ..PersistentState::default() }] {
+            write(&me, directory.path(), &state).unwrap();
+            assert_eq!(read(&me, directory.path()).unwrap(), Some(state));
+        }
+    }
+
+    #[test]
+    fn state_files_of_earlier_releases_are_read() {
+        for name in ["redis.kept", "mariadb-primary.kept", "mariadb-replica.kept"] {
+            for (release, text) in test_support::release_samples(name) {
+                let directory = tempfile::tempdir().unwrap();
+                std::fs::write(path(directory.path()), &text).unwrap();
+                let state = read(&Owner::me(), directory.path()).unwrap().unwrap();
+                let lines: Vec<&str> = text.lines().collect();
+                assert_eq!([&state.sync_set_line(), &state.run], [lines[1], lines[2]], "{name} of {release}");
+                assert!(state.last_version > 0 && !state.is_ahead, "{name} of {release}: {state:?}");
+            }
+        }
+    }
+
+    /// The directory is what `redis.conf` says, which belongs to the server's user.
+    #[test]
+    fn no_state_is_written_where_the_servers_user_may_not() {
+        let Some(owner) = Owner::other("nobody") else { return };
+        let directory = tempfile::tempdir().unwrap();
+        std::fs::set_permissions(directory.path(), std::os::unix::fs::PermissionsExt::from_mode(0o755))
+            .unwrap();
+        std::fs::write(path(directory.path()), "root's").unwrap();
+        let state = PersistentState { run: "f00".to_owned(), ..PersistentState::default() };
+        assert!(write(&owner, directory.path(), &state).is_err());
+        assert_eq!(std::fs::read_to_string(path(directory.path())).unwrap(), "root's");
+
+        std::os::unix::fs::chown(directory.path(), Some(owner.user.as_raw()), None).unwrap();
+        write(&owner, directory.path(), &state).unwrap();
+        assert_eq!(read(&owner, directory.path()).unwrap(), Some(state));
+    }
+}

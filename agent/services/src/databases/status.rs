@@ -1,0 +1,263 @@
+//! Turns the controller's report and the engine's description into the status of a database, with its messages.
+
+use agent_api::executor::protocol::{Commits, Follower, Replication, ReplicationRole};
+use agent_api::problem::Problem;
+use agent_config::value::show_duration;
+use agent_core::replication::{
+    Controller, Data, DesiredState, Failure, Notice, Observation, Phase, Server, Service, Stall, SyncSet,
+};
+
+use super::engine::{Description, EngineError};
+use crate::sequence::Outcome;
+
+const RESYNCING: &str = "its data are being replaced";
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Status {
+    /// The generation of the orders at the start of the last observation, or 0 before the first.
+    pub(super) generation: u64,
+    pub(super) service: Service,
+    /// The result of a check while the service is stopped or hung.
+    pub(super) exit: Option<Outcome>,
+    /// The last attempt to become primary that has failed.
+    pub(super) failure: Option<(u64, Outcome)>,
+    pub(super) unit: Option<String>,
+    pub(crate) replication: Option<Replication>,
+    pub(crate) warnings: Vec<Problem>,
+    pub(crate) sync_set: SyncSet,
+    /// The flags are those of [`agent_core::replication::Report`].
+    pub(crate) is_excused: bool,
+    pub(crate) has_caught_up: bool,
+    pub(crate) comes_last: bool,
+    pub(crate) must_prepare: bool,
+    pub(crate) is_outdated: bool,
+}
+
+impl Status {
+    /// Returns whether the agent would learn something from this status.
+    pub(super) fn is_news(&self, before: &Self) -> bool {
+        let unchanged = Self {
+            generation: self.generation,
+            service: self.service,
+            exit: self.exit.clone(),
+            ..before.clone()
+        };
+        before.generation == 0 || *self != unchanged
+    }
+}
+
+/// What the runner knows apart from the controller's report.
+#[derive(Debug, Default)]
+pub(super) struct Findings {
+    pub(super) observation: Observation,
+    pub(super) description: Description,
+    /// The role during a rewind or a clone.
+    pub(super) resync: Option<ReplicationRole>,
+    /// The last error, until the server follows or leads.
+    pub(super) error: Option<EngineError>,
+    /// Set if that error has prevented the observation.
+    pub(super) is_blind: bool,
+}
+
+pub(super) struct Reporter<'a> {
+    pub(super) controller: &'a Controller,
+    pub(super) desired: &'a DesiredState,
+    pub(super) findings: &'a Findings,
+}
+
+impl Reporter<'_> {
+    pub(super) fn status(&self, generation: u64, before: &Status) -> Status {
+        let (report, description) = (self.controller.report(), &self.findings.description);
+        let failure = report.failure.as_ref().map(|(attempt, failure)| {
+            let known = before.failure.clone().filter(|(known, _)| known == attempt);
+            known.unwrap_or_else(|| (*attempt, self.outcome(failure)))
+        });
+        Status {
+            generation,
+            service: report.service,
+            exit: self.exit(),
+            failure,
+            unit: description.unit.clone(),
+            replication: Some(Replication {
+                role: self.role(),
+                obstacle: self.problem(),
+                newest_age: description.newest_age,
+            }),
+            warnings: description.warnings.clone(),
+            sync_set: report.sync_set.clone(),
+            is_excused: report.is_excused,
+            has_caught_up: report.has_caught_up,
+            comes_last: report.comes_last,
+            must_prepare: report.must_prepare,
+            is_outdated: report.is_outdated,
+        }
+    }
+
+    fn last_error(&self) -> Option<String> {
+        self.findings.error.as_ref().map(ToString::to_string)
+    }
+
+    fn outcome(&self, failure: &Failure) -> Outcome {
+        let reason = match failure {
+            Failure::NoData => {
+                format!("{} has no database of this group", self.findings.description.name.display())
+            }
+            Failure::Resyncing => RESYNCING.to_owned(),
+            Failure::PeerNewer(node) => peer_is_newer(node),
+            Failure::Engine(_) => self.last_error().unwrap_or_default(),
+        };
+        if failure.is_permanent() { Outcome::Impossible(reason) } else { Outcome::Failed(reason) }
+    }
+
+    fn exit(&self) -> Option<Outcome> {
+        match self.controller.report().service {
+            Service::Hung => self.problem().map(Outcome::Failed),
+            Service::Stopped if self.findings.is_blind => self.last_error().map(Outcome::Impossible),
+            Service::Stopped if self.controller.is_resyncing() => {
+                Some(Outcome::Impossible(RESYNCING.to_owned()))
+            }
+            Service::Stopped => self.findings.description.exit.clone(),
+            Service::Starting | Service::Primary | Service::Standby => None,
+        }
+    }
+
+    fn role(&self) -> ReplicationRole {
+        let Findings { observation, description, resync, .. } = self.findings;
+        if self.controller.is_resyncing() {
+            return resync.clone().unwrap_or(ReplicationRole::Stopped);
+        }
+        let upstream = self.desired.expected_upstream().cloned();
+        let disconnected = ReplicationRole::Replica { follows: None, lag: None };
+        match (self.controller.report().service, &observation.server) {
+            (Service::Stopped, _) | (_, Server::Stopped(_) | Server::Starting { .. }) => {
+                ReplicationRole::Stopped
+            }
+            (_, Server::Replica(replica)) => match description.transfer.zip(upstream.clone()) {
+                Some(((done_bytes, total_bytes), from)) => {
+                    ReplicationRole::Copying { from, done_bytes, total_bytes }
+                }
+                None if replica.is_streaming => {
+                    ReplicationRole::Replica { follows: upstream, lag: Some(description.lag) }
+                }
+                None => disconnected,
+            },
+            (Service::Standby, Server::Primary(_)) if !observation.is_foreign => disconnected,
+            (_, Server::Primary(_)) | (Service::Primary | Service::Hung, _) => self.primary_role(),
+            (_, Server::Refusing) if observation.data == Data::Primary => self.primary_role(),
+            (_, Server::Refusing) => disconnected,
+            (_, Server::Unresponsive) => ReplicationRole::Stopped,
+        }
+    }
+
+    fn primary_role(&self) -> ReplicationRole {
+        let description = &self.findings.description;
+        let followers = self.controller.report().followers.iter();
+        let followers = followers.map(|node| Follower {
+            node: node.clone(),
+            lag: description.follower_lags.get(node).copied().unwrap_or_default(),
+        });
+        let commits_wait = description.commits_wait.unwrap_or(!self.controller.state().standbys.is_empty());
+        let commits = match (commits_wait, self.desired.is_synchronous) {
+            _ if description.ignores_standbys => Commits::Local,
+            (true, _) => Commits::Replicated,
+            (false, true) => Commits::Alone,
+            (false, false) => Commits::Local,
+        };
+        ReplicationRole::Primary { followers: followers.collect(), commits }
+    }
+
+    /// Returns the most fundamental thing that keeps the server from its role.
+    fn problem(&self) -> Option<String> {
+        if self.findings.is_blind || self.controller.is_resyncing() {
+            return self.last_error();
+        }
+        let (report, description) = (self.controller.report(), &self.findings.description);
+        // A full disk fails the probe, too, but the engine knows the remedy.
+        let is_explained = self.findings.observation.write_block.is_some();
+        let local_stall = report.stall.filter(|stall| stall.is_local() && !is_explained);
+        let causes = [
+            local_stall.map(|stall| self.stall(stall)),
+            description.problem.clone(),
+            report.stall.map(|stall| self.stall(stall)),
+            report.notice.as_ref().map(|notice| self.notice(notice)),
+            self.last_error(),
+            description.hint.clone(),
+        ];
+        causes.into_iter().flatten().next()
+    }
+
+    fn stall(&self, stall: Stall) -> String {
+        let name = self.findings.description.name.display();
+        let cause = match stall {
+            Stall::Disk => format!("writes to the disks of {name} hang or fail"),
+            Stall::Unresponsive => "its server does not answer".to_owned(),
+            Stall::Login => "its server does not answer new connections".to_owned(),
+            Stall::Log => "they wait for the server's log".to_owned(),
+            Stall::Standby => return self.standby_stall(),
+        };
+        if !matches!(self.controller.phase(), Phase::Primary | Phase::Demoting) {
+            return format!("this node could not serve: {cause}");
+        }
+        let outlook = if self.desired.in_maintenance {
+            "In maintenance mode no other node takes over".to_owned()
+        } else {
+            format!(
+                "A replica that is in sync takes over after {} (`stall_timeout`)",
+                show_duration(self.desired.stall_timeout)
+            )
+        };
+        format!("commits do not complete: {cause}. {outlook}")
+    }
+
+    fn standby_stall(&self) -> String {
+        let state = self.controller.state();
+        let lost: Vec<&str> =
+            state.standbys.iter().filter(|node| !state.sync_set.includes(node)).map(String::as_str).collect();
+        if lost.is_empty() {
+            return "commits wait for a replica that does not confirm them".to_owned();
+        }
+        format!(
+            "commits wait for a replica, {}, until a majority of the agents has stored that it is out of sync: run `systemctl start xbeat` on each node",
+            lost.join(" and ")
+        )
+    }
+
+    fn notice(&self, notice: &Notice) -> String {
+        let (description, node) = (&self.findings.description, &self.desired.node);
+        match notice {
+            Notice::LoginRefused => "its server refuses new connections: look at its log, and at its limit for connections".to_owned(),
+            Notice::ReadOnly => format!("clients cannot write, because the primary was set read-only: `{}` ends that", description.reopen_command),
+            Notice::NameTaken(nodes) => format!(
+                "another replication client calls itself {}, or confirms commits in its place, so that node is not in sync: give the program \
+                 another `application_name`, or turn off its semisynchronous mode",
+                nodes.join(" and ")
+            ),
+            Notice::Unconfirmed(nodes) => format!(
+                "the primary has recovered commits that {} has not confirmed. Clients are admitted once it has, or once a majority of the agents \
+                 has stored that it is out of sync",
+                nodes.join(" and ")
+            ),
+            Notice::NoMajority => "the promotion waits until a majority of the agents has stored it: run `systemctl start xbeat` on each node".to_owned(),
+            Notice::PromotionSlow => self.last_error().or_else(|| description.backlog.clone()).unwrap_or_else(|| "its server is being promoted, and has not finished".to_owned()),
+            Notice::PeerSilent(peer) => format!(
+                "its server was restarted, and waits for that of {peer}, which may have newer data. Start that server; or, to discard its data, stop xbeat on {peer}"
+            ),
+            Notice::PeerNewer(peer) => format!("its server was restarted, and stays read-only because {peer} has newer data: `xbeat maintenance off` lets {peer} serve"),
+            Notice::NoCheckpoint(peer) => format!("its resync waits for the first checkpoint of the primary on {peer}"),
+            Notice::Ahead => format!(
+                "{node} has transactions that the primary no longer knows, as after a restored backup or a reset of its log, and does not follow it. \
+                 If the primary's data are the right ones, run {} on {node}; if not, see docs/mariadb.md",
+                description.discard_command
+            ),
+            Notice::ClonesExhausted => "the server follows with no copy of the primary's data either: fix what its log says, then run \
+                                        `systemctl restart xbeat-executor`"
+                .to_owned(),
+        }
+    }
+}
+
+fn peer_is_newer(node: &str) -> String {
+    format!(
+        "its server was restarted, and {node} has newer data. If {node} does not serve them, and nobody needs them, stop the server there"
+    )
+}

@@ -1,0 +1,420 @@
+//! `cargo xtask chaos`: rounds of random, overlapping faults on a replicated database with a witness, judged by its clients.
+//!
+//! After each round the faults end, and the pair must heal by itself. Then no promised row may be missing, both servers must have the same
+//! checksum, and no node may have said "all is well" for more than 5 s while it was not.
+
+mod fault;
+mod watch;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use agent_tests::lab::clock;
+use agent_tests::lab::mariadb::Server;
+use agent_tests::lab::postgresql::{NODES, SERVERS};
+use agent_tests::lab::replicated::{self, Clients, Pair};
+use agent_tests::rng::Rng;
+use anyhow::Result;
+use clap::ValueEnum as _;
+use serde_json::Value;
+
+use self::fault::{Fault, Injector, Kind};
+use self::watch::{Transition, Watch};
+use crate::report::{Report, Summary, rounded};
+
+/// The ballast is written, and later overwritten, in slices. One spans several WAL segments.
+const SLICES: u32 = 6;
+const SLICE_MEGABYTES: u32 = 50;
+/// A clone after two failed rewinds needs less.
+const HEAL_TIMEOUT: Duration = Duration::from_secs(240);
+const FALSE_WELL_MAX: Duration = Duration::from_secs(5);
+const TICK: Duration = Duration::from_millis(5);
+const POLL: Duration = Duration::from_millis(200);
+/// Time for the status to clear between two rounds.
+const QUIET_MAX: Duration = Duration::from_secs(5);
+/// Lines of each node's log that are shown with a violation.
+const LOG_LINES: usize = 150;
+
+/// Random faults on a database pair, judged by its clients
+#[derive(clap::Args)]
+pub struct Args {
+    /// Seed of the generator that draws the faults
+    #[arg(long, value_name = "S", default_value_t = 1)]
+    seed: u64,
+    /// For how long
+    #[arg(long, value_name = "M", default_value_t = 10.0)]
+    minutes: f64,
+    #[arg(long, value_enum, value_name = "D", default_value_t = Database::Postgresql)]
+    database: Database,
+    /// Only faults of these kinds
+    #[arg(long, value_enum, value_delimiter = ',', value_name = "KIND")]
+    only: Vec<Kind>,
+    /// Go on after a violation, as long as the pair heals
+    #[arg(long)]
+    keep_going: bool,
+}
+
+#[derive(Clone, Copy, Debug, clap::ValueEnum)]
+enum Database {
+    Postgresql,
+    Redis,
+    Mariadb,
+    Mysql,
+}
+
+impl From<Database> for replicated::Kind {
+    fn from(database: Database) -> Self {
+        match database {
+            Database::Postgresql => Self::Postgresql,
+            Database::Redis => Self::Redis,
+            Database::Mariadb => Self::Mariadb(Server::Mariadb),
+            Database::Mysql => Self::Mariadb(Server::Mysql("8.4")),
+        }
+    }
+}
+
+#[derive(Default)]
+struct Totals {
+    rounds: usize,
+    /// Rounds that began with "all is well" on every node.
+    began_well: usize,
+    faults: BTreeMap<Kind, usize>,
+    aimed: usize,
+    promotions: usize,
+    resyncs: usize,
+    acknowledged: usize,
+    read: usize,
+    /// Rows that were lost where the database promises nothing.
+    forfeited: usize,
+    longest_false_well: Duration,
+    /// In seconds, for each round.
+    outages: Vec<f64>,
+    heals: Vec<f64>,
+}
+
+/// A fault of the present round.
+struct Scheduled {
+    fault: Fault,
+    begin_ns: u64,
+    began_ns: Option<u64>,
+    ended_ns: Option<u64>,
+}
+
+struct Chaos {
+    clients: Clients,
+    watch: Watch,
+    injector: Injector,
+    pair: Pair,
+    totals: Totals,
+    /// The first number that no round has checked, and how many rows there were before it.
+    checked: (i64, u64),
+    violations: Vec<String>,
+}
+
+pub fn run(args: &Args) -> Result<Report> {
+    let pair = Pair::start(args.database.into())?;
+    let mut holder = pair.wait_whole(HEAL_TIMEOUT)?;
+    (0..SLICES)
+        .try_for_each(|slice| pair.admin(holder, &pair.kind.ballast(slice, SLICE_MEGABYTES, 0)).map(drop))?;
+    if pair.kind == replicated::Kind::Redis {
+        // A server that has run for a while has a snapshot.
+        pair.sh(holder, "redis-cli save")?;
+    }
+    holder = pair.wait_whole(HEAL_TIMEOUT)?;
+    let (clients, watch) = (Clients::start(&pair)?, Watch::start()?);
+    let mut chaos = Chaos {
+        clients,
+        watch,
+        injector: Injector::default(),
+        pair,
+        totals: Totals::default(),
+        checked: (0, 0),
+        violations: Vec::new(),
+    };
+    let kinds = if args.only.is_empty() { Kind::value_variants() } else { &args.only };
+    let (mut rng, from_ns) = (Rng::new(args.seed), clock::now_ns());
+    while clock::ms_between(from_ns, clock::now_ns()) < args.minutes * 6e4
+        && (args.keep_going || chaos.violations.is_empty())
+    {
+        match chaos.round(&fault::draw(&mut rng, kinds, holder)) {
+            Ok(next) => holder = next,
+            Err(error) => {
+                chaos.violate(&format!("{error:#}"));
+                break;
+            }
+        }
+    }
+    Ok(chaos.report(args, clock::ms_between(from_ns, clock::now_ns()) / 6e4))
+}
+
+impl Chaos {
+    /// Returns the node that serves afterwards.
+    fn round(&mut self, faults: &[Fault]) -> Result<usize> {
+        self.prepare()?;
+        let (runs, from_ns) = (self.redis_runs(), clock::now_ns());
+        let scheduled = self.inject(faults, from_ns)?;
+        let calm_ns = clock::now_ns();
+        let holder = self.heal(faults)?;
+        let to_ns = clock::now_ns();
+        self.totals.heals.push(clock::ms_between(calm_ns, to_ns) / 1e3);
+        self.judge_status(&scheduled, from_ns, to_ns);
+
+        self.clients.set_paused(true);
+        let has_lost_both = runs.iter().zip(self.redis_runs()).all(|(before, after)| *before != after);
+        self.judge_rows(holder, faults, has_lost_both)?;
+        self.compare_checksums();
+        self.clients.set_paused(false);
+        Ok(holder)
+    }
+
+    /// Clears the failures of the last round, which has been judged. They would keep every node from saying "all is well".
+    fn prepare(&mut self) -> Result<()> {
+        self.watch.follow(&self.pair)?;
+        for node in SERVERS {
+            self.pair.machines.get(node)?.run(&["xbeat", "cleanup", "db"])?;
+        }
+        self.clients.wait_for_commit(&self.pair)?;
+        let is_well = clock::wait_every(POLL, "all to be well", QUIET_MAX, || {
+            Ok(self.watch.are_all_well().then_some(()))
+        });
+        self.totals.rounds += 1;
+        self.totals.began_well += usize::from(is_well.is_ok());
+        self.take_transitions();
+        Ok(())
+    }
+
+    /// Counts the promotions and resyncs that have begun, and returns the node of the last.
+    fn take_transitions(&mut self) -> Option<usize> {
+        let mut last = None;
+        for (node, transition) in self.watch.transitions.try_iter() {
+            match transition {
+                Transition::Promotion => self.totals.promotions += 1,
+                Transition::Resync => self.totals.resyncs += 1,
+            }
+            last = Some(node);
+        }
+        last
+    }
+
+    fn inject(&mut self, faults: &[Fault], from_ns: u64) -> Result<Vec<Scheduled>> {
+        let schedule = faults.iter().map(|fault| Scheduled {
+            fault: *fault,
+            begin_ns: from_ns + clock::ns(fault.after),
+            began_ns: None,
+            ended_ns: None,
+        });
+        let mut schedule: Vec<Scheduled> = schedule.collect();
+        while schedule.iter().any(|entry| entry.ended_ns.is_none()) {
+            clock::pause(TICK)?;
+            let waiting =
+                schedule.iter_mut().find(|entry| entry.fault.aim.is_some() && entry.began_ns.is_none());
+            if let (Some(_), Some(entry)) = (self.take_transitions(), waiting) {
+                entry.begin_ns = clock::now_ns() + clock::ns(entry.fault.aim.take().unwrap_or_default());
+                self.totals.aimed += 1;
+            }
+            for entry in &mut schedule {
+                let (fault, now_ns) = (&entry.fault, clock::now_ns());
+                match (entry.began_ns, entry.ended_ns) {
+                    (None, _) if now_ns >= entry.begin_ns => {
+                        eprintln!(
+                            "{} round {}: {:?} on {} for {:.1?}",
+                            time_of_day(),
+                            self.totals.rounds,
+                            fault.kind,
+                            NODES[fault.node],
+                            fault.lasts
+                        );
+                        self.injector.begin(&mut self.pair, fault)?;
+                        *self.totals.faults.entry(fault.kind).or_default() += 1;
+                        entry.began_ns = Some(clock::now_ns());
+                    }
+                    (Some(began_ns), None) if now_ns >= began_ns + clock::ns(fault.lasts) => {
+                        entry.ended_ns = Some(now_ns);
+                        self.injector.end(&mut self.pair, fault)?;
+                        self.watch.follow(&self.pair)?;
+                    }
+                    _ => {}
+                }
+            }
+        }
+        Ok(schedule)
+    }
+
+    /// Waits until the pair is whole and takes writes. Returns the node that serves.
+    fn heal(&mut self, faults: &[Fault]) -> Result<usize> {
+        self.injector.calm(&self.pair, faults)?;
+        let had_maintenance = faults.iter().any(|fault| fault.kind == Kind::Maintenance);
+        let mut whole_since = None;
+        clock::wait_every(POLL, "the pair to heal", HEAL_TIMEOUT, || {
+            let is_idle = self.injector.is_idle();
+            if is_idle
+                && had_maintenance
+                && (0..NODES.len()).any(|node| self.pair.status(node)["maintenance"] == true)
+            {
+                self.pair.machines.get(0)?.run(&["xbeat", "maintenance", "off"])?;
+            }
+            // The status may still be from before a fault, so the pair must stay whole over some commits.
+            let (holder, now_ns) = (self.pair.whole().filter(|_| is_idle), clock::now_ns());
+            whole_since = holder
+                .map(|holder| whole_since.filter(|(known, _)| *known == holder).unwrap_or((holder, now_ns)));
+            Ok(whole_since
+                .filter(|(_, since_ns)| self.clients.gaps(*since_ns, now_ns).len() > 10)
+                .map(|(holder, _)| holder))
+        })
+    }
+
+    fn judge_status(&mut self, schedule: &[Scheduled], from_ns: u64, to_ns: u64) {
+        let gaps = self.clients.gaps(from_ns, to_ns);
+        self.totals.outages.push(
+            gaps.iter().map(|(from_ns, to_ns)| clock::ms_between(*from_ns, *to_ns) / 1e3).fold(0.0, f64::max),
+        );
+        let mut unwell: Vec<((u64, u64), String)> =
+            gaps.into_iter().map(|gap| (gap, "no new connection could commit".to_owned())).collect();
+        // Without these, the next failure is not survived. A Redis primary needs no disk. Another fault on the node may end this one early.
+        for Scheduled { fault, began_ns, ended_ns, .. } in schedule {
+            let is_hung = fault.kind == Kind::HangDisk && self.pair.kind != replicated::Kind::Redis;
+            let rivals = schedule.iter().filter(|other| {
+                other.fault.node == fault.node
+                    && [Kind::PowerLoss, Kind::HangDisk].contains(&other.fault.kind)
+            });
+            if (is_hung || fault.kind == Kind::PowerLoss) && rivals.count() == 1 {
+                unwell.extend(
+                    began_ns
+                        .zip(*ended_ns)
+                        .map(|span| (span, format!("{} had the fault {:?}", NODES[fault.node], fault.kind))),
+                );
+            }
+        }
+        let worst = unwell.into_iter().map(|(span, cause)| (self.watch.longest_well(span), cause)).max();
+        let Some(((duration, node), cause)) = worst else { return };
+        self.totals.longest_false_well = self.totals.longest_false_well.max(duration);
+        if duration > FALSE_WELL_MAX {
+            self.violate(&format!("{} said \"all is well\" for {duration:.1?} while {cause}", NODES[node]));
+        }
+    }
+
+    /// Returns the run IDs of both servers of a Redis pair.
+    fn redis_runs(&self) -> [Option<String>; 2] {
+        SERVERS.map(|node| {
+            (self.pair.kind == replicated::Kind::Redis)
+                .then(|| self.pair.sh(node, "redis-cli info server | grep run_id").unwrap_or_default())
+        })
+    }
+
+    /// Redis promises that a switchover loses nothing, and that a write survives which a server still has in memory.
+    fn judge_rows(&mut self, holder: usize, faults: &[Fault], has_lost_both: bool) -> Result<()> {
+        let (first, count_before) = self.checked;
+        let next = self.clients.next_number();
+        let (writes, reads) = self.clients.since(first);
+        let (found, count) = self.pair.numbers(holder, first)?;
+        let is_strict = self.pair.kind != replicated::Kind::Redis
+            || !faults.iter().any(|fault| fault.kind.may_cause_failover());
+        let missing: Vec<i64> = writes
+            .keys()
+            .chain(reads.iter().filter(|number| !writes.contains_key(number)))
+            .copied()
+            .filter(|number| !found.contains(number))
+            .collect();
+        let lost: Vec<&i64> = missing
+            .iter()
+            .filter(|number| is_strict || writes.get(number).is_some_and(|write| write.is_replicated))
+            .collect();
+        self.totals.acknowledged += writes.len();
+        self.totals.read += reads.len();
+        self.totals.forfeited += missing.len() + usize::try_from(count_before.saturating_sub(count))?;
+        self.checked = (next, count + found.range(..next).count() as u64);
+        if has_lost_both && !is_strict {
+            return Ok(());
+        }
+        if let Some(number) = lost.first() {
+            self.violate(&format!(
+                "{} rows are lost that were acknowledged or read, the first is {number}",
+                lost.len()
+            ));
+        }
+        if count < count_before {
+            self.violate(&format!("{} rows of earlier rounds are lost", count_before - count));
+        }
+        Ok(())
+    }
+
+    fn compare_checksums(&mut self) {
+        let mut checksums = [String::new(), String::new()];
+        // The replica may still be applying, and a server answers nothing while it loads.
+        let compared = clock::wait_every(POLL, "equal checksums", HEAL_TIMEOUT, || {
+            checksums = SERVERS.map(|node| {
+                self.pair.checksum(node).unwrap_or_else(|error| format!("{}: {error}", NODES[node]))
+            });
+            Ok((checksums[0] == checksums[1]).then_some(()))
+        });
+        if compared.is_err() {
+            self.violate(&format!("the servers have different data: {checksums:?}"));
+        }
+    }
+
+    fn violate(&mut self, what: &str) {
+        let text = format!("round {}: {what}", self.totals.rounds);
+        eprintln!("{} VIOLATION in {text}\n{}", time_of_day(), self.pair.describe(LOG_LINES));
+        self.violations.push(text);
+    }
+
+    fn report(&mut self, args: &Args, minutes: f64) -> Report {
+        self.take_transitions();
+        let (mut report, totals) = (Report::new("chaos"), &self.totals);
+        report.note(format!(
+            "{:?}, {minutes:.1} minutes, seed {}, {} MB of data.",
+            args.database,
+            args.seed,
+            SLICES * SLICE_MEGABYTES
+        ));
+        let rows: [(&str, Value); 11] = [
+            ("rounds", totals.rounds.into()),
+            ("of these, begun with \"all is well\" on every node", totals.began_well.into()),
+            ("faults", totals.faults.values().sum::<usize>().into()),
+            ("of these, aimed into a promotion or a resync", totals.aimed.into()),
+            ("orders to serve", totals.promotions.into()),
+            ("resyncs", totals.resyncs.into()),
+            ("rows acknowledged", totals.acknowledged.into()),
+            ("rows read", totals.read.into()),
+            ("rows lost, promised or not", totals.forfeited.into()),
+            ("longest false \"all is well\", s", rounded(totals.longest_false_well.as_secs_f64(), 1)),
+            ("violations", self.violations.len().into()),
+        ];
+        report.table(
+            "What was judged",
+            &["what", ""],
+            rows.map(|(what, value)| vec![what.into(), value]).to_vec(),
+        );
+        let times = [
+            ("longest time without a commit", &totals.outages),
+            ("from the last fault until whole", &totals.heals),
+        ];
+        let times = times.map(|(what, seconds)| {
+            [what.into()].into_iter().chain(Summary::of(seconds.iter().copied()).cells(1)).collect()
+        });
+        report.table("Seconds per round", &["what", "median", "p99", "max"], times.to_vec());
+        report.table(
+            "Faults",
+            &["kind", "count"],
+            totals
+                .faults
+                .iter()
+                .map(|(kind, count)| vec![format!("{kind:?}").into(), (*count).into()])
+                .collect(),
+        );
+        report.failures = self.violations.clone();
+        report
+    }
+}
+
+/// Returns UTC as the machines' logs show it.
+fn time_of_day() -> String {
+    let millis = (clock::now_ns() + clock::realtime_offset_ns()) / 1_000_000 % 86_400_000;
+    format!(
+        "{:02}:{:02}:{:02}.{:03}",
+        millis / 3_600_000,
+        millis / 60_000 % 60,
+        millis / 1000 % 60,
+        millis % 1000
+    )
+}

@@ -1,0 +1,137 @@
+//! Watches the nodes from outside: when each says "all is well", and when one begins a promotion or a resync.
+
+use std::io::{BufRead as _, BufReader};
+use std::path::PathBuf;
+use std::process::{Child, Stdio};
+use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::thread;
+use std::time::Duration;
+
+use agent_tests::lab::postgresql::{NODES, SERVERS};
+use agent_tests::lab::replicated::{Pair, is_well};
+use agent_tests::lab::worker::Workers;
+use agent_tests::lab::{clock, control};
+use anyhow::{Context as _, Result};
+
+const POLL: Duration = Duration::from_millis(200);
+/// Two answers that are further apart than this do not count as one stretch of "all is well".
+const GAP_MAX: Duration = Duration::from_secs(1);
+/// What executors of this release and of 0.3.0 log at the start of a promotion, and of a resync.
+const PROMOTIONS: [&str; 1] = ["they are to run"];
+const RESYNCS: [&str; 4] =
+    ["is rewinding", "takes back what", "gets a copy", "MASTER <-> REPLICA sync started"];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Transition {
+    Promotion,
+    Resync,
+}
+
+#[derive(Default)]
+struct Node {
+    socket: Option<PathBuf>,
+    /// The stretches in which the node has said "all is well".
+    well: Vec<(u64, u64)>,
+    is_well: bool,
+}
+
+pub(super) struct Watch {
+    nodes: [Arc<Mutex<Node>>; 3],
+    /// The process 1 of each machine when it was last attached to.
+    machines: [Option<i32>; 3],
+    logs: Vec<Child>,
+    sender: Sender<(usize, Transition)>,
+    pub(super) transitions: Receiver<(usize, Transition)>,
+    _workers: Workers,
+}
+
+impl Watch {
+    pub(super) fn start() -> Result<Self> {
+        let nodes: [Arc<Mutex<Node>>; 3] = Default::default();
+        let mut workers = Workers::default();
+        for node in nodes.clone() {
+            // A stopped agent blocks its question, so each node has a thread.
+            workers.start("status", 1, move |stop| {
+                while !stop.is_set() && clock::pause(POLL).is_ok() {
+                    poll(&node);
+                }
+            })?;
+        }
+        let (sender, transitions) = channel();
+        Ok(Self { nodes, machines: [None; 3], logs: Vec::new(), sender, transitions, _workers: workers })
+    }
+
+    /// Attaches to the machines that have been booted since the last call.
+    pub(super) fn follow(&mut self, pair: &Pair) -> Result<()> {
+        self.logs.retain_mut(|log| matches!(log.try_wait(), Ok(None)));
+        for node in 0..NODES.len() {
+            let Ok(machine) = pair.machines.get(node) else { continue };
+            if self.machines[node].replace(machine.first()) == Some(machine.first()) {
+                continue;
+            }
+            lock(&self.nodes[node]).socket = Some(machine.path("/run/xbeat/xbeat.sock"));
+            if !SERVERS.contains(&node) {
+                continue;
+            }
+            let follow = "tail -qF -n 0 /var/log/redis/redis-server.log & exec journalctl -qf -n 0 -o cat -u xbeat-executor";
+            let mut log = machine
+                .command(&["sh", "-c", follow])
+                .stdin(Stdio::null())
+                .stdout(Stdio::piped())
+                .stderr(Stdio::null())
+                .spawn()?;
+            let (lines, sender) =
+                (BufReader::new(log.stdout.take().context("no pipe")?).lines(), self.sender.clone());
+            // The thread ends with the machine.
+            thread::spawn(move || {
+                lines
+                    .map_while(Result::ok)
+                    .filter_map(|line| transition(&line))
+                    .try_for_each(|found| sender.send((node, found)))
+            });
+            self.logs.push(log);
+        }
+        Ok(())
+    }
+
+    /// Returns for how long at most one node has said "all is well" without a break within `from_ns..to_ns`, and that node.
+    pub(super) fn longest_well(&self, (from_ns, to_ns): (u64, u64)) -> (Duration, usize) {
+        let mut longest = (Duration::ZERO, 0);
+        for (index, node) in self.nodes.iter().enumerate() {
+            for (well_from_ns, well_to_ns) in &lock(node).well {
+                let overlap = to_ns.min(*well_to_ns).saturating_sub(from_ns.max(*well_from_ns));
+                longest = longest.max((Duration::from_nanos(overlap), index));
+            }
+        }
+        longest
+    }
+
+    pub(super) fn are_all_well(&self) -> bool {
+        self.nodes.iter().all(|node| lock(node).is_well)
+    }
+}
+
+fn poll(node: &Mutex<Node>) {
+    let socket = lock(node).socket.clone();
+    let is_well = socket.is_some_and(|socket| control::status(&socket).is_ok_and(|status| is_well(&status)));
+    let (mut node, now_ns) = (lock(node), clock::now_ns());
+    let was_well = std::mem::replace(&mut node.is_well, is_well);
+    match node.well.last_mut() {
+        _ if !is_well => {}
+        Some((_, to_ns)) if was_well && now_ns - *to_ns < clock::ns(GAP_MAX) => *to_ns = now_ns,
+        Some(_) | None => node.well.push((now_ns, now_ns)),
+    }
+}
+
+fn transition(line: &str) -> Option<Transition> {
+    let kinds = [(&PROMOTIONS[..], Transition::Promotion), (&RESYNCS[..], Transition::Resync)];
+    kinds
+        .into_iter()
+        .find(|(texts, _)| texts.iter().any(|text| line.contains(text)))
+        .map(|(_, transition)| transition)
+}
+
+fn lock(node: &Mutex<Node>) -> MutexGuard<'_, Node> {
+    node.lock().unwrap_or_else(PoisonError::into_inner)
+}

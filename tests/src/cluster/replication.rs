@@ -1,0 +1,221 @@
+//! The data of simulated databases on their way from clients to replicas, and the oracle that knows what clients were promised.
+//!
+//! Two things must hold: a promoted replica has every write that was acknowledged or read, and no two primaries begin the same timeline.
+
+use agent_common::{NodeId, NodeSet};
+use agent_core::ServicesState;
+use agent_core::replication::SyncSet;
+
+use super::plan::{MS, US, nanos};
+use super::queue::Due;
+use super::report::Invariant;
+use super::servers::{Database, Link, Role, name};
+use super::world::World;
+
+/// Writes arrive within this time.
+const DELAY_MAX: u64 = 200 * MS;
+
+impl World {
+    /// The other nodes that have the data of `node`.
+    pub(super) fn replicas(&self, node: u8) -> NodeSet {
+        let others = NodeId::all().take(usize::from(self.plan.nodes)).filter(|other| other.raw() != node);
+        others.filter(|other| self.plan.witnesses >> other.raw() & 1 == 0).collect()
+    }
+
+    pub(super) fn database(&mut self, node: u8, group: usize) -> &mut Database {
+        &mut self.machines[usize::from(node)].databases[group]
+    }
+
+    /// The primary to which the server of `node` is connected: the one on the node that has the group.
+    pub(super) fn source(&self, node: u8, group: usize) -> Option<u8> {
+        let holder = self.machines[usize::from(node)].databases[group].holder()?;
+        let machine = &self.machines[usize::from(holder)];
+        let is_here = machine.is_up && !machine.is_frozen && machine.databases[group].role == Role::Primary;
+        (holder != node && is_here && self.is_linked(node, holder)).then_some(holder)
+    }
+
+    /// Whether data passes between two nodes: over the first link, or a network of its own.
+    pub(super) fn is_linked(&self, one: u8, other: u8) -> bool {
+        self.plan.has_data_network || !self.net.is_cut(one, other) && !self.net.is_cut(other, one)
+    }
+
+    /// Whether the server of `node` gets what that of `primary` writes.
+    pub(super) fn gets_data(&self, node: u8, primary: u8, group: usize) -> bool {
+        let machine = &self.machines[usize::from(node)];
+        let is_here = machine.is_up && !machine.is_frozen && machine.databases[group].role == Role::Replica;
+        is_here
+            && machine.databases[group].upstream == Some(primary)
+            && self.source(node, group) == Some(primary)
+    }
+
+    pub(super) fn write(&mut self, node: u8, group: usize) {
+        let newest = self.database(node, group).newest;
+        let is_served = self.machines[usize::from(node)].is_open(group, self.now);
+        let promised = self.history.promised[group];
+        if is_served && !self.history.has(newest, promised) {
+            let text = format!(
+                "node {node} serves group {group} without write {promised}, which a client was promised"
+            );
+            return self.violate(Invariant::Data, text);
+        }
+        // Clients read what a recovery has made visible, as soon as the executor admits them.
+        let is_admitted =
+            self.machines[usize::from(node)].stacks[group].report.state == ServicesState::Running;
+        let recovered = self.database(node, group).recovered;
+        if is_served && is_admitted && self.history.depth(recovered) > self.history.depth(promised) {
+            self.history.promised[group] = recovered;
+            self.excuse_late_losses(node, group);
+        }
+        // A program on the machine itself can write, too.
+        if !self.database(node, group).is_read_only && (is_served || self.services_rng.chance(100)) {
+            self.database(node, group).newest = self.history.add(newest);
+        }
+    }
+
+    pub(super) fn send_writes(&mut self, node: u8, group: usize) {
+        let newest = self.database(node, group).newest;
+        for to in self.replicas(node).iter().map(NodeId::raw) {
+            if self.gets_data(to, node, group) {
+                self.plan_data(Due::Writes { to, from: node, group, newest });
+            }
+        }
+    }
+
+    /// Now and then somebody archives the writes of a primary, under the name of another node. Nobody would see an archive that came and
+    /// went between two checks.
+    pub(super) fn archive(&mut self, node: u8, group: usize) {
+        let (begins, ends) = (self.services_rng.chance(5), self.is_calm || self.services_rng.chance(50));
+        let replicas = self.replicas(node);
+        let chosen = self.services_rng.below(replicas.len() as u64) as usize;
+        let archive = &mut self.database(node, group).archive;
+        *archive = match *archive {
+            None if begins && !ends => replicas.iter().nth(chosen).map(NodeId::raw),
+            known => known.filter(|_| !ends),
+        };
+        // The archive's first confirmations come before anybody can know of it.
+        if let Some(replica) = *archive {
+            self.database(replica, group).has_lost = true;
+        }
+    }
+
+    pub(super) fn plan_data(&mut self, due: Due) {
+        let longest = nanos(self.plan.timing.keepalive).min(DELAY_MAX);
+        let delay = 10 * US + self.services_rng.below(longest);
+        self.queue.plan(self.now + delay, due);
+    }
+
+    /// A replica gets the writes of its primary.
+    pub(super) fn take_writes(&mut self, to: u8, from: u8, group: usize, newest: u32) {
+        if !self.gets_data(to, from, group) {
+            return;
+        }
+        let old = self.database(to, group).newest;
+        if self.history.has(newest, old) {
+            // A replica that lacks much catches up step by step.
+            let depth = (self.history.depth(old) + self.history.depth(newest)).div_ceil(2);
+            self.database(to, group).newest = self.history.at(newest, depth);
+        }
+        self.confirm(to, from, group, false);
+    }
+
+    /// The other end of a connection reports what it has.
+    pub(super) fn confirm(&mut self, node: u8, primary: u8, group: usize, is_copy: bool) {
+        let Database { newest, connects, .. } = *self.database(node, group);
+        let link = Link { id: connects, newest, is_copy, heard_at: 0 };
+        self.plan_data(Due::Written { to: primary, from: node, group, link });
+    }
+
+    /// The primary hears what a replica has.
+    pub(super) fn hear_written(&mut self, to: u8, from: u8, group: usize, link: Link) {
+        let machine = &mut self.machines[usize::from(to)];
+        if !machine.is_up || machine.databases[group].role != Role::Primary {
+            return;
+        }
+        let known = &mut machine.databases[group].links[usize::from(from)];
+        let depth = |link: &Link| (link.id, self.history.depth(link.newest));
+        // If a message overtakes another, it is the newer one.
+        let newest = known.filter(|known| depth(known) > depth(&link)).unwrap_or(link);
+        *known = Some(Link { heard_at: self.now, ..newest });
+        let acknowledged = &mut machine.databases[group].acknowledged[usize::from(from)];
+        *acknowledged = self.history.depth(link.newest).max(*acknowledged);
+        self.promise(to, group);
+    }
+
+    /// Tells clients which writes are safe. They hear it only while the gate is open.
+    pub(super) fn promise(&mut self, node: u8, group: usize) {
+        let now = self.now;
+        let machine = &mut self.machines[usize::from(node)];
+        let is_open = machine.is_open(group, now);
+        let database = &mut machine.databases[group];
+        if database.standbys.read_at <= now {
+            database.standbys.in_force = database.standbys.written.clone();
+        }
+        let Some(safe) = database.safe(&self.history).filter(|_| is_open) else { return };
+        let is_alone = database.standbys.in_force.is_empty();
+        if self.history.depth(safe) > self.history.depth(self.history.promised[group]) {
+            self.history.promised[group] = safe;
+            self.excuse_late_losses(node, group);
+            self.oracle.witness.promised += 1;
+            self.oracle.witness.promised_alone += u64::from(is_alone);
+        }
+    }
+
+    /// A write was just promised. A replica may have lost it while its confirmation was under way.
+    pub(super) fn excuse_late_losses(&mut self, primary: u8, group: usize) {
+        let promised = self.history.promised[group];
+        let links = self.database(primary, group).links;
+        for replica in self.replicas(primary).iter().map(NodeId::raw) {
+            let Database { newest, confirmed, connects, .. } = *self.database(replica, group);
+            let is_old = links[usize::from(replica)].is_some_and(|link| link.id < connects);
+            let has_lost = self.history.has(confirmed, promised) && !self.history.has(newest, promised);
+            self.database(replica, group).has_lost |= is_old && has_lost;
+        }
+    }
+
+    /// Checks that each node in the sync set has every promised write. One case is excused: a copy that has just lost writes, since nobody can prevent
+    /// its promotion. The excuse ends when the primary has heard what the copy has, and the list made after that is in force.
+    pub(super) fn check_sync_set(&mut self, node: u8, group: usize, sync_set: &SyncSet) {
+        let promised = self.history.promised[group];
+        let is_served = self.machines[usize::from(node)].is_open(group, self.now);
+        let Database { view, links, archive, .. } = self.database(node, group);
+        let (links, archive) = (*links, *archive);
+        let is_in_force = [0, view.committed].contains(&sync_set.version);
+        for replica in self.replicas(node).iter().map(NodeId::raw) {
+            let lacks = |newest| !self.history.has(newest, promised);
+            let is_known = is_served && links[usize::from(replica)].is_some_and(|link| lacks(link.newest));
+            let is_missing = lacks(self.machines[usize::from(replica)].databases[group].newest);
+            if is_missing && is_known && sync_set.includes(&name(replica)) {
+                let text = format!(
+                    "node {replica} may take over group {group}, although it has told node {node} that it lacks write {promised}, which was promised"
+                );
+                self.violate(Invariant::Data, text);
+            }
+            let is_excluded = is_in_force && !sync_set.includes(&name(replica));
+            // Until the list is in force, an archive confirms more at any moment.
+            let may_lack = is_missing || archive == Some(replica);
+            self.database(replica, group).has_lost &= may_lack && !is_excluded && !(is_known && is_in_force);
+        }
+    }
+
+    /// The machine of `node` has lost its power. The disk of a replica may lack writes that it had confirmed, or its data may be damaged.
+    pub(super) fn lose_writes(&mut self, node: u8) {
+        for group in 0..usize::from(self.plan.groups) {
+            // If the only copy were damaged, nobody could help it.
+            let follows =
+                self.source(node, group).is_some_and(|primary| self.gets_data(node, primary, group));
+            if self.is_calm || !follows || !self.services_rng.chance(300) {
+                continue;
+            }
+            let (confirmed, promised) = (self.database(node, group).newest, self.history.promised[group]);
+            let depth = self.history.depth(confirmed).saturating_sub(1 + self.services_rng.below(5) as u32);
+            let newest = self.history.at(confirmed, depth);
+            let has_lost = !self.history.has(newest, promised);
+            let is_damaged = self.services_rng.chance(200);
+            let database = self.database(node, group);
+            (database.newest, database.confirmed) = (newest, confirmed);
+            database.has_lost |= has_lost;
+            database.is_damaged |= is_damaged;
+            self.oracle.witness.lost_writes += u64::from(has_lost);
+        }
+    }
+}

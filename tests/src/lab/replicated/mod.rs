@@ -1,0 +1,275 @@
+//! A pair of any database with a witness, on disks that can fail. The servers have their packages' settings, and commits are synchronous
+//! where the database can do that.
+
+mod clients;
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result};
+use serde_json::Value;
+
+pub use self::clients::{Clients, Write};
+use super::agent::xbeat_binary;
+use super::clock::{self, TIMEOUT};
+use super::mariadb::{self, Server};
+use super::postgresql::{self, Databases, Machines, NODES, SERVERS, Settings, TABLE, USER};
+use super::redis;
+
+const POLL: Duration = Duration::from_millis(200);
+/// Room for the data, a clone beside them, and the logs that a server keeps by default. Only what is written takes memory.
+const DATA_MEGABYTES: u32 = 6000;
+const STATE_DIRECTORY: &str = "/var/lib/xbeat";
+const STATE_MEGABYTES: u32 = 64;
+const CONFIG: &str = "/etc/xbeat/xbeat.toml";
+/// Rows of ballast per megabyte.
+const ROWS_PER_MEGABYTE: u32 = 1000;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    Postgresql,
+    Redis,
+    Mariadb(Server),
+}
+
+impl Kind {
+    /// Returns the name or pattern of the server's unit.
+    pub const fn unit(self) -> &'static str {
+        match self {
+            Self::Postgresql => "postgresql@15-main",
+            Self::Redis => "redis-server",
+            Self::Mariadb(server) => server.word(),
+        }
+    }
+
+    pub const fn port(self) -> u16 {
+        match self {
+            Self::Postgresql => 5432,
+            Self::Redis => redis::PORT,
+            Self::Mariadb(_) => 3306,
+        }
+    }
+
+    pub const fn volume(self) -> &'static str {
+        match self {
+            Self::Postgresql => "/var/lib/postgresql",
+            Self::Redis => "/var/lib/redis",
+            Self::Mariadb(_) => "/var/lib/mysql",
+        }
+    }
+
+    /// Returns a command that runs `statement` as the administrator of the local server.
+    pub fn admin(self, statement: &str) -> Vec<&str> {
+        match self {
+            Self::Postgresql => vec![
+                "runuser",
+                "-u",
+                "postgres",
+                "--",
+                "psql",
+                "-XAtq",
+                "-v",
+                "ON_ERROR_STOP=1",
+                "-c",
+                statement,
+            ],
+            Self::Redis => vec!["redis-cli", "-e", "--raw", "eval", statement, "0"],
+            Self::Mariadb(_) => vec!["mysql", "-N", USER, "-e", statement],
+        }
+    }
+
+    /// Returns statements that write ballast over the same rows as every call with this `slice`.
+    pub fn ballast(self, slice: u32, megabytes: u32, salt: u64) -> String {
+        let rows = megabytes * ROWS_PER_MEGABYTE;
+        let (first, last) = (slice * rows + 1, (slice + 1) * rows);
+        match self {
+            Self::Postgresql => format!(
+                "CREATE TABLE IF NOT EXISTS ballast (id int PRIMARY KEY, body text); INSERT INTO ballast SELECT id, repeat(md5(id || '{salt}'), 31) \
+                 FROM generate_series({first}, {last}) id ON CONFLICT (id) DO UPDATE SET body = excluded.body"
+            ),
+            Self::Redis => format!(
+                "for id = {first}, {last} do redis.call('set', 'ballast' .. id, string.rep(redis.sha1hex(id .. '{salt}'), 25)) end"
+            ),
+            Self::Mariadb(_) => format!(
+                "CREATE TABLE IF NOT EXISTS ballast (id INT PRIMARY KEY, body TEXT); REPLACE INTO ballast \
+                 WITH RECURSIVE low (n) AS (SELECT 0 UNION ALL SELECT n + 1 FROM low WHERE n < {}), \
+                 high (m) AS (SELECT 0 UNION ALL SELECT m + 1 FROM high WHERE m < {}) \
+                 SELECT {first} + m * {ROWS_PER_MEGABYTE} + n, REPEAT(SHA2(CONCAT(m, n, '{salt}'), 256), 15) FROM low, high",
+                ROWS_PER_MEGABYTE - 1,
+                megabytes - 1
+            ),
+        }
+    }
+}
+
+pub struct Pair {
+    pub machines: Machines,
+    pub kind: Kind,
+}
+
+impl Pair {
+    /// Returns once alpha serves, and beta is in sync.
+    pub fn start(kind: Kind) -> Result<Self> {
+        let machines = boot(kind)?;
+        let machines = match kind {
+            Kind::Postgresql => {
+                let databases = Databases::single_on(
+                    machines,
+                    Settings { synchronous: true, keepalive_ms: 50, deadtime_ms: 1000 },
+                    SERVERS.len(),
+                )?;
+                databases.join()?;
+                databases.machines
+            }
+            Kind::Redis => {
+                let checksums = "echo 'enable-debug-command local' >>/etc/redis/redis.conf";
+                redis::Cluster::start_on(machines, &xbeat_binary()?, checksums)?.machines
+            }
+            Kind::Mariadb(server) => {
+                let cluster = mariadb::Cluster::before_on(machines, server)?.prepare()?;
+                cluster.join()?;
+                cluster.machines
+            }
+        };
+        let pair = Self { machines, kind };
+        pair.wait_whole(TIMEOUT)?;
+        Ok(pair)
+    }
+
+    /// Adds a line to the database's resource on all nodes.
+    pub fn configure(&self, line: &str) -> Result<()> {
+        for node in 0..NODES.len() {
+            let machine = self.machines.get(node)?;
+            machine.write(CONFIG, &format!("{}\n{line}\n", fs::read_to_string(machine.path(CONFIG))?))?;
+        }
+        (0..NODES.len()).try_for_each(|node| self.sh(node, "xbeat reload").map(drop))
+    }
+
+    pub fn sh(&self, node: usize, script: &str) -> Result<String> {
+        self.machines.get(node)?.ask(&["sh", "-ec", script])
+    }
+
+    pub fn admin(&self, node: usize, statement: &str) -> Result<String> {
+        self.machines.get(node)?.ask(&self.kind.admin(statement))
+    }
+
+    /// Boots a machine that had no power, with all that is enabled there.
+    pub fn boot(&mut self, node: usize) -> Result<()> {
+        self.machines.boot(node)?;
+        if SERVERS.contains(&node) {
+            self.sh(node, &format!("systemctl start --no-block {}", self.kind.unit()))?;
+        }
+        self.sh(node, "systemctl start --no-block xbeat").map(drop)
+    }
+
+    pub fn freeze_disk(&self, node: usize, is_frozen: bool) -> Result<()> {
+        self.machines.volume(node, self.kind.volume())?.freeze(is_frozen)
+    }
+
+    /// Returns null while the node is off, or its agent does not answer.
+    pub fn status(&self, node: usize) -> Value {
+        self.machines.get(node).map(super::systemd::Systemd::status).unwrap_or_default()
+    }
+
+    /// Returns the node that serves, according to itself.
+    pub fn holder(&self) -> Option<usize> {
+        SERVERS.into_iter().find(|node| self.status(*node)["groups"][0]["state"] == "serving")
+    }
+
+    /// Returns the node that serves, if the other one follows and may take over.
+    pub fn whole(&self) -> Option<usize> {
+        let holder = self.holder()?;
+        let group = &self.status(holder)["groups"][0];
+        let database = &group["databases"][0];
+        let commits = if self.kind == Kind::Redis { "local" } else { "replicated" };
+        let is_followed =
+            database["nodes"][1 - holder]["state"] == "follows" && database["commits"] == commits;
+        (is_followed && group["reserved"].is_null()).then_some(holder)
+    }
+
+    pub fn wait_whole(&self, limit: Duration) -> Result<usize> {
+        clock::wait_every(POLL, "a primary and a replica in sync", limit, || Ok(self.whole()))
+            .with_context(|| self.describe(60))
+    }
+
+    /// Waits until `condition` holds, and describes the nodes if it never does.
+    pub fn wait(&self, what: &str, mut condition: impl FnMut() -> Result<bool>) -> Result<()> {
+        clock::wait_every(POLL, what, TIMEOUT, || Ok(condition()?.then_some(())))
+            .with_context(|| self.describe(60))
+    }
+
+    /// Returns the numbers from `first` on that [`Clients`] have written to a node's server, and how many earlier ones it has.
+    pub fn numbers(&self, node: usize, first: i64) -> Result<(BTreeSet<i64>, u64)> {
+        let [later, earlier] = match self.kind {
+            Kind::Redis => [
+                format!("return redis.call('zrangebyscore', '{TABLE}', {first}, '+inf')"),
+                format!("return redis.call('zcount', '{TABLE}', '-inf', '({first}')"),
+            ],
+            Kind::Postgresql | Kind::Mariadb(_) => [
+                format!("SELECT number FROM {TABLE} WHERE number >= {first}"),
+                format!("SELECT count(*) FROM {TABLE} WHERE number < {first}"),
+            ],
+        };
+        let later = self.admin(node, &later)?.lines().map(str::parse).collect::<Result<_, _>>()?;
+        Ok((later, self.admin(node, &earlier)?.parse()?))
+    }
+
+    /// Returns a checksum of all that the clients and the ballast have written to a node's server.
+    pub fn checksum(&self, node: usize) -> Result<String> {
+        match self.kind {
+            Kind::Postgresql => {
+                let sums = [TABLE, "ballast"].map(|table| {
+                    format!("(SELECT count(*) || ' ' || sum(hashtextextended(t::text, 0)) FROM {table} t)")
+                });
+                self.admin(node, &format!("SELECT {}", sums.join(", ")))
+            }
+            Kind::Redis => self.sh(node, "redis-cli -e debug digest"),
+            Kind::Mariadb(_) => self.sh(
+                node,
+                &format!(
+                    "mysql -Ne 'SHOW TABLES' {USER} | sed 's/.*/CHECKSUM TABLE `&`;/' | mysql -N {USER}"
+                ),
+            ),
+        }
+    }
+
+    /// Returns the status and the last `lines` of the log of each node.
+    pub fn describe(&self, lines: usize) -> String {
+        let script = format!(
+            "timeout 5 xbeat status; journalctl -q -o short-precise -n {lines} -u xbeat -u xbeat-executor"
+        );
+        let mut text = String::new();
+        for (node, name) in NODES.iter().enumerate() {
+            let output = self.machines.get(node).and_then(|machine| machine.run(&["sh", "-c", &script]));
+            let output = output.map_or_else(
+                |error| format!("{error:#}"),
+                |output| String::from_utf8_lossy(&output.stdout).into_owned(),
+            );
+            text += &format!("--- {name}\n{output}\n");
+        }
+        text
+    }
+}
+
+fn boot(kind: Kind) -> Result<Machines> {
+    let mut machines = Machines::boot_all(match kind {
+        Kind::Postgresql | Kind::Redis => [Some("databases"), Some("databases"), None],
+        Kind::Mariadb(server) => [Some(server.image()); 3],
+    })?;
+    for node in SERVERS {
+        if let Kind::Mariadb(server) = kind {
+            server.install(machines.get(node)?)?;
+        }
+        machines.add_volume(node, kind.volume(), DATA_MEGABYTES)?;
+    }
+    (0..NODES.len()).try_for_each(|node| machines.add_volume(node, STATE_DIRECTORY, STATE_MEGABYTES))?;
+    Ok(machines)
+}
+
+/// Returns whether a status says "all is well".
+pub fn is_well(status: &Value) -> bool {
+    status["problems"].as_array().is_some_and(Vec::is_empty)
+}
+
+pub use postgresql::Partition;

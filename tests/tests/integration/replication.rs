@@ -1,0 +1,333 @@
+//! The promises of docs/replication.md, with real servers and their default settings.
+
+use std::time::Duration;
+
+use agent_tests::lab::mariadb::Server;
+use agent_tests::lab::postgresql::NODES;
+use agent_tests::lab::replicated::{Clients, Kind, Pair, Partition, is_well};
+use agent_tests::lab::{TIMEOUT, clock};
+use agent_tests::privileged;
+use anyhow::{Context as _, Result, ensure};
+
+const ALPHA: usize = 0;
+const BETA: usize = 1;
+const MARIADB: Kind = Kind::Mariadb(Server::Mariadb);
+/// Longer than any grace period of a replica, and much shorter than `stall_timeout`.
+const SNAPSHOT: Duration = Duration::from_secs(6);
+
+/// Runs a scenario on a pair whose clients are writing, and checks that the pair heals without a loss.
+fn run(kind: Kind, scenario: fn(&mut Pair, &Clients) -> Result<()>) -> Result<()> {
+    if privileged::skip() {
+        return Ok(());
+    }
+    let mut pair = Pair::start(kind)?;
+    let clients = Clients::start(&pair)?;
+    scenario(&mut pair, &clients)?;
+    clients.wait_for_commit(&pair)?;
+    let holder = pair.wait_whole(TIMEOUT)?;
+    clients.expect_nothing_lost(&pair, holder)
+}
+
+fn wait_for_holder(pair: &Pair, node: usize) -> Result<()> {
+    pair.wait(&format!("{} to serve", NODES[node]), || {
+        Ok(pair.status(node)["groups"][0]["state"] == "serving")
+    })
+}
+
+fn wait_for_problem(pair: &Pair, node: usize, text: &str) -> Result<()> {
+    pair.wait(&format!("{} to report `{text}`", NODES[node]), || {
+        Ok(pair.status(node)["problems"].to_string().contains(text))
+    })
+}
+
+fn main_pid(pair: &Pair, node: usize) -> Result<String> {
+    pair.sh(node, &format!("systemctl show -P MainPID {}", pair.kind.unit()))
+}
+
+fn hang_disk(pair: &mut Pair, clients: &Clients) -> Result<()> {
+    pair.wait("all to be well", || Ok((0..NODES.len()).all(|node| is_well(&pair.status(node)))))?;
+    let pid = main_pid(pair, ALPHA)?;
+    pair.freeze_disk(ALPHA, true)?;
+    (0..NODES.len()).try_for_each(|node| wait_for_problem(pair, node, "commits do not complete"))?;
+    pair.freeze_disk(ALPHA, false)?;
+    clients.wait_for_commit(pair)?;
+    ensure!(
+        pair.wait_whole(TIMEOUT)? == ALPHA && main_pid(pair, ALPHA)? == pid,
+        "a snapshot has ended the primary\n{}",
+        pair.describe(60)
+    );
+
+    pair.freeze_disk(ALPHA, true)?;
+    wait_for_holder(pair, BETA)?;
+    clients.wait_for_commit(pair)?;
+    pair.freeze_disk(ALPHA, false)
+}
+
+fn stop_primary(pair: &mut Pair, clients: &Clients) -> Result<()> {
+    let pid = main_pid(pair, ALPHA)?;
+    pair.sh(ALPHA, &format!("kill -STOP {pid}"))?;
+    pair.wait("SIGCONT", || Ok(!pair.sh(ALPHA, &format!("ps -o stat= {pid} || true"))?.starts_with('T')))?;
+    clients.wait_for_commit(pair)?;
+    ensure!(main_pid(pair, ALPHA)? == pid, "the server was restarted\n{}", pair.describe(60));
+    Ok(())
+}
+
+fn hang_replica(pair: &mut Pair, clients: &Clients) -> Result<()> {
+    pair.freeze_disk(BETA, true)?;
+    pair.wait("beta to leave the sync set", || Ok(!pair.status(ALPHA)["groups"][0]["reserved"].is_null()))?;
+    clients.wait_for_commit(pair)?;
+    pair.freeze_disk(BETA, false)
+}
+
+/// The backlog needs longer than a test waits.
+fn return_with_backlog(pair: &mut Pair, clients: &Clients) -> Result<()> {
+    pair.machines.cut_power(BETA)?;
+    clients.wait_for_commit(pair)?;
+    (0..8).try_for_each(|slice| pair.admin(ALPHA, &pair.kind.ballast(slice, 10, 0)).map(drop))?;
+    pair.machines.partition(&[Partition::SlowReplication(pair.kind.port())])?;
+    pair.boot(BETA)?;
+    let received =
+        format!("ss -Htin dport = :{} | grep -E 'bytes_received:[0-9]{{7}}' || true", pair.kind.port());
+    pair.wait("beta to receive its backlog", || Ok(!pair.sh(BETA, &received)?.is_empty()))?;
+    clock::pause(SNAPSHOT)?;
+    clients.wait_for_commit(pair)?;
+    ensure!(pair.whole().is_none(), "beta is in sync without its backlog");
+    pair.machines.rejoin()
+}
+
+fn maintain(pair: &mut Pair, clients: &Clients) -> Result<()> {
+    let unit = pair.kind.unit();
+    pair.sh(ALPHA, "xbeat maintenance on")?;
+    pair.wait("maintenance mode", || Ok(pair.status(BETA)["maintenance"] == true))?;
+    pair.sh(BETA, &format!("systemctl stop {unit}"))?;
+    clients.wait_for_commit(pair)?;
+    pair.sh(ALPHA, &format!("systemctl restart {unit}"))?;
+    clients.wait_for_commit(pair)?;
+    clock::pause(SNAPSHOT)?;
+    ensure!(main_pid(pair, BETA)? == "0", "xbeat has started the replica\n{}", pair.describe(60));
+
+    pair.sh(BETA, &format!("systemctl start {unit}"))?;
+    pair.wait_whole(TIMEOUT)?;
+    pair.machines.cut_power(BETA)?;
+    clients.wait_for_commit(pair)?;
+    pair.boot(BETA)?;
+    pair.sh(ALPHA, "xbeat maintenance off").map(drop)
+}
+
+mod postgresql {
+    use super::*;
+
+    fn set(pair: &Pair, node: usize, setting: &str) -> Result<()> {
+        pair.admin(node, &format!("ALTER SYSTEM SET {setting}"))?;
+        pair.admin(node, "SELECT pg_reload_conf()").map(drop)
+    }
+
+    fn fail_over(pair: &mut Pair, clients: &Clients) -> Result<()> {
+        pair.machines.cut_power(ALPHA)?;
+        wait_for_holder(pair, BETA)?;
+        clients.wait_for_commit(pair)?;
+        pair.boot(ALPHA)
+    }
+
+    #[test]
+    fn a_hung_disk_is_reported_and_fails_over_unless_it_is_a_snapshot() -> Result<()> {
+        run(Kind::Postgresql, hang_disk)
+    }
+
+    #[test]
+    fn a_stopped_postmaster_is_continued() -> Result<()> {
+        run(Kind::Postgresql, stop_primary)
+    }
+
+    #[test]
+    fn a_replica_with_a_backlog_stalls_no_commit() -> Result<()> {
+        run(Kind::Postgresql, return_with_backlog)
+    }
+
+    #[test]
+    fn commits_continue_in_maintenance_mode() -> Result<()> {
+        run(Kind::Postgresql, maintain)
+    }
+
+    #[test]
+    fn rows_that_were_read_after_a_crash_recovery_survive_a_failover() -> Result<()> {
+        run(Kind::Postgresql, |pair, clients| {
+            pair.machines.block_replication(pair.kind.port())?;
+            let first = clients.next_number();
+            let waiting = "SELECT pid FROM pg_stat_activity WHERE wait_event = 'SyncRep' LIMIT 1";
+            pair.wait("a commit that waits", || Ok(clients.next_number() > first + 1))?;
+            pair.sh(ALPHA, &format!("kill -KILL {}", pair.admin(ALPHA, waiting)?))?;
+            clock::wait_for("a read of a row that beta lacks", TIMEOUT, || {
+                Ok(clients.since(first).1.first().copied())
+            })
+            .with_context(|| pair.describe(60))?;
+            pair.machines.cut_power(ALPHA)?;
+            pair.machines.rejoin()?;
+            pair.wait("beta to serve, or to wait for alpha", || {
+                let group = &pair.status(BETA)["groups"][0];
+                Ok(group["state"] == "serving" || (group["holder"].is_null() && !group["reserved"].is_null()))
+            })?;
+            pair.boot(ALPHA)
+        })
+    }
+
+    /// The rewind needs a checkpoint of the new timeline. The server would spread its own over minutes.
+    #[test]
+    fn the_old_primary_follows_although_the_executor_was_killed_in_the_promotion() -> Result<()> {
+        run(Kind::Postgresql, |pair, _| {
+            pair.admin(ALPHA, &pair.kind.ballast(0, 50, 0))?;
+            pair.wait_whole(TIMEOUT)?;
+            set(
+                pair,
+                BETA,
+                "recovery_end_command = 'touch /run/postgresql/held; while [ -e /run/postgresql/held ]; do sleep 0.1; done'",
+            )?;
+            pair.machines.cut_power(ALPHA)?;
+            pair.wait("the promotion", || {
+                Ok(pair.machines.get(BETA)?.path("/run/postgresql/held").exists())
+            })?;
+            pair.sh(BETA, "systemctl kill --kill-whom=main -s KILL xbeat-executor; rm /run/postgresql/held")?;
+            wait_for_holder(pair, BETA)?;
+            pair.boot(ALPHA)
+        })
+    }
+
+    #[test]
+    fn a_stopped_wal_receiver_does_not_hold_up_the_promotion() -> Result<()> {
+        run(Kind::Postgresql, |pair, clients| {
+            // A replica that lacks nothing stays in the sync set.
+            clients.set_paused(true);
+            pair.sh(BETA, "pkill -STOP -f 'postgres: .*[w]alreceiver'")?;
+            pair.machines.cut_power(ALPHA)?;
+            clients.set_paused(false);
+            clients.wait_for_commit(pair)?;
+            pair.boot(ALPHA)
+        })
+    }
+
+    #[test]
+    fn an_archive_that_hangs_does_not_hold_up_the_promotion() -> Result<()> {
+        const COMMAND: &str = "while [ -e /run/archive-is-down ]; do sleep 1; done; exit 1";
+        run(Kind::Postgresql, |pair, clients| {
+            set(pair, BETA, &format!("restore_command = '{COMMAND}'"))?;
+            pair.wait("the setting", || Ok(pair.admin(BETA, "SHOW restore_command")? == COMMAND))?;
+            pair.wait_whole(TIMEOUT)?;
+            pair.sh(BETA, "touch /run/archive-is-down")?;
+            fail_over(pair, clients)?;
+            pair.wait("the user's command", || Ok(pair.admin(BETA, "SHOW restore_command")? == COMMAND))
+        })
+    }
+
+    #[test]
+    fn a_cluster_that_is_disabled_in_start_conf_is_named() -> Result<()> {
+        const FILE: &str = "/etc/postgresql/15/main/start.conf";
+        run(Kind::Postgresql, |pair, _| {
+            pair.sh(BETA, &format!("echo disabled >{FILE}; systemctl kill -s KILL {}", pair.kind.unit()))?;
+            wait_for_problem(pair, ALPHA, FILE)?;
+            let check = pair.sh(BETA, "xbeat check 2>&1 || true")?;
+            ensure!(check.contains(FILE), "{check}");
+            pair.sh(BETA, &format!("echo manual >{FILE}")).map(drop)
+        })
+    }
+}
+
+mod mariadb {
+    use super::*;
+
+    #[test]
+    fn a_hung_disk_is_reported_and_fails_over_unless_it_is_a_snapshot() -> Result<()> {
+        run(MARIADB, hang_disk)
+    }
+
+    #[test]
+    fn a_stopped_server_is_continued() -> Result<()> {
+        run(MARIADB, stop_primary)
+    }
+
+    #[test]
+    fn a_connected_replica_that_confirms_nothing_is_dropped() -> Result<()> {
+        run(MARIADB, hang_replica)
+    }
+
+    #[test]
+    fn a_replica_with_a_backlog_stalls_no_commit() -> Result<()> {
+        run(MARIADB, return_with_backlog)
+    }
+
+    #[test]
+    fn commits_continue_in_maintenance_mode() -> Result<()> {
+        run(MARIADB, maintain)
+    }
+
+    #[test]
+    fn a_full_file_system_of_the_binary_log_fails_over() -> Result<()> {
+        const MOVE_LOGS: &str = "\
+xbeat maintenance on; systemctl stop mariadb
+install -d /srv/logs; mount -t tmpfs -o size=64m,uid=mysql none /srv/logs
+mv /var/lib/mysql/binlog.* /srv/logs; sed -i 's,^[.]/,/srv/logs/,' /srv/logs/binlog.index
+sed -i 's,^log_bin.*,log_bin = /srv/logs/binlog,' /etc/mysql/mariadb.conf.d/xbeat-pair.cnf
+systemctl start mariadb; xbeat maintenance off";
+        run(MARIADB, |pair, clients| {
+            pair.sh(ALPHA, MOVE_LOGS)?;
+            clients.wait_for_commit(pair)?;
+            pair.wait_whole(TIMEOUT)?;
+            pair.sh(ALPHA, "cat /dev/zero >/srv/logs/filler || true")?;
+            wait_for_holder(pair, BETA)?;
+            clients.wait_for_commit(pair)?;
+            pair.sh(ALPHA, "rm /srv/logs/filler").map(drop)
+        })
+    }
+}
+
+mod redis {
+    use super::*;
+
+    #[test]
+    fn a_hung_disk_of_the_append_only_file_is_reported_and_fails_over() -> Result<()> {
+        run(Kind::Redis, |pair, clients| {
+            pair.sh(ALPHA, "redis-cli config set appendonly yes appendfsync always")?;
+            pair.wait("the first rewrite", || {
+                Ok(pair.sh(ALPHA, "redis-cli info persistence")?.contains("aof_rewrite_in_progress:0"))
+            })?;
+            hang_disk(pair, clients)
+        })
+    }
+
+    #[test]
+    fn a_stopped_server_is_continued() -> Result<()> {
+        run(Kind::Redis, stop_primary)
+    }
+
+    #[test]
+    fn commits_continue_in_maintenance_mode() -> Result<()> {
+        run(Kind::Redis, maintain)
+    }
+}
+
+mod mysql {
+    use super::*;
+
+    /// `STOP REPLICA` waits a minute for the rest of a transaction (MySQL bug 96400).
+    #[test]
+    fn half_a_transaction_holds_no_locks_when_clients_arrive() -> Result<()> {
+        run(Kind::Mariadb(Server::Mysql("8.4")), |pair, clients| {
+            pair.admin(ALPHA, &pair.kind.ballast(0, 16, 0))?;
+            pair.wait("beta to apply the rows", || {
+                Ok(pair.admin(BETA, "SELECT COUNT(*) FROM ballast").is_ok_and(|count| count == "16000"))
+            })?;
+            pair.wait_whole(TIMEOUT)?;
+            clients.set_paused(true);
+            pair.machines.partition(&[Partition::SlowReplication(pair.kind.port())])?;
+            pair.sh(ALPHA, "mysql shop -e \"UPDATE ballast SET body = REVERSE(body)\" >/dev/null 2>&1 &")?;
+            let locks =
+                "SELECT COUNT(*) > 0 FROM performance_schema.data_locks WHERE object_name = 'ballast'";
+            pair.wait("beta to apply a part", || Ok(pair.admin(BETA, locks)? == "1"))?;
+            pair.machines.cut_power(ALPHA)?;
+            pair.machines.rejoin()?;
+            clients.set_paused(false);
+            clients.wait_for_commit(pair)?;
+            pair.admin(BETA, "SELECT id FROM ballast WHERE id = 1 FOR UPDATE NOWAIT")?;
+            pair.boot(ALPHA)
+        })
+    }
+}
