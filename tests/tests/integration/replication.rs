@@ -107,7 +107,7 @@ fn maintain(pair: &mut Pair, clients: &Clients) -> Result<()> {
     ensure!(main_pid(pair, BETA)? == "0", "xbeat has started the replica\n{}", pair.describe(60));
 
     pair.sh(BETA, &format!("systemctl start {unit}"))?;
-    pair.wait_whole(TIMEOUT)?;
+    pair.wait("beta to follow", || Ok(pair.is_followed(ALPHA)))?;
     pair.machines.cut_power(BETA)?;
     clients.wait_for_commit(pair)?;
     pair.boot(BETA)?;
@@ -120,13 +120,6 @@ mod postgresql {
     fn set(pair: &Pair, node: usize, setting: &str) -> Result<()> {
         pair.admin(node, &format!("ALTER SYSTEM SET {setting}"))?;
         pair.admin(node, "SELECT pg_reload_conf()").map(drop)
-    }
-
-    fn fail_over(pair: &mut Pair, clients: &Clients) -> Result<()> {
-        pair.machines.cut_power(ALPHA)?;
-        wait_for_holder(pair, BETA)?;
-        clients.wait_for_commit(pair)?;
-        pair.boot(ALPHA)
     }
 
     #[test]
@@ -213,7 +206,12 @@ mod postgresql {
             pair.wait("the setting", || Ok(pair.admin(BETA, "SHOW restore_command")? == COMMAND))?;
             pair.wait_whole(TIMEOUT)?;
             pair.sh(BETA, "touch /run/archive-is-down")?;
-            fail_over(pair, clients)?;
+            // A replica that sees its connection end runs the command before the promotion, and that run is awaited.
+            pair.machines.block_replication(pair.kind.port())?;
+            pair.machines.cut_power(ALPHA)?;
+            clients.wait_for_commit(pair)?;
+            pair.machines.rejoin()?;
+            pair.boot(ALPHA)?;
             pair.wait("the user's command", || Ok(pair.admin(BETA, "SHOW restore_command")? == COMMAND))
         })
     }

@@ -151,6 +151,8 @@ pub struct Controller {
     served: Option<u64>,
     /// Set from a kill until the server is gone. A hung disk may keep its processes, but they can no longer act.
     is_killed: bool,
+    /// Set from the kill of a stalled primary until the next election, which would otherwise take this node for healthy.
+    was_stalled: bool,
     /// Set from a failure for lack of data until the server is primary.
     lacked_data: bool,
     report: Report,
@@ -172,6 +174,7 @@ impl Controller {
             health: Health::default(),
             served: None,
             is_killed: false,
+            was_stalled: false,
             lacked_data: false,
             report: Report::default(),
         }
@@ -234,6 +237,7 @@ impl Controller {
     /// Decides on the next action, after [`Self::observed`].
     pub fn step(&mut self, observation: &Observation, desired: &DesiredState, now: Instant) -> Decision {
         let (duty, found) = (self.duty(desired), self.found(observation));
+        self.was_stalled &= duty != Duty::Serve && !desired.is_taken();
         self.resync.observe(observation, now);
         self.enter(transition(duty, found), observation, desired, now);
         let mut decision = match self.phase {
@@ -263,6 +267,7 @@ impl Controller {
             self.fail(Some(attempt), Failure::Resyncing);
         }
         self.reset_report(Service::Stopped);
+        self.was_stalled = false;
         self.report.comes_last = desired.holder().is_none();
         let (transfer, timeout, interval) = match &mut self.job {
             Some(Job::Rewind(transfer)) => (transfer, REWIND_STALLED, CHANGING),
@@ -354,6 +359,7 @@ impl Controller {
             }
             (Action::Kill, _) => {
                 self.is_killed = true;
+                self.was_stalled |= self.report.comes_last;
                 self.phase = Phase::Stopped;
                 self.demoted(Service::Stopped);
             }
@@ -941,6 +947,7 @@ impl Controller {
             sync_set,
             failure,
             is_outdated,
+            comes_last: self.was_stalled,
             ..Report::default()
         };
     }
@@ -1020,7 +1027,7 @@ impl Controller {
             stall.is_some()
         };
         self.report.stall = stall;
-        self.report.comes_last = is_unfit || self.health.is_blocked(now);
+        self.report.comes_last = is_unfit || self.was_stalled || self.health.is_blocked(now);
         let is_slow_promotion = self
             .promotion
             .as_ref()

@@ -489,6 +489,24 @@ fn a_primary_that_admits_nobody_is_woken_then_replaced_and_else_restarted() {
 }
 
 #[test]
+fn a_stalled_primary_comes_last_until_another_node_has_the_group() {
+    let mut node = Node::serving();
+    node.probes.login_since = Some(at(0));
+    node.lead(primary(100, Some(100)), 30_000);
+    node.desired.goal = Goal::Replica;
+    assert_eq!(node.step(30_010), Action::Kill);
+    node.done(&Action::Kill, 30_010);
+    assert!(node.report().comes_last);
+    node.probes.login_since = None;
+    node.observation.server = Server::Stopped(Hold::None);
+    for (holder, comes_last) in [(None, true), (Some(beta()), false)] {
+        node.desired.cluster.as_mut().unwrap().holder = holder;
+        node.step(30_020);
+        assert_eq!(node.report().comes_last, comes_last);
+    }
+}
+
+#[test]
 fn in_maintenance_nothing_is_started_but_a_restarted_primary_is_reopened() {
     let dormant = Server::Primary(PrimaryState {
         is_read_only: true,

@@ -179,13 +179,16 @@ impl Pair {
 
     /// Returns the node that serves, if the other one follows and may take over.
     pub fn whole(&self) -> Option<usize> {
-        let holder = self.holder()?;
-        let group = &self.status(holder)["groups"][0];
-        let database = &group["databases"][0];
+        self.holder().filter(|holder| {
+            self.is_followed(*holder) && self.status(*holder)["groups"][0]["reserved"].is_null()
+        })
+    }
+
+    /// Returns whether the other node follows `holder`, and commits wait for it if they can.
+    pub fn is_followed(&self, holder: usize) -> bool {
+        let database = &self.status(holder)["groups"][0]["databases"][0];
         let commits = if self.kind == Kind::Redis { "local" } else { "replicated" };
-        let is_followed =
-            database["nodes"][1 - holder]["state"] == "follows" && database["commits"] == commits;
-        (is_followed && group["reserved"].is_null()).then_some(holder)
+        database["nodes"][1 - holder]["state"] == "follows" && database["commits"] == commits
     }
 
     pub fn wait_whole(&self, limit: Duration) -> Result<usize> {

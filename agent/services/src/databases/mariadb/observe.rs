@@ -133,6 +133,10 @@ impl MariadbEngine {
             Some(session) => session,
             None => {
                 let (process, session) = login::open(&snapshot.instance).await?;
+                if self.process != process {
+                    // A restarted server may have read other options.
+                    self.located = None;
+                }
                 self.process = process;
                 session
             }

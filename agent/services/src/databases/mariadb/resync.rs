@@ -47,6 +47,8 @@ const SIZE: &str = "SELECT ROUND(SUM(DATA_LENGTH + INDEX_LENGTH)) AS bytes FROM 
 /// The logs and tables that each server has, in bytes.
 const EMPTY: u64 = 200 << 20;
 
+/// Timeout for a shutdown. A server that hangs in its start ignores SIGTERM, and its unit would wait for 15 minutes.
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 const START_POLL: Duration = Duration::from_millis(100);
 
 /// A server, and all that is needed to run it.
@@ -88,7 +90,14 @@ impl Server {
 
     /// Stops the server. Nobody else may start it, until it is started in the right role.
     async fn stop(&self) -> Result<(), EngineError> {
-        let outcome = self.host.stop(&self.instance.unit).await;
+        let unit = &self.instance.unit;
+        let outcome = match tokio::time::timeout(STOP_TIMEOUT, self.host.stop(unit)).await {
+            Ok(outcome) => outcome,
+            Err(_) => {
+                self.host.kill(unit).await;
+                self.host.stop(unit).await
+            }
+        };
         if matches!(outcome, Outcome::Done | Outcome::NotRunning) {
             Ok(())
         } else {

@@ -43,7 +43,9 @@ impl PostgresqlEngine {
 
     /// A postmaster that is starting removes the trigger file, and a replica that was about to wait for its old primary sleeps for
     /// `wal_retrieve_retry_interval`. So this is repeated until the server is primary.
-    pub(super) async fn order_promotion(&self, snapshot: &Snapshot) -> VerbResult {
+    pub(super) async fn order_promotion(&mut self, snapshot: &Snapshot) -> VerbResult {
+        // Nothing compares the settings again before the server is primary.
+        self.ignored = None;
         let Some(postmaster) = &snapshot.files.postmaster else { return Ok(Progress::Pending) };
         if snapshot.server.promote(postmaster).await? {
             return Ok(Progress::Pending);
