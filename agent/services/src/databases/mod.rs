@@ -1,7 +1,7 @@
 //! Replicated databases. Each node of a group runs a server; that of the holder is the primary, and the others follow it.
 //!
 //! A *runner* task manages each server all the time, also while another node holds the group. The group's sequence sees only a service that
-//! is promoted and demoted: [`Database`].
+//! is promoted and demoted: `Database`.
 //!
 //! ```text
 //! runner      observes, has `agent_core::replication` decide, reports, acts
