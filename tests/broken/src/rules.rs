@@ -363,7 +363,7 @@ pub const RULES: &[Rule] = &[
         "a demotion goes on after its switchover was cancelled",
         500,
         &[(
-            "replication/controller.rs",
+            "replication/controller/mod.rs",
             "self.enter(transition(duty, found),",
             "self.enter(if BROKEN && self.phase == Phase::Demoting && found == Found::Primary { self.phase } else { transition(duty, found) },",
         )],
@@ -372,7 +372,7 @@ pub const RULES: &[Rule] = &[
         "a new version of the sync set is reported with the nodes of the old one",
         500,
         &[(
-            "replication/controller.rs",
+            "replication/controller/report.rs",
             "if matches!(self.phase, Phase::Primary | Phase::Demoting) || is_reserved {",
             "if BROKEN && self.phase == Phase::Primary && desired.peers.iter().all(|node| self.report.sync_set.includes(node)) { \
              self.report.sync_set = SyncSet { version: self.state.sync_set.version, nodes: desired.peers.clone() }; } else OLD",

@@ -1,12 +1,19 @@
 use alloc::borrow::ToOwned as _;
 use alloc::collections::BTreeMap;
+use alloc::string::String;
 use alloc::vec;
+use alloc::vec::Vec;
+use core::time::Duration;
 
-use super::super::desired::ClusterView;
-use super::super::observation::{
-    Connection, Dataset, Peer, PrimaryState, Readiness, ReplicaState, Upstream, Wait, WriteBlock,
+use super::{Controller, Phase, Remote};
+use crate::base::Instant;
+use crate::replication::decision::{Action, Failure, Notice, Report, Service, Shutdown, Stall};
+use crate::replication::desired::{ClusterView, DesiredState, Goal};
+use crate::replication::observation::{
+    Capabilities, Connection, Data, Dataset, ErrorKind, History, Hold, Observation, Peer, PrimaryState,
+    Probes, Progress, Readiness, ReplicaState, Role, Server, Upstream, Wait, WriteBlock,
 };
-use super::*;
+use crate::replication::state::PersistentState;
 
 const ON_DISK: Capabilities = Capabilities {
     is_volatile: false,

@@ -1,0 +1,386 @@
+//! Chooses the action in each phase.
+
+use alloc::collections::BTreeSet;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use super::{Controller, Duty, Found};
+use crate::base::Instant;
+use crate::replication::decision::{Action, CHANGING, Decision, Failure, Notice, STEADY, Shutdown, Stall};
+use crate::replication::desired::{DesiredState, Goal};
+use crate::replication::observation::{Data, ErrorKind, History, Hold, Observation, Role, Server};
+use crate::replication::promotion::Promotion;
+use crate::replication::restart::{Verdict, is_latest_snapshot};
+
+impl Controller {
+    pub(super) fn stopped(
+        &mut self,
+        duty: Duty,
+        observation: &Observation,
+        desired: &DesiredState,
+        now: Instant,
+    ) -> Decision {
+        if self.is_killed {
+            return Decision::new(Action::Kill, STEADY);
+        }
+        match (duty, desired.goal) {
+            (Duty::Serve, Goal::Primary { attempt }) => {
+                self.start_for_promotion(attempt, observation, desired, now)
+            }
+            (Duty::Follow, _) => self.follow(observation, desired, now),
+            _ => Decision::wait(STEADY),
+        }
+    }
+
+    fn start_for_promotion(
+        &mut self,
+        attempt: u64,
+        observation: &Observation,
+        desired: &DesiredState,
+        now: Instant,
+    ) -> Decision {
+        let role = match observation.data {
+            Data::Primary => Role::Primary,
+            Data::Replica => Role::Replica,
+            Data::Absent | Data::Damaged => {
+                self.fail(Some(attempt), Failure::NoData);
+                return Decision::wait(STEADY);
+            }
+        };
+        let is_held = observation.server == Server::Stopped(Hold::Changing);
+        if self.job.is_some() || self.served == Some(attempt) || is_held {
+            return Decision::wait(CHANGING);
+        }
+        if let Some(peers) = &observation.peers
+            && let Verdict::Outdated(node) = self.restart.compare(None, peers, desired, &self.state, now)
+        {
+            self.promotion.get_or_insert(Promotion::new(Some(attempt), now));
+            return self.yield_to_newer(node, desired, now);
+        }
+        Decision::new(Action::Start { role, upstream: None }, CHANGING)
+    }
+
+    pub(super) fn replica(
+        &mut self,
+        duty: Duty,
+        observation: &Observation,
+        desired: &DesiredState,
+        now: Instant,
+    ) -> Decision {
+        let claims_writes =
+            observation.primary().is_some_and(|primary| !primary.is_read_only) && !observation.is_foreign;
+        match duty {
+            Duty::Follow => self.follow(observation, desired, now),
+            Duty::Idle if claims_writes => Decision::new(
+                Action::Follow {
+                    upstream: None,
+                    may_restart: false,
+                },
+                CHANGING,
+            ),
+            Duty::Serve | Duty::Reopen | Duty::Observe | Duty::Idle => Decision::wait(STEADY),
+        }
+    }
+
+    /// Returns the next action towards a streaming replica, for a server that is no primary.
+    fn follow(&mut self, observation: &Observation, desired: &DesiredState, now: Instant) -> Decision {
+        let is_ours = observation
+            .history()
+            .map_or(!observation.is_foreign, |history| history != History::Foreign);
+        if !is_ours {
+            return Decision::wait(STEADY);
+        }
+        self.state.become_replica(
+            desired
+                .peers
+                .iter()
+                .filter(|_| desired.is_synchronous)
+                .cloned()
+                .collect(),
+        );
+        self.state.is_ahead |=
+            self.capabilities.reuses_positions && observation.history() == Some(History::Ahead);
+        if self.state.is_ahead {
+            self.report.notice = Some(Notice::Ahead);
+        }
+        // A start or a resync on a hung disk would fail, and be taken for damaged data.
+        let may_restart = !desired.in_maintenance && self.health.stall(now) != Some(Stall::Disk);
+
+        let from = desired
+            .upstream()
+            .filter(|_| may_restart && !self.state.is_ahead && !self.capabilities.resyncs_itself);
+        let plan = from.and_then(|from| self.resync.plan(observation, from, now));
+        match (plan, &observation.server) {
+            (Some(Ok(action)), _) => Decision::new(action, CHANGING),
+            (Some(Err(notice)), Server::Stopped(_)) => {
+                self.report.notice = notice;
+                Decision::wait(CHANGING)
+            }
+            (None, Server::Stopped(hold)) if may_restart && self.job.is_none() => {
+                self.resync
+                    .start(observation, *hold, self.capabilities, desired, now)
+            }
+            (None, Server::Stopped(_)) => Decision::wait(if self.job.is_some() { CHANGING } else { STEADY }),
+            _ if matches!(observation.data, Data::Absent | Data::Damaged) => Decision::wait(STEADY),
+            (plan, _) => {
+                self.report.notice = self.report.notice.take().or(plan.and_then(Result::err).flatten());
+                self.stream(may_restart, observation, desired, now)
+            }
+        }
+    }
+
+    fn stream(
+        &mut self,
+        may_restart: bool,
+        observation: &Observation,
+        desired: &DesiredState,
+        now: Instant,
+    ) -> Decision {
+        let upstream = match self.capabilities.resyncs_itself {
+            _ if self.state.is_ahead => None,
+            true => desired.upstream(),
+            false => self.resync.upstream(observation, desired, now),
+        };
+        if self.capabilities.is_volatile {
+            if let Some(replica) = observation.replica().filter(|replica| replica.is_streaming) {
+                self.state.run.clone_from(&replica.run);
+            }
+            // Another node has been primary since.
+            self.state.alone_since.take_if(|_| upstream.is_some());
+        }
+        if observation.server == Server::Unresponsive && upstream.is_none() {
+            // It may well be streaming.
+            return Decision::wait(CHANGING);
+        }
+        // A server that refuses xbeat may log each attempt.
+        let is_settled = observation.is_streaming()
+            || observation.server == Server::Refusing
+            || !self.resync.is_connecting(now);
+        Decision::new(
+            Action::Follow {
+                upstream: upstream.cloned(),
+                may_restart,
+            },
+            if is_settled { STEADY } else { CHANGING },
+        )
+    }
+
+    pub(super) fn promoting(
+        &mut self,
+        found: Found,
+        observation: &Observation,
+        desired: &DesiredState,
+        now: Instant,
+    ) -> Decision {
+        if self.promotion.as_ref().is_some_and(Promotion::is_yielding) {
+            return self.finish_yielding(desired, now);
+        }
+        if found == Found::Restarted
+            && let Some(decision) = self.compare_with_peers(observation, desired, now)
+        {
+            return decision;
+        }
+        let Some(promotion) = &mut self.promotion else {
+            return Decision::wait(CHANGING);
+        };
+        if self.capabilities.is_volatile
+            && let Some(run) = observation.run()
+        {
+            self.state.run.clone_from(run);
+        }
+        let decision = promotion.step(observation, desired, &mut self.state);
+        self.report.notice = promotion.notice(desired, &self.state, now);
+        decision
+    }
+
+    /// Returns what to do instead of promoting a restarted in-memory server, unless its data are the newest.
+    fn compare_with_peers(
+        &mut self,
+        observation: &Observation,
+        desired: &DesiredState,
+        now: Instant,
+    ) -> Option<Decision> {
+        let Some(replica) = observation.replica().filter(|replica| replica.is_promotable) else {
+            // It is still getting its data, or has started as a primary whose old snapshot the replicas could copy.
+            return Some(Decision::new(
+                Action::Follow {
+                    upstream: None,
+                    may_restart: false,
+                },
+                CHANGING,
+            ));
+        };
+        let Some(peers) = observation.peers.as_ref().filter(|_| desired.cluster.is_some()) else {
+            return Some(Decision::wait(CHANGING));
+        };
+        if !is_latest_snapshot(&replica.dataset, &self.state) {
+            // The server may save its old data again, with a new time.
+            self.state.alone_since = None;
+        }
+        self.report.notice =
+            match self
+                .restart
+                .compare(Some(&replica.dataset), peers, desired, &self.state, now)
+            {
+                Verdict::Newest => return None,
+                Verdict::Outdated(node) if desired.goal != Goal::Observe => {
+                    return Some(self.yield_to_newer(node, desired, now));
+                }
+                Verdict::Outdated(node) => Some(Notice::PeerNewer(node)),
+                Verdict::Pending(node) => Some(Notice::PeerSilent(node)),
+            };
+        Some(Decision::wait(CHANGING))
+    }
+
+    fn yield_to_newer(&mut self, node: String, desired: &DesiredState, now: Instant) -> Decision {
+        if let Some(promotion) = self
+            .promotion
+            .as_mut()
+            .filter(|promotion| !promotion.is_yielding())
+        {
+            promotion.yield_to(
+                BTreeSet::from([node.clone()]),
+                Failure::PeerNewer(node),
+                desired,
+                &mut self.state,
+                now,
+            );
+        }
+        self.finish_yielding(desired, now)
+    }
+
+    fn finish_yielding(&mut self, desired: &DesiredState, now: Instant) -> Decision {
+        let Some(promotion) = &self.promotion else {
+            return Decision::wait(CHANGING);
+        };
+        self.report.is_outdated = true;
+        self.report.sync_set = self.state.sync_set.clone();
+        if let Some(failure) = promotion.yielded(desired, &self.state, now) {
+            self.fail(promotion.attempt, failure);
+        }
+        Decision::wait(CHANGING)
+    }
+
+    pub(super) fn promotion_failed(&mut self, error: ErrorKind, desired: &DesiredState, now: Instant) {
+        let Some(promotion) = &mut self.promotion else {
+            return;
+        };
+        let attempt = promotion.attempt;
+        match error {
+            ErrorKind::Unreachable | ErrorKind::Other => {}
+            // What the replica cannot apply came from its only peer, which therefore has everything.
+            ErrorKind::Corrupt if desired.peers.len() == 1 => {
+                promotion.yield_to(
+                    desired.peers.clone(),
+                    Failure::Engine(error),
+                    desired,
+                    &mut self.state,
+                    now,
+                );
+            }
+            ErrorKind::Refused | ErrorKind::Corrupt | ErrorKind::NeedsOperator => {
+                self.fail(attempt, Failure::Engine(error))
+            }
+        }
+    }
+
+    pub(super) fn primary(
+        &mut self,
+        observation: &Observation,
+        desired: &DesiredState,
+        now: Instant,
+    ) -> Decision {
+        let is_refusing = observation.server == Server::Refusing;
+        let Some(leader) = &mut self.leader else {
+            return Decision::wait(if is_refusing || observation.primary().is_some() {
+                STEADY
+            } else {
+                CHANGING
+            });
+        };
+        // Replicas lose a primary whose disk hangs, as they would a dead one. They must stay in the sync set to replace it.
+        let is_disk_hung = self.health.stall(now) == Some(Stall::Disk);
+        let Some(primary) = observation.primary() else {
+            if !is_disk_hung {
+                leader.replicas.drop_dead(desired, &mut self.state);
+            }
+            let action = if is_disk_hung {
+                Action::Wait
+            } else {
+                Action::Lead {
+                    disconnect: Vec::new(),
+                    is_departing: false,
+                }
+            };
+            return Decision::new(action, if is_refusing { STEADY } else { CHANGING });
+        };
+        leader.observe(primary, desired);
+        if !is_disk_hung {
+            leader.replicas.review(
+                primary,
+                self.health.is_disk_slow(now),
+                desired,
+                &mut self.state,
+                now,
+            );
+        }
+        self.state.is_ahead = false;
+        if self.capabilities.is_volatile {
+            let is_alone = primary
+                .connections
+                .iter()
+                .all(|connection| leader.replicas.is_stale(connection));
+            if !is_alone {
+                self.restart.replica_connected(now);
+            }
+            self.state.run.clone_from(&primary.run);
+            self.state.alone_since =
+                is_alone.then(|| self.state.alone_since.unwrap_or(observation.wall_clock));
+        }
+        let decision = leader.lead(primary, &self.state, desired, now);
+        self.report.notice = leader.notice(primary, &self.state, now);
+        if is_disk_hung {
+            Decision::wait(STEADY)
+        } else {
+            decision
+        }
+    }
+
+    pub(super) fn demoting(
+        &mut self,
+        observation: &Observation,
+        desired: &DesiredState,
+        now: Instant,
+    ) -> Decision {
+        if self.must_kill(desired, now) {
+            return Decision::new(Action::Kill, CHANGING);
+        }
+        if desired.is_taken() {
+            return Decision::new(Action::Demote(Shutdown::Immediate), CHANGING);
+        }
+        let is_stalled = self.health.stall(now).is_some_and(Stall::is_local);
+        let (Some(leader), Some(primary)) = (&mut self.leader, observation.primary()) else {
+            // A primary that is merely slow must still say which replicas have everything.
+            let must_answer = observation.server == Server::Unresponsive && self.job.is_none();
+            return Decision::new(
+                if must_answer {
+                    Action::Wait
+                } else {
+                    Action::Demote(Shutdown::Orderly)
+                },
+                CHANGING,
+            );
+        };
+        leader.observe(primary, desired);
+        if is_stalled {
+            let positions = leader.replicas.positions();
+            let mut in_sync = desired
+                .peers
+                .iter()
+                .filter(|node| self.state.sync_set.includes(node));
+            let is_lossless = in_sync.all(|node| positions.get(node) >= Some(&primary.position));
+            return Decision::new(if is_lossless { Action::Kill } else { Action::Wait }, CHANGING);
+        }
+        self.demotion.step(primary, leader, desired, &mut self.state, now)
+    }
+}

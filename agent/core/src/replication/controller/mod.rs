@@ -1,0 +1,450 @@
+//! The state machine of one database server.
+//!
+//! ```text
+//!                      holds the group                 observed as primary
+//!          ┌─────────┐ ──────────────▶ ┌───────────┐ ─────────────────────▶ ┌─────────┐
+//!     ┌──▶ │ Replica │ ◀────────────── │ Promoting │                   ┌──▶ │ Primary │ ◀──────────┐
+//!     │    └─────────┘  fails, or      └───────────┘         cancelled │    └─────────┘            │
+//!     │      │     ▲    loses the group                                │         │ loses the group │
+//!     │      │     └─────────────────────────────────────────────── ┌──────────┐ │                 │
+//!     │      │ diverged, or starved           demoted in place      │ Demoting │◀┘                 │
+//!     │      ▼                                                      └──────────┘                   │
+//!     │   ┌───────────┐  done, or failed  ┌─────────┐   shut down, or killed │                     │
+//!     │   │ Resyncing │ ◀───────────────▶ │ Stopped │ ◀──────────────────────┘                     │
+//!     │   └───────────┘  a former primary └─────────┘ ─────────────────────────────────────────────┘
+//!     └──────────────────────────────────────┘ started as a replica          started as a primary
+//! ```
+//!
+//! The machine is level-triggered. [`transition`] derives the phase from the goal and the observed server, not from the phase before, and
+//! an action is repeated until its effect is observed. So a new controller continues wherever the last one was killed.
+
+mod actions;
+mod phase;
+mod report;
+#[cfg(test)]
+mod tests;
+
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::time::Duration;
+
+use super::decision::{Action, CHANGING, Decision, Failure, Report, STEADY, Service, Shutdown, Stall};
+use super::demotion::Demotion;
+use super::desired::{DesiredState, Goal};
+use super::health::Health;
+use super::leader::Leader;
+use super::observation::{Capabilities, ErrorKind, Observation, Probes, Progress, Server};
+use super::promotion::Promotion;
+use super::restart::Restart;
+use super::resync::Resync;
+use super::state::PersistentState;
+use crate::base::Instant;
+
+/// Timeout for a clone that does not grow. Its source first has to write a checkpoint.
+const CLONE_STALLED: Duration = Duration::from_secs(600);
+/// Timeout for a rewind, whose progress cannot be observed.
+const REWIND_STALLED: Duration = Duration::from_secs(3600);
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Phase {
+    #[default]
+    Stopped,
+    Resyncing,
+    Replica,
+    Promoting,
+    Primary,
+    Demoting,
+}
+
+/// The goal, after failures and maintenance mode have been taken into account.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Duty {
+    Serve,
+    /// In maintenance mode on the holder: make a primary writable again that an operator has restarted.
+    Reopen,
+    Observe,
+    Idle,
+    Follow,
+}
+
+/// The observed server, reduced to what chooses the phase.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Found {
+    Down,
+    Replica,
+    /// An in-memory server in a run that has never had the group's data, whatever role it claims.
+    Restarted,
+    /// A primary that has started read-only, and waits for xbeat.
+    Dormant,
+    Primary,
+    /// A primary whose data were never in the group.
+    Foreign,
+}
+
+const fn transition(duty: Duty, found: Found) -> Phase {
+    use {Duty::*, Found::*};
+    match (duty, found) {
+        (_, Down) => Phase::Stopped,
+        (Serve, Replica) | (Serve | Reopen, Restarted) => Phase::Promoting,
+        (Serve | Reopen | Observe, Primary | Foreign) | (Serve | Reopen, Dormant) => Phase::Primary,
+        (Idle, Primary | Foreign) | (Follow, Primary | Dormant) => Phase::Demoting,
+        (Reopen | Observe | Idle | Follow, Replica)
+        | (Observe | Idle | Follow, Restarted)
+        | (Observe | Idle, Dormant)
+        | (Follow, Foreign) => Phase::Replica,
+    }
+}
+
+/// What must be observed on other nodes before the next step.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Remote {
+    Nothing,
+    Upstream(String),
+    /// The servers of all living peers.
+    Peers(Vec<String>),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Job {
+    /// `attempt` is `None` for a replica.
+    Start {
+        attempt: Option<u64>,
+    },
+    Rewind(Transfer),
+    Clone(Transfer),
+    /// The clone is finished, and waits to be installed.
+    Cloned,
+    Install,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Transfer {
+    from: String,
+    /// The bytes copied so far, and when they last changed.
+    progress: (u64, Instant),
+}
+
+/// The origin of the persistent state in memory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Origin {
+    Nowhere,
+    /// It is about to be stored for the first time.
+    New,
+    Stored,
+}
+
+#[derive(Clone, Debug)]
+pub struct Controller {
+    capabilities: Capabilities,
+    phase: Phase,
+    state: PersistentState,
+    origin: Origin,
+    job: Option<Job>,
+    leader: Option<Leader>,
+    promotion: Option<Promotion>,
+    demotion: Demotion,
+    resync: Resync,
+    restart: Restart,
+    health: Health,
+    /// The last attempt that has produced a primary.
+    served: Option<u64>,
+    /// Set from a kill until the server is gone. A hung disk may keep its processes, but they can no longer act.
+    is_killed: bool,
+    /// Set from the kill of a stalled primary until the next election, which would otherwise take this node for healthy.
+    was_stalled: bool,
+    /// Set from a failure for lack of data until the server is primary.
+    lacked_data: bool,
+    report: Report,
+}
+
+impl Controller {
+    pub fn new(capabilities: Capabilities, now: Instant) -> Self {
+        Self {
+            capabilities,
+            phase: Phase::default(),
+            state: PersistentState::default(),
+            origin: Origin::Nowhere,
+            job: None,
+            leader: None,
+            promotion: None,
+            demotion: Demotion::default(),
+            resync: Resync::default(),
+            restart: Restart::new(now),
+            health: Health::default(),
+            served: None,
+            is_killed: false,
+            was_stalled: false,
+            lacked_data: false,
+            report: Report::default(),
+        }
+    }
+
+    pub const fn phase(&self) -> Phase {
+        self.phase
+    }
+
+    pub const fn state(&self) -> &PersistentState {
+        &self.state
+    }
+
+    pub const fn report(&self) -> &Report {
+        &self.report
+    }
+
+    /// Returns whether a job is changing the data. The server cannot be observed then, and [`Self::step_resync`] replaces [`Self::step`].
+    pub const fn is_resyncing(&self) -> bool {
+        matches!(
+            self.job,
+            Some(Job::Rewind(_) | Job::Clone(_) | Job::Cloned | Job::Install)
+        )
+    }
+
+    /// Records that the engine has been asked for an observation, which may never come.
+    pub fn observation_began(&mut self, now: Instant) {
+        self.health.observation_began(now);
+    }
+
+    /// Takes the observation of the local server, and returns what must be added to it for [`Self::step`].
+    pub fn observed(&mut self, observation: &Observation, desired: &DesiredState, now: Instant) -> Remote {
+        self.adopt_state(observation);
+        self.is_killed &= matches!(observation.server, Server::Unresponsive | Server::Starting { .. });
+        self.health
+            .observed(observation, self.job.is_some() || self.is_killed, now);
+        let (duty, found) = (self.duty(desired), self.found(observation));
+        let needs_comparison = self.capabilities.is_volatile && observation.stored.is_some();
+        match (duty, found, desired.upstream()) {
+            (Duty::Serve, Found::Down, _) | (Duty::Serve | Duty::Reopen, Found::Restarted, _)
+                if needs_comparison =>
+            {
+                Remote::Peers(
+                    desired
+                        .peers
+                        .iter()
+                        .filter(|node| !desired.is_dead(node))
+                        .cloned()
+                        .collect(),
+                )
+            }
+            // A demotion does not wait for another node.
+            (Duty::Follow, Found::Down | Found::Replica | Found::Restarted | Found::Foreign, Some(node)) => {
+                Remote::Upstream(node.clone())
+            }
+            _ => Remote::Nothing,
+        }
+    }
+
+    /// Decides on the next action, after [`Self::observed`].
+    pub fn step(&mut self, observation: &Observation, desired: &DesiredState, now: Instant) -> Decision {
+        let (duty, found) = (self.duty(desired), self.found(observation));
+        self.was_stalled &= duty != Duty::Serve && !desired.is_taken();
+        self.resync.observe(observation, now);
+        self.enter(transition(duty, found), observation, desired, now);
+        let mut decision = match self.phase {
+            Phase::Stopped | Phase::Resyncing => self.stopped(duty, observation, desired, now),
+            Phase::Replica => self.replica(duty, observation, desired, now),
+            Phase::Promoting => self.promoting(found, observation, desired, now),
+            Phase::Primary => self.primary(observation, desired, now),
+            Phase::Demoting => self.demoting(observation, desired, now),
+        };
+        self.began(&decision.action, desired, now);
+        decision.must_store = self.must_store(&decision.action, observation);
+        if decision.must_store && self.origin == Origin::Nowhere {
+            self.origin = Origin::New;
+        }
+        self.update_report(observation, desired, now);
+        if self.health.is_suspect(now) {
+            decision.interval = decision.interval.min(CHANGING);
+        }
+        decision
+    }
+
+    /// Replaces [`Self::step`] while [`Self::is_resyncing`]. `copied` is the size of an unfinished clone.
+    pub fn step_resync(&mut self, copied: u64, desired: &DesiredState, now: Instant) -> Decision {
+        self.phase = Phase::Resyncing;
+        self.health.forget_server();
+        if let Goal::Primary { attempt } = desired.goal {
+            self.fail(Some(attempt), Failure::Resyncing);
+        }
+        self.reset_report(Service::Stopped);
+        self.was_stalled = false;
+        self.report.comes_last = desired.holder().is_none();
+        let (transfer, timeout, interval) = match &mut self.job {
+            Some(Job::Rewind(transfer)) => (transfer, REWIND_STALLED, CHANGING),
+            Some(Job::Clone(transfer)) => (transfer, CLONE_STALLED, STEADY),
+            Some(Job::Cloned) if desired.goal == Goal::Replica && !desired.in_maintenance => {
+                self.job = Some(Job::Install);
+                return Decision::new(Action::Install, CHANGING);
+            }
+            Some(Job::Cloned | Job::Install | Job::Start { .. }) | None => return Decision::wait(CHANGING),
+        };
+        if copied != transfer.progress.0 {
+            transfer.progress = (copied, now);
+        }
+        let has_moved = desired
+            .expected_upstream()
+            .is_some_and(|node| *node != transfer.from);
+        let is_stalled = now >= transfer.progress.1.after(timeout);
+        Decision::new(
+            if has_moved || is_stalled {
+                Action::AbortResync
+            } else {
+                Action::Wait
+            },
+            interval,
+        )
+    }
+
+    /// Replaces [`Self::step`] if the engine cannot even tell whether there is a server.
+    pub fn step_blind(&mut self, error: ErrorKind, desired: &DesiredState) -> Decision {
+        self.health.forget_server();
+        if let Goal::Primary { attempt } = desired.goal {
+            self.fail(Some(attempt), Failure::Engine(ErrorKind::NeedsOperator));
+        }
+        self.reset_report(Service::Stopped);
+        // What needs an operator may no longer be the group's server.
+        let must_stop =
+            matches!(desired.goal, Goal::Idle | Goal::Replica) && error != ErrorKind::NeedsOperator;
+        let action = if must_stop && self.leader.take().is_some() {
+            Action::Kill
+        } else {
+            Action::Wait
+        };
+        Decision::new(action, STEADY)
+    }
+
+    /// Updates the report from the health probes and the time. This is also called while an observation or an action is pending.
+    pub fn watch(&mut self, probes: Probes, desired: &DesiredState, now: Instant) {
+        self.health.set_probes(probes);
+        if matches!(
+            self.phase,
+            Phase::Replica | Phase::Promoting | Phase::Primary | Phase::Demoting
+        ) {
+            self.report_health(desired, now);
+        }
+    }
+
+    /// Returns whether pending work must be cancelled, because a stalled primary can be killed now.
+    pub fn must_kill(&self, desired: &DesiredState, now: Instant) -> bool {
+        let must_stop = matches!(self.phase, Phase::Primary | Phase::Demoting)
+            && matches!(desired.goal, Goal::Idle | Goal::Replica);
+        // Asynchronous replicas may lack the last commits, which only a failover may lose.
+        let is_failover = desired.is_taken() || self.health.has_stalled_for(desired.stall_timeout, now);
+        let is_lossless =
+            desired.is_synchronous || self.demotion.is_concluded() || desired.goal == Goal::Idle;
+        must_stop && self.health.stall(now).is_some_and(Stall::is_local) && (is_failover || is_lossless)
+    }
+
+    /// Takes the result of an action that is no job. Returns whether the server should be observed again at once.
+    pub fn finished(
+        &mut self,
+        action: &Action,
+        result: Result<Progress, ErrorKind>,
+        desired: &DesiredState,
+        now: Instant,
+    ) -> bool {
+        match (action, result) {
+            (Action::StopWrites, _) => self.demotion.writes_stopped(result.ok()),
+            (Action::PreparePromotion, Ok(Progress::Done)) => {
+                self.promotion.iter_mut().for_each(Promotion::prepared)
+            }
+            (Action::PreparePromotion | Action::Promote, Err(error)) => {
+                self.promotion_failed(error, desired, now)
+            }
+            (Action::Demote(shutdown), Ok(Progress::Done)) => {
+                if *shutdown == Shutdown::Orderly {
+                    self.resync.handed_over();
+                }
+                self.demoted(Service::Standby);
+            }
+            (Action::Kill, _) => {
+                self.is_killed = true;
+                self.was_stalled |= self.report.comes_last;
+                self.phase = Phase::Stopped;
+                self.demoted(Service::Stopped);
+            }
+            _ => {}
+        }
+        let is_step = matches!(
+            action,
+            Action::StopWrites
+                | Action::ResumeWrites
+                | Action::PreparePromotion
+                | Action::Promote
+                | Action::Demote(_)
+        );
+        is_step && result == Ok(Progress::Done)
+    }
+
+    /// Takes the result of a job. A job that could not begin counts as failed.
+    pub fn job_finished(&mut self, result: Result<(), ErrorKind>, now: Instant) {
+        match (self.job.take(), result) {
+            (Some(Job::Start { attempt }), _) => {
+                self.resync.start_ended(result.err(), now);
+                if let Err(error) = result {
+                    self.fail(attempt, Failure::Engine(error));
+                }
+            }
+            (Some(Job::Rewind(_)), _) => self.resync.rewind_ended(result.is_err(), now),
+            (Some(Job::Clone(_)), Ok(())) => self.job = Some(Job::Cloned),
+            (Some(Job::Install), Ok(())) => self.resync.clone_installed(),
+            (Some(Job::Clone(_) | Job::Install), Err(_)) => self.resync.clone_failed(now),
+            (job @ (Some(Job::Cloned) | None), _) => self.job = job,
+        }
+    }
+
+    fn began(&mut self, action: &Action, desired: &DesiredState, now: Instant) {
+        match action {
+            Action::Start { .. } => {
+                let attempt = if let Goal::Primary { attempt } = desired.goal {
+                    Some(attempt)
+                } else {
+                    None
+                };
+                self.job = Some(Job::Start { attempt });
+            }
+            Action::Rewind { from } => {
+                self.job = Some(Job::Rewind(Transfer {
+                    from: from.clone(),
+                    progress: (0, now),
+                }))
+            }
+            Action::Clone { from } => {
+                self.job = Some(Job::Clone(Transfer {
+                    from: from.clone(),
+                    progress: (0, now),
+                }))
+            }
+            // A start that is cut short has not failed.
+            Action::Demote(_) | Action::Kill => {
+                self.job = None;
+                self.health.forget_server();
+            }
+            Action::Wait
+            | Action::Follow { .. }
+            | Action::PreparePromotion
+            | Action::Promote
+            | Action::Lead { .. }
+            | Action::StopWrites
+            | Action::ResumeWrites
+            | Action::Install
+            | Action::AbortResync => {}
+        }
+    }
+
+    fn must_store(&self, action: &Action, observation: &Observation) -> bool {
+        // A state file makes the data the group's. For a start, that is too early to tell.
+        let is_starting = self.promotion.is_some() || matches!(action, Action::Start { .. });
+        let claims_data = matches!(
+            action,
+            Action::Promote | Action::Lead { .. } | Action::ResumeWrites | Action::Follow { .. }
+        );
+        let uses_state = claims_data || is_starting && observation.stored.is_some();
+        uses_state && observation.stored.as_ref() != Some(&self.state)
+    }
+
+    fn demoted(&mut self, service: Service) {
+        self.leader = None;
+        self.demotion = Demotion::default();
+        self.reset_report(service);
+    }
+}

@@ -1,0 +1,129 @@
+//! Reduces the goal and the observation to the inputs of the state machine, and enters the resulting phase.
+
+use alloc::string::String;
+
+use super::{Controller, Duty, Found, Origin, Phase};
+use crate::base::Instant;
+use crate::replication::demotion::Demotion;
+use crate::replication::desired::{DesiredState, Goal};
+use crate::replication::leader::Leader;
+use crate::replication::observation::{Data, Observation, Server};
+use crate::replication::promotion::Promotion;
+use crate::replication::state::PersistentState;
+
+impl Controller {
+    pub(super) fn adopt_state(&mut self, observation: &Observation) {
+        match (&observation.stored, self.origin) {
+            (Some(stored), Origin::Nowhere) => {
+                self.state = stored.resumed();
+                self.origin = Origin::Stored;
+            }
+            (Some(_), Origin::New) => self.origin = Origin::Stored,
+            // The data have been replaced.
+            (None, Origin::Stored) => {
+                self.state = PersistentState {
+                    last_version: self.state.last_version,
+                    ..PersistentState::default()
+                };
+                self.origin = Origin::New;
+                self.leader = None;
+            }
+            (Some(_), Origin::Stored) | (None, Origin::Nowhere | Origin::New) => {}
+        }
+    }
+
+    pub(super) fn duty(&self, desired: &DesiredState) -> Duty {
+        match desired.goal {
+            Goal::Primary { attempt }
+                if self
+                    .report
+                    .failure
+                    .as_ref()
+                    .is_some_and(|(failed, _)| *failed == attempt) =>
+            {
+                Duty::Observe
+            }
+            Goal::Primary { .. } => Duty::Serve,
+            Goal::Observe if desired.in_maintenance && desired.is_holder() => Duty::Reopen,
+            Goal::Observe => Duty::Observe,
+            Goal::Idle => Duty::Idle,
+            Goal::Replica => Duty::Follow,
+        }
+    }
+
+    pub(super) fn found(&self, observation: &Observation) -> Found {
+        let is_other_run =
+            observation.stored.is_some() && observation.run().is_some_and(|run| *run != self.state.run);
+        // In maintenance mode nothing else says that a promotion is under way.
+        let is_reopening = self
+            .promotion
+            .as_ref()
+            .is_some_and(|promotion| promotion.attempt.is_none())
+            && observation.replica().is_some();
+        let is_primary = match &observation.server {
+            _ if self.is_killed || observation.data == Data::Absent => return Found::Down,
+            _ if self.capabilities.is_volatile && (is_other_run || is_reopening) => return Found::Restarted,
+            Server::Stopped(_) => return Found::Down,
+            Server::Primary(primary)
+                if primary.is_read_only && !self.is_leading(&primary.run) && !observation.is_foreign =>
+            {
+                return Found::Dormant;
+            }
+            Server::Primary(_) => true,
+            Server::Replica(_) => false,
+            Server::Starting { .. } | Server::Unresponsive | Server::Refusing => {
+                observation.data == Data::Primary
+            }
+        };
+        match (is_primary, observation.is_foreign) {
+            (true, true) => Found::Foreign,
+            (true, false) => Found::Primary,
+            (false, _) => Found::Replica,
+        }
+    }
+
+    fn is_leading(&self, run: &String) -> bool {
+        self.leader
+            .as_ref()
+            .is_some_and(|leader| leader.has_answered() && leader.leads(run))
+    }
+
+    /// Keeps only the memory that belongs to `phase`, and creates what it lacks.
+    pub(super) fn enter(
+        &mut self,
+        phase: Phase,
+        observation: &Observation,
+        desired: &DesiredState,
+        now: Instant,
+    ) {
+        let is_promoted = self.promotion.as_ref().is_some_and(Promotion::is_prepared);
+        let attempt = if let Goal::Primary { attempt } = desired.goal {
+            Some(attempt)
+        } else {
+            None
+        };
+        // A replica that restarts during its promotion keeps its reservation.
+        let may_promote = phase == Phase::Promoting || phase == Phase::Stopped && attempt.is_some();
+        self.promotion
+            .take_if(|promotion| !may_promote || promotion.attempt != attempt);
+        if phase == Phase::Promoting {
+            self.promotion.get_or_insert(Promotion::new(attempt, now));
+        }
+
+        let is_primary = matches!(phase, Phase::Primary | Phase::Demoting);
+        let is_recovering = matches!(observation.server, Server::Starting { .. });
+        self.leader.take_if(|leader| {
+            !is_primary || is_recovering || observation.run().is_some_and(|run| !leader.leads(run))
+        });
+        // Until an agent has named this node, its own server would count as a lost replica.
+        let is_managed = desired.cluster.is_some() && (observation.stored.is_some() || attempt.is_some());
+        if is_primary && is_managed && !is_recovering && self.leader.is_none() {
+            self.leader = Some(Leader::new(is_promoted, &self.state, desired));
+        }
+        if phase != Phase::Demoting {
+            self.demotion = Demotion::default();
+        }
+        self.phase = phase;
+        self.report.notice = None;
+    }
+}

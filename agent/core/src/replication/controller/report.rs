@@ -1,0 +1,138 @@
+//! Derives the report for the agent.
+
+use core::time::Duration;
+
+use super::{Controller, Phase};
+use crate::base::Instant;
+use crate::replication::decision::{Failure, Notice, Report, Service, Stall};
+use crate::replication::desired::{DesiredState, Goal};
+use crate::replication::observation::{Data, Observation, Server};
+use crate::replication::state::SyncSet;
+
+/// Time that other nodes get to replace a hung primary, before it is restarted in place.
+const FAILOVER_GRACE: Duration = Duration::from_secs(5);
+
+impl Controller {
+    pub(super) fn fail(&mut self, attempt: Option<u64>, failure: Failure) {
+        let Some(attempt) = attempt else { return };
+        self.lacked_data = failure.is_permanent();
+        self.report.failure = Some((attempt, failure));
+    }
+
+    /// Clears what was reported about a running server.
+    pub(super) fn reset_report(&mut self, service: Service) {
+        let Report {
+            sync_set,
+            failure,
+            is_outdated,
+            ..
+        } = core::mem::take(&mut self.report);
+        self.report = Report {
+            service,
+            sync_set,
+            failure,
+            is_outdated,
+            comes_last: self.was_stalled,
+            ..Report::default()
+        };
+    }
+
+    fn service(&self, observation: &Observation) -> Service {
+        match (self.phase, &observation.server, &self.leader) {
+            (Phase::Stopped | Phase::Resyncing, ..) => Service::Stopped,
+            (Phase::Replica, ..) => Service::Standby,
+            (Phase::Promoting, ..) | (_, Server::Starting { .. }, _) => Service::Starting,
+            (Phase::Demoting, ..) | (Phase::Primary, Server::Refusing, _) => Service::Primary,
+            (Phase::Primary, _, Some(leader)) if leader.admits_clients() => Service::Primary,
+            (Phase::Primary, Server::Primary(_), None) => Service::Primary,
+            (Phase::Primary, ..) => Service::Starting,
+        }
+    }
+
+    pub(super) fn update_report(&mut self, observation: &Observation, desired: &DesiredState, now: Instant) {
+        let notice = self.report.notice.take();
+        self.reset_report(self.service(observation));
+        self.report.notice = notice;
+        self.update_sync_set(observation, desired);
+        if self.phase == Phase::Primary && self.report.service == Service::Primary {
+            self.lacked_data = false;
+            if let Goal::Primary { attempt } = desired.goal {
+                self.served = Some(attempt);
+            }
+        }
+        if let Some(leader) = &self.leader {
+            self.report.must_prepare = observation
+                .primary()
+                .is_some_and(|primary| leader.must_prepare(primary, now));
+            // A primary that cannot be queried is believed to have the replicas that it had.
+            let assumed = desired
+                .peers
+                .iter()
+                .filter(|node| self.state.sync_set.includes(node) && !desired.is_dead(node));
+            self.report.followers = match observation.primary() {
+                Some(_) => leader.replicas.positions().into_keys().cloned().collect(),
+                None => assumed.cloned().collect(),
+            };
+        }
+        let lacks_data =
+            matches!(observation.data, Data::Absent | Data::Damaged) && desired.holder().is_none();
+        self.report_health(desired, now);
+        self.report.comes_last |= lacks_data;
+        self.report.has_caught_up = self.lacked_data && observation.is_streaming();
+        // Such a server had all data until its primary's server was gone.
+        let has_outlived_primary = observation
+            .replica()
+            .is_some_and(|replica| !replica.is_streaming && replica.run == self.state.run);
+        self.report.is_excused =
+            self.capabilities.is_volatile && desired.goal == Goal::Replica && has_outlived_primary;
+    }
+
+    /// Chooses the sync set to report. That of a primary stays after its end until another node has the group: the agent would take the
+    /// default for "all peers".
+    fn update_sync_set(&mut self, observation: &Observation, desired: &DesiredState) {
+        let is_reserved = self
+            .promotion
+            .as_ref()
+            .is_some_and(|promotion| promotion.is_reserved() && !promotion.is_yielding());
+        if matches!(self.phase, Phase::Primary | Phase::Demoting) || is_reserved {
+            self.report.sync_set = self.state.sync_set.clone();
+            self.report.is_outdated = false;
+        } else if desired.is_taken() || observation.is_streaming() {
+            self.report.sync_set = SyncSet::default();
+            self.report.is_outdated = false;
+        }
+    }
+
+    pub(super) fn report_health(&mut self, desired: &DesiredState, now: Instant) {
+        let stall = self.health.stall(now);
+        let is_primary = matches!(self.phase, Phase::Primary | Phase::Demoting);
+        let is_unfit = if is_primary {
+            self.health.has_stalled_for(desired.stall_timeout, now)
+        } else {
+            stall.is_some()
+        };
+        self.report.stall = stall;
+        self.report.comes_last = is_unfit || self.was_stalled || self.health.is_blocked(now);
+        let is_slow_promotion = self
+            .promotion
+            .as_ref()
+            .is_some_and(|promotion| promotion.is_slow(now));
+        self.report.must_wake =
+            !desired.in_maintenance && (is_slow_promotion || stall.is_some_and(|stall| stall != Stall::Disk));
+        if self.phase != Phase::Primary {
+            return;
+        }
+        if self.report.notice.is_none() && self.health.is_login_refused(now) {
+            self.report.notice = Some(Notice::LoginRefused);
+        }
+        // A restart helps neither a disk nor a standby.
+        let needs_restart = matches!(stall, Some(Stall::Unresponsive | Stall::Login | Stall::Log));
+        if needs_restart
+            && self
+                .health
+                .has_stalled_for(desired.stall_timeout + FAILOVER_GRACE, now)
+        {
+            self.report.service = Service::Hung;
+        }
+    }
+}
