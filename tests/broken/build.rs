@@ -14,6 +14,10 @@ fn main() -> io::Result<()> {
     println!("cargo::rerun-if-changed={}", core.display());
     println!("cargo::rerun-if-changed=src/rules.rs");
     let out = PathBuf::from(env::var_os("OUT_DIR").unwrap_or_default()).join("core");
+    // A module that has become a directory would be there twice.
+    if out.exists() {
+        fs::remove_dir_all(&out)?;
+    }
     copy(&core, &out)?;
     for rule in RULES {
         rule.patches.iter().try_for_each(|patch| apply(patch, rule.text, &out))?;
