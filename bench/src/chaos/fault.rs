@@ -11,8 +11,12 @@ use anyhow::Result;
 use super::{SLICE_MEGABYTES, SLICES};
 
 const FAULTS_MAX: u64 = 4;
-/// Shares in 1000: of the faults after a round's first that wait for a promotion or a resync, and of hung disks that outlast the stall timeout.
-const AIMED_SHARE: u64 = 500;
+/// Faults of the holder that cause a promotion, and mostly a resync. Those are the two things to aim at.
+const TRIGGERS: [Kind; 3] = [Kind::PowerLoss, Kind::Isolate, Kind::Takeover];
+const AIMED_MAX: usize = 2;
+/// Shares in 1000: of rounds with aimed faults, of other first faults that hit the holder, and of hung disks that outlast the stall timeout.
+const AIMED_SHARE: u64 = 600;
+const HOLDER_SHARE: u64 = 600;
 const LONG_HANG_SHARE: u64 = 250;
 const LONG_HANG: Duration = Duration::from_secs(40);
 /// Upper bounds in milliseconds: of a fault's start within its round, of its delay after what it is aimed at, and of its duration.
@@ -92,33 +96,39 @@ pub(super) struct Fault {
     salt: u64,
 }
 
-/// Draws the faults of one round. The first one mostly hits the holder, so that there is something to aim at.
+/// Draws the faults of one round.
 pub(super) fn draw(rng: &mut Rng, kinds: &[Kind], holder: usize) -> Vec<Fault> {
-    let count = 1 + rng.below(FAULTS_MAX);
-    let mut faults = Vec::new();
-    for index in 0..count {
-        let kind = kinds[rng.below(kinds.len() as u64) as usize];
-        let nodes = if kind.needs_server() { SERVERS.len() } else { NODES.len() };
-        let is_first = index == 0;
-        let node = if kind == Kind::Takeover && is_first {
-            1 - holder
-        } else if kind == Kind::Burst || (is_first && rng.chance(600)) {
-            holder
-        } else {
-            rng.below(nodes as u64) as usize
-        };
-        let is_long = kind == Kind::HangDisk && rng.chance(LONG_HANG_SHARE);
-        let aim =
-            (index > 0 && rng.chance(AIMED_SHARE)).then(|| Duration::from_millis(rng.below(AIM_DELAY_MAX)));
-        let after = if aim.is_some() {
-            START_MAX + DURATION_MAX
-        } else {
-            rng.below(START_MAX) * u64::from(index > 0)
-        };
-        let lasts = if is_long { LONG_HANG } else { Duration::from_millis(rng.below(DURATION_MAX)) };
-        faults.push(Fault { kind, node, after: Duration::from_millis(after), aim, lasts, salt: rng.next() });
+    let mut later: Vec<Fault> = (0..rng.below(FAULTS_MAX)).map(|_| draw_one(rng, kinds, holder)).collect();
+    let triggers: Vec<Kind> = TRIGGERS.into_iter().filter(|kind| kinds.contains(kind)).collect();
+    let is_aimed = !later.is_empty() && !triggers.is_empty() && rng.chance(AIMED_SHARE);
+    let mut first = draw_one(rng, if is_aimed { &triggers } else { kinds }, holder);
+    first.after = Duration::ZERO;
+    if first.kind == Kind::Takeover {
+        first.node = 1 - holder;
+    } else if is_aimed || rng.chance(HOLDER_SHARE) {
+        first.node = holder;
     }
-    faults
+    if is_aimed {
+        for fault in later.iter_mut().take(AIMED_MAX) {
+            fault.aim = Some(Duration::from_millis(rng.below(AIM_DELAY_MAX)));
+            fault.after = first.lasts + Duration::from_millis(START_MAX);
+        }
+    }
+    [first].into_iter().chain(later).collect()
+}
+
+fn draw_one(rng: &mut Rng, kinds: &[Kind], holder: usize) -> Fault {
+    let kind = kinds[rng.below(kinds.len() as u64) as usize];
+    let nodes = if kind.needs_server() { SERVERS.len() } else { NODES.len() };
+    let is_long = kind == Kind::HangDisk && rng.chance(LONG_HANG_SHARE);
+    Fault {
+        kind,
+        node: if kind == Kind::Burst { holder } else { rng.below(nodes as u64) as usize },
+        after: Duration::from_millis(rng.below(START_MAX)),
+        aim: None,
+        lasts: if is_long { LONG_HANG } else { Duration::from_millis(rng.below(DURATION_MAX)) },
+        salt: rng.next(),
+    }
 }
 
 /// Applies faults to a pair. A fault on a machine that has no power does nothing.

@@ -13,14 +13,14 @@ use agent_tests::lab::replicated::{Pair, is_well};
 use agent_tests::lab::worker::Workers;
 use agent_tests::lab::{clock, control};
 use anyhow::{Context as _, Result};
+use serde_json::Value;
 
 const POLL: Duration = Duration::from_millis(200);
 /// Two answers that are further apart than this do not count as one stretch of "all is well".
 const GAP_MAX: Duration = Duration::from_secs(1);
 /// What executors of this release and of 0.3.0 log at the start of a promotion, and of a resync.
 const PROMOTIONS: [&str; 1] = ["they are to run"];
-const RESYNCS: [&str; 4] =
-    ["is rewinding", "takes back what", "gets a copy", "MASTER <-> REPLICA sync started"];
+const RESYNCS: [&str; 4] = ["is rewinding", "takes back what", "gets a copy", "Master replied to PING"];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Transition {
@@ -114,7 +114,8 @@ impl Watch {
 
 fn poll(node: &Mutex<Node>) {
     let socket = lock(node).socket.clone();
-    let is_well = socket.is_some_and(|socket| control::status(&socket).is_ok_and(|status| is_well(&status)));
+    let is_well = socket
+        .is_some_and(|socket| control::status(&socket).is_ok_and(|status| reports_no_present_fault(&status)));
     let (mut node, now_ns) = (lock(node), clock::now_ns());
     let was_well = std::mem::replace(&mut node.is_well, is_well);
     match node.well.last_mut() {
@@ -122,6 +123,14 @@ fn poll(node: &Mutex<Node>) {
         Some((_, to_ns)) if was_well && now_ns - *to_ns < clock::ns(GAP_MAX) => *to_ns = now_ns,
         Some(_) | None => node.well.push((now_ns, now_ns)),
     }
+}
+
+/// The faults of earlier rounds raise `node_often_late` for an hour, which would make every later status true by accident.
+fn reports_no_present_fault(status: &Value) -> bool {
+    let is_irrelevant =
+        |problem: &Value| problem["severity"] == "info" || problem["code"] == "node_often_late";
+    is_well(status)
+        || status["problem_details"].as_array().is_some_and(|problems| problems.iter().all(is_irrelevant))
 }
 
 fn transition(line: &str) -> Option<Transition> {
