@@ -49,6 +49,9 @@ pub struct DataStatus {
     pub copied_bytes: Option<u64>,
     /// `null` while it is not known.
     pub total_bytes: Option<u64>,
+    /// Set on a primary whose `obstacle` keeps clients from writing.
+    #[serde(skip)]
+    pub is_unwritable: bool,
     /// What keeps it from what it should do, and what to do, for people.
     pub obstacle: Option<String>,
 }

@@ -60,11 +60,11 @@ impl Status {
         let is_twice = self.groups.iter().any(|group| !group.perhaps.is_empty());
         if let Some(down) = self.named(|group| self.verdict_on(group) == Served::No) {
             format!("{down} NOT SERVED, {problems}")
+        } else if let Some(unwritable) = self.named_with(&[Code::DatabaseUnwritable]) {
+            format!("{unwritable} NOT WRITABLE, {problems}")
         } else if let Some(unknown) = self.named(|group| self.verdict_on(group) == Served::Unknown) {
             format!("unknown whether {unknown} served, {problems}")
-        } else if let Some(unreached) =
-            self.named(|group| UNREACHABLE.iter().any(|code| self.has_problem(*code, Some(&group.name))))
-        {
+        } else if let Some(unreached) = self.named_with(&UNREACHABLE) {
             format!("{unreached} served, but clients may not get through, {problems}")
         } else if is_twice {
             format!("clients are served, perhaps by two nodes at once, {problems}")
@@ -73,6 +73,10 @@ impl Status {
         } else {
             format!("clients are served, {problems}")
         }
+    }
+
+    fn named_with(&self, codes: &[Code]) -> Option<String> {
+        self.named(|group| codes.iter().any(|code| self.has_problem(*code, Some(&group.name))))
     }
 
     /// The groups of which this is true, and the verb. `None` if there are none.

@@ -84,6 +84,10 @@ pub enum Note {
         at: Instant,
         event: Box<EventKind>,
     },
+    /// The executor has reported other problems than before. That is no event, but the peers must learn it.
+    ServiceProblems {
+        at: Instant,
+    },
     Connections {
         at: Instant,
         news: ConnectionNews,
@@ -107,6 +111,7 @@ impl Note {
             | Self::Rival { at, .. }
             | Self::WatchdogFailed { at, .. }
             | Self::Services { at, .. }
+            | Self::ServiceProblems { at }
             | Self::Connections { at, .. } => *at,
         }
     }

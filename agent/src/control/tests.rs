@@ -424,7 +424,8 @@ fn a_command_waits_for_what_becomes_of_it() {
         }
     }
     let role = ReplicationRole::Primary { followers: Vec::new(), commits: Commits::Alone };
-    let report = pages::database_report(Replication { role, obstacle: None, newest_age: None });
+    let report =
+        pages::database_report(Replication { role, obstacle: None, is_unwritable: false, newest_age: None });
     agent
         .services
         .write(ExecutorView { groups: [("web".to_owned(), report)].into(), ..ExecutorView::default() });

@@ -27,6 +27,18 @@ pub(super) fn of_group(before: Option<&GroupReport>, now: &GroupReport, me: &str
     events
 }
 
+/// Returns whether a problem has begun, changed or ended that causes no event.
+pub(super) fn has_other_problems(before: &GroupReport, now: &GroupReport) -> bool {
+    before.obstacle != now.obstacle
+        || before.caveats != now.caveats
+        || database_problems(before).ne(database_problems(now))
+}
+
+fn database_problems(report: &GroupReport) -> impl Iterator<Item = (&String, bool)> {
+    let databases = report.services.iter().filter_map(|service| service.replication.as_ref());
+    databases.filter_map(|database| Some((database.obstacle.as_ref()?, database.is_unwritable)))
+}
+
 /// The services of a group together.
 pub(super) fn of_services(group: String, from: ServicesState, to: ServicesState) -> EventKind {
     let reason = advice(to, &group).map(String::from);

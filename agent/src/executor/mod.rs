@@ -448,6 +448,14 @@ impl ExecutorClient {
             }
             self.note(event, now);
         }
+        if self
+            .view
+            .groups
+            .get(&report.group)
+            .is_some_and(|before| changes::has_other_problems(before, &report))
+        {
+            self.queues.notes.put(Note::ServiceProblems { at: now }, &self.stats);
+        }
         // Last: the group may move for it, and whoever explains that must know the failure.
         self.queues.board.report(id, known);
         self.view.groups.insert(report.group.clone(), report);

@@ -370,6 +370,7 @@ fn who_follows_a_database_is_told_when_it_changes() {
         executor.report(&Report::Group(Box::new(database_report(Replication {
             role,
             obstacle: None,
+            is_unwritable: false,
             newest_age: None,
         }))));
     }
@@ -386,6 +387,29 @@ fn who_follows_a_database_is_told_when_it_changes() {
     .map(|event| format!("database postgresql of db: {event}"));
     // The first is of the group's services together.
     assert_eq!(others.events()[1..], expected);
+}
+
+#[test]
+fn a_stall_wakes_the_control_thread_although_it_is_no_event() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut settings = settings(directory.path(), None);
+    settings.groups[0].name = "db".to_owned();
+    settings.groups[0].services.services = vec![postgresql()];
+    let listener = UnixListener::bind(settings.executor_socket()).unwrap();
+    let (queues, mut others) = queues();
+    let mut services = ExecutorClient::new(&settings, queues, Arc::default(), Instant::ZERO);
+    work(&mut services, 1);
+    let mut executor = Executor::accept(&listener);
+    for (is_stalled, is_news) in [(false, true), (false, false), (true, true), (true, false), (false, true)] {
+        executor.report(&Report::Group(Box::new(database_report(Replication {
+            role: ReplicationRole::Primary { followers: Vec::new(), commits: Commits::Local },
+            obstacle: is_stalled.then(|| "commits do not complete".to_owned()),
+            is_unwritable: is_stalled,
+            newest_age: None,
+        }))));
+        work(&mut services, 1);
+        assert_eq!(others.notes.drain().count() > 0, is_news, "{is_stalled}");
+    }
 }
 
 #[test]

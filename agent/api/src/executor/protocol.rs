@@ -221,6 +221,9 @@ pub struct Replication {
     /// What prevents the service from taking its role, and what to do.
     #[serde(default)]
     pub obstacle: Option<String>,
+    /// Set if that keeps the clients of a primary from writing.
+    #[serde(default)]
+    pub is_unwritable: bool,
     /// For a replica that gets nothing: how long ago the newest write was made that it has.
     #[serde(default)]
     pub newest_age: Option<Duration>,

@@ -548,6 +548,11 @@ problems! {
 
     // Services and checks
 
+    /// The primary runs, but commits hang or fail: its disk is hung or full, it does not answer, or it was set read-only.
+    DatabaseUnwritable = "database_unwritable" { database: String, reason: Sentence } =>
+        critical("Database {database} of {group} on {node}: {reason}.")
+        .shared().notifies().explains(&[NOT_REPLICATING, UNFIT, &[Code::ServiceFailed, Code::CommitsBlocked]]);
+
     /// The server cannot take its role as primary or replica. The driver's reason says what to do.
     DatabaseBlocked = "database_blocked" { database: String, reason: Sentence } =>
         warning("Database {database} of {group} on {node}: {reason}.")

@@ -38,6 +38,11 @@ impl<T: Copy> Repeated<T> {
         }
     }
 
+    /// Makes `index` the next to be sent.
+    pub(super) fn continue_at(&mut self, index: usize) {
+        self.turn = index.min(self.left.len());
+    }
+
     /// Sends everything again, because a node is back, or hears this one again.
     pub(super) fn repeat(&mut self) {
         for (slot, left) in self.list.iter().zip(&mut self.left) {
@@ -80,6 +85,9 @@ mod tests {
         assert_eq!(first[..4], [0, 2, 0, 2]);
         assert!(told().is_empty());
         words.repeat();
+        assert_eq!(words.next(), Some(0));
+        words.continue_at(0);
+        assert_eq!(words.next(), Some(0));
         words.say(0, None);
         assert_eq!(core::iter::from_fn(|| words.next()).count(), 16);
     }

@@ -281,8 +281,12 @@ async fn keep_running(run: Run, channel: Channel, host: Rc<Host>) {
     let report_defect = || {
         channel.status.send_modify(|status| {
             let role = status.replication.take().map_or(ReplicationRole::Stopped, |before| before.role);
-            status.replication =
-                Some(Replication { role, obstacle: Some(DEFECT.to_owned()), newest_age: None });
+            status.replication = Some(Replication {
+                role,
+                obstacle: Some(DEFECT.to_owned()),
+                is_unwritable: false,
+                newest_age: None,
+            });
         });
         (channel.notify)();
     };

@@ -81,6 +81,7 @@ impl Reporter<'_> {
             replication: Some(Replication {
                 role: self.role(),
                 obstacle: self.problem(),
+                is_unwritable: self.is_unwritable(),
                 newest_age: description.newest_age,
             }),
             warnings: description.warnings.clone(),
@@ -91,6 +92,13 @@ impl Reporter<'_> {
             must_prepare: report.must_prepare,
             is_outdated: report.is_outdated,
         }
+    }
+
+    fn is_unwritable(&self) -> bool {
+        let report = self.controller.report();
+        let is_blocked =
+            self.findings.observation.write_block.is_some() || report.notice == Some(Notice::ReadOnly);
+        self.controller.phase() == Phase::Primary && (is_blocked || report.stall.is_some())
     }
 
     fn last_error(&self) -> Option<String> {
@@ -187,7 +195,8 @@ impl Reporter<'_> {
     }
 
     fn stall(&self, stall: Stall) -> String {
-        let name = self.findings.description.name.display();
+        let Description { name, disks, .. } = &self.findings.description;
+        let name = disks.as_ref().and_then(|(_, directories)| directories.first()).unwrap_or(name).display();
         let cause = match stall {
             Stall::Disk => format!("writes to the disks of {name} hang or fail"),
             Stall::Unresponsive => "its server does not answer".to_owned(),

@@ -85,6 +85,7 @@ impl EventFormatter {
                 ));
                 Some((kind, Severity::Warning))
             }
+            Note::ServiceProblems { .. } => None,
             Note::Connections { news, .. } => Some(self.connections(*news)),
             Note::Services { event, .. } => Some(((**event).clone(), Severity::warning_if(is_bad(event)))),
             Note::Address { address, done, .. } => {

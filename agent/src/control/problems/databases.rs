@@ -28,8 +28,15 @@ pub(super) fn detect(status: &Status) -> Vec<Problem> {
 
 /// Peers report this of themselves.
 fn blocked(database: &DatabaseStatus, me: &str) -> Option<Problem> {
-    let reason = database.nodes.iter().find(|copy| copy.node == me)?.obstacle.as_ref()?;
-    Some(Details::DatabaseBlocked { database: database.name.clone(), reason: reason.into() }.on(me))
+    let own = database.nodes.iter().find(|copy| copy.node == me)?;
+    let reason = own.obstacle.as_ref()?.into();
+    let database = database.name.clone();
+    let details = if own.is_unwritable {
+        Details::DatabaseUnwritable { database, reason }
+    } else {
+        Details::DatabaseBlocked { database, reason }
+    };
+    Some(details.on(me))
 }
 
 fn commits_blocked(database: &DatabaseStatus) -> Option<Problem> {
@@ -125,6 +132,18 @@ mod tests {
                 "Database pg of web on beta: its disk is full.",
             ),
         ]);
+    }
+
+    #[test]
+    fn the_headline_says_that_a_stalled_primary_takes_no_writes() {
+        let mut status = healthy();
+        replica(&mut status, Commits::Replicated, DataState::Follows);
+        let primary = &mut status.groups[0].databases[0].nodes[0];
+        primary.obstacle = Some("commits do not complete".to_owned());
+        primary.is_unwritable = true;
+        let status = diagnose(status, Vec::new());
+        assert!(status.has_problem(Code::DatabaseUnwritable, Some("web")));
+        assert_eq!(status.verdict(), "web is NOT WRITABLE, 1 problem");
     }
 
     #[test]

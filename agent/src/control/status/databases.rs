@@ -88,6 +88,7 @@ fn own(replication: &Replication) -> DataStatus {
     let data = DataStatus {
         state: Known(DataState::of(&replication.role)),
         obstacle: replication.obstacle.clone(),
+        is_unwritable: replication.is_unwritable,
         newest_age: replication.newest_age,
         ..DataStatus::default()
     };

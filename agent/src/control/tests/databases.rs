@@ -90,7 +90,12 @@ fn all_is_well_only_if_the_next_failure_costs_nothing() {
         ("beta", Some(Copying { from: from(), done_bytes, total_bytes }), true, &[Code::ReplicaResyncing]),
         ("beta", Some(Rewinding { from: from() }), true, &[Code::ReplicaResyncing]),
     ] {
-        let replication = role.clone().map(|role| Replication { role, obstacle: None, newest_age: None });
+        let replication = role.clone().map(|role| Replication {
+            role,
+            obstacle: None,
+            is_unwritable: false,
+            newest_age: None,
+        });
         let status = seen(me, replication, reserved);
         assert_names_its_commands(&status);
         let causes = status.problem_details.iter().filter(|problem| problem.caused_by.is_none());
@@ -107,7 +112,12 @@ fn an_obstacle_is_told_in_place_of_its_effect() {
     let obstacle = Some("the role xbeat may not log in on alpha: run `xbeat check`".to_owned());
     let status = seen(
         "beta",
-        Some(Replication { role: Replica { follows: None, lag: None }, obstacle, newest_age: None }),
+        Some(Replication {
+            role: Replica { follows: None, lag: None },
+            obstacle,
+            is_unwritable: false,
+            newest_age: None,
+        }),
         false,
     );
     let expected =
@@ -126,7 +136,11 @@ fn what_a_replica_lacks_is_known_on_both_nodes() {
         ("alpha", primary(Vec::new()), false, Some("beta is not heard")),
         ("beta", Replica { follows: None, lag: None }, true, Some("beta does not follow alpha")),
     ] {
-        let mut status = seen(me, Some(Replication { role, obstacle: None, newest_age: None }), true);
+        let mut status = seen(
+            me,
+            Some(Replication { role, obstacle: None, is_unwritable: false, newest_age: None }),
+            true,
+        );
         status.nodes[1].state = Known(if is_beta_heard { PeerState::Up } else { PeerState::Dead });
         let expected = expected.map(|why| format!("db stays on alpha: {why}"));
         assert_eq!(databases::stays(&status.groups[0], &status), expected);
@@ -138,6 +152,7 @@ fn whoever_stops_the_only_node_with_the_newest_data_is_told() {
     let primary = |followers| Replication {
         role: Primary { followers, commits: Commits::Local },
         obstacle: None,
+        is_unwritable: false,
         newest_age: None,
     };
     for (followers, reserved, expected) in [
