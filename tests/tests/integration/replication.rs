@@ -199,6 +199,18 @@ mod postgresql {
     }
 
     #[test]
+    fn a_stopped_wal_receiver_is_continued() -> Result<()> {
+        run(Kind::Postgresql, |pair, _| {
+            let pid = main_pid(pair, BETA)?;
+            pair.sh(BETA, "pkill -STOP -f 'postgres: .*[w]alreceiver'")?;
+            pair.wait("beta to leave the sync set", || Ok(pair.whole().is_none()))?;
+            pair.wait_whole(TIMEOUT)?;
+            ensure!(main_pid(pair, BETA)? == pid, "the replica was restarted\n{}", pair.describe(60));
+            Ok(())
+        })
+    }
+
+    #[test]
     fn an_archive_that_hangs_does_not_hold_up_the_promotion() -> Result<()> {
         const COMMAND: &str = "while [ -e /run/archive-is-down ]; do sleep 1; done; exit 1";
         run(Kind::Postgresql, |pair, clients| {
@@ -213,6 +225,32 @@ mod postgresql {
             pair.machines.rejoin()?;
             pair.boot(ALPHA)?;
             pair.wait("the user's command", || Ok(pair.admin(BETA, "SHOW restore_command")? == COMMAND))
+        })
+    }
+
+    /// Without the limit, the server runs the command five times.
+    #[test]
+    fn a_switchover_waits_only_for_the_runs_of_restore_command_that_precede_the_limit() -> Result<()> {
+        const COMMAND: &str = "sleep 4; echo %f >>/run/postgresql/runs; exit 1";
+        run(Kind::Postgresql, |pair, _| {
+            set(pair, BETA, &format!("restore_command = '{COMMAND}'"))?;
+            pair.wait("the setting", || Ok(pair.admin(BETA, "SHOW restore_command")? == COMMAND))?;
+            pair.wait("beta to be ready", || Ok(is_well(&pair.status(BETA))))?;
+            let runs = pair.sh(BETA, "xbeat takeover db >/dev/null; cat /run/postgresql/runs")?;
+            ensure!(runs.lines().count() < 5, "{runs}");
+            Ok(())
+        })
+    }
+
+    #[test]
+    fn a_replica_that_is_paused_or_has_no_free_connection_is_reported() -> Result<()> {
+        run(Kind::Postgresql, |pair, _| {
+            pair.admin(BETA, "SELECT pg_wal_replay_pause()")?;
+            wait_for_problem(pair, ALPHA, "pg_wal_replay_resume")?;
+            pair.admin(BETA, "SELECT pg_wal_replay_resume()")?;
+            pair.wait("all to be well", || Ok(is_well(&pair.status(ALPHA))))?;
+            pair.sh(BETA, "echo 'SELECT pg_sleep(600)' | runuser -u postgres -- pgbench -n -c 96 -f - >/dev/null 2>&1 &")?;
+            wait_for_problem(pair, ALPHA, "max_connections")
         })
     }
 
@@ -288,6 +326,19 @@ mod redis {
                 Ok(pair.sh(ALPHA, "redis-cli info persistence")?.contains("aof_rewrite_in_progress:0"))
             })?;
             hang_disk(pair, clients)
+        })
+    }
+
+    /// Its start waits for the state file, whose write times out.
+    #[test]
+    fn a_primary_that_died_on_a_hung_disk_follows_once_the_disk_works() -> Result<()> {
+        run(Kind::Redis, |pair, _| {
+            pair.freeze_disk(ALPHA, true)?;
+            pair.sh(ALPHA, "systemctl kill -s KILL redis-server")?;
+            wait_for_holder(pair, BETA)?;
+            wait_for_problem(pair, ALPHA, "hang or fail")?;
+            clock::pause(SNAPSHOT)?;
+            pair.freeze_disk(ALPHA, false)
         })
     }
 

@@ -122,7 +122,7 @@ reasons! {
         Maintenance = "maintenance is on: decisions are suspended",
         NotAsked = "no group on this node waits for that: run it on the node that has the group, SERVED BY in `xbeat status`",
         Heard = "it is heard, so it is not off",
-        NewestData = "only one node has its newest data: `xbeat status` names it",
+        NewestData = "the group stays where it is, because only one node has its newest data: `xbeat status` names it",
         NotHeld = "this node does not have the group",
         NotReserved = "decisions are suspended, but too few nodes have written that to disk: `xbeat status` on each says why. Do not stop an agent, or its services stop",
         Reserved = "decisions are made again, but the node that has a group does not answer: start its agent, or switch it off and run `xbeat maintenance off --without NODE`",

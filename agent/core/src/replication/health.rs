@@ -3,11 +3,11 @@
 use core::time::Duration;
 
 use super::decision::Stall;
-use super::observation::{Observation, Probes, Server, Wait};
+use super::observation::{Connection, Observation, PrimaryState, Probes, Server, Wait};
 use crate::base::Instant;
 
 /// Age from which a stall is reported. With the polling interval and the heartbeats, all nodes know it within 5 s.
-const REPORT_AFTER: Duration = Duration::from_millis(2500);
+const REPORT_AFTER: Duration = Duration::from_secs(2);
 /// Age from which a pending disk probe explains why replicas receive nothing.
 const SLOW_AFTER: Duration = Duration::from_millis(500);
 /// Grace period before a failover for a known cause, such as a full disk. No snapshot looks like that.
@@ -24,6 +24,8 @@ pub(super) struct Health {
     asked_at: Option<Instant>,
     /// The last value of `PrimaryState::waiting`, and when it changed.
     waiting: Option<((Wait, u64), Instant)>,
+    /// The position of the slowest standby that lags, and when it changed.
+    confirmed: (u64, Instant),
     blocked_since: Option<Instant>,
 }
 
@@ -55,6 +57,10 @@ impl Health {
         self.asked_at = None;
         if observation.durable != self.durable.0 {
             self.durable = (observation.durable, now);
+        }
+        let confirmed = observation.primary().and_then(lagging_standby);
+        if let Some(position) = confirmed.filter(|position| *position != self.confirmed.0) {
+            self.confirmed = (position, now);
         }
         let waiting = observation.primary().and_then(|primary| primary.waiting);
         let unchanged = self.waiting.filter(|(before, _)| Some(*before) == waiting);
@@ -99,14 +105,19 @@ impl Health {
             .map(|(stall, _)| stall)
     }
 
+    pub(super) fn is_disk_hung(&self, now: Instant) -> bool {
+        self.stall(now) == Some(Stall::Disk)
+    }
+
     /// Returns whether some stall has lasted for `timeout` without progress.
     pub(super) fn has_stalled_for(&self, timeout: Duration, now: Instant) -> bool {
         self.suspicions().any(|(stall, since)| {
-            // A server that completes a login is slow, not hung.
-            let progress_at = if stall == Stall::Unresponsive {
-                since.max(self.probes.logged_in_at)
-            } else {
-                since
+            let progress_at = match stall {
+                // A server that completes a login is slow, not hung.
+                Stall::Unresponsive => since.max(self.probes.logged_in_at),
+                // So is a link on which a large transaction is still under way.
+                Stall::Standby => since.max(self.confirmed.1),
+                Stall::Disk | Stall::Login | Stall::Log => since,
             };
             now >= progress_at.after(timeout.max(REPORT_AFTER))
         })
@@ -138,4 +149,16 @@ impl Health {
         self.blocked_since
             .is_some_and(|since| now >= since.after(BLOCKED_GRACE))
     }
+}
+
+/// Returns the position of the slowest synchronous standby, unless all have the whole log.
+fn lagging_standby(primary: &PrimaryState) -> Option<u64> {
+    let standbys = primary
+        .connections
+        .iter()
+        .filter(|connection| primary.standbys.iter().any(|node| connection.is_named(node)));
+    standbys
+        .filter_map(Connection::position)
+        .min()
+        .filter(|position| *position < primary.position)
 }

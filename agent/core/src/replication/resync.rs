@@ -66,7 +66,8 @@ pub(super) struct Resync {
 }
 
 impl Resync {
-    pub(super) fn observe(&mut self, observation: &Observation, now: Instant) {
+    /// A replica whose own disk hangs is not starved: no resync would help it.
+    pub(super) fn observe(&mut self, observation: &Observation, is_disk_hung: bool, now: Instant) {
         if observation.upstream != self.upstream.0 {
             self.upstream = (observation.upstream, now);
         }
@@ -82,7 +83,7 @@ impl Resync {
             Server::Starting { replayed } => *replayed,
             Server::Stopped(_) | Server::Unresponsive | Server::Refusing | Server::Primary(_) => None,
         };
-        let position = position.filter(|_| is_ready(observation));
+        let position = position.filter(|_| is_ready(observation) && !is_disk_hung);
         let unchanged = self.starved.filter(|(before, _)| Some(*before) == position);
         self.starved = unchanged.or(position.map(|position| (position, now)));
     }
@@ -204,6 +205,12 @@ impl Resync {
     /// Returns whether a replica that does not stream may connect at any moment.
     pub(super) fn is_connecting(&self, now: Instant) -> bool {
         self.starved.is_none_or(|(_, since)| now < since.after(STARVED))
+    }
+
+    /// Returns whether the replica has waited for half of the time after which it is rewound.
+    pub(super) fn is_starving(&self, now: Instant) -> bool {
+        self.starved
+            .is_some_and(|(_, since)| now >= since.after(STARVED / 2))
     }
 
     pub(super) const fn handed_over(&mut self) {

@@ -108,6 +108,9 @@ impl<E: Engine> Runner<E> {
     }
 
     async fn reap_job(&mut self) {
+        if self.job.is_none() {
+            self.supervisor.controller.no_job_runs();
+        }
         let Some(job) = self.job.take_if(|job| job.is_finished()) else { return };
         let result = job.join().await;
         self.supervisor

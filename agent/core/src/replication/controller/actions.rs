@@ -104,7 +104,7 @@ impl Controller {
             self.report.notice = Some(Notice::Ahead);
         }
         // A start or a resync on a hung disk would fail, and be taken for damaged data.
-        let may_restart = !desired.in_maintenance && self.health.stall(now) != Some(Stall::Disk);
+        let may_restart = !desired.in_maintenance && !self.health.is_disk_hung(now);
 
         let from = desired
             .upstream()
@@ -188,7 +188,11 @@ impl Controller {
         {
             self.state.run.clone_from(run);
         }
-        let decision = promotion.step(observation, desired, &mut self.state);
+        let mut decision = promotion.step(observation, desired, &mut self.state);
+        if promotion.is_slow(now) {
+            // A server logs each order.
+            decision.interval = CHANGING;
+        }
         self.report.notice = promotion.notice(desired, &self.state, now);
         decision
     }
@@ -299,7 +303,7 @@ impl Controller {
             });
         };
         // Replicas lose a primary whose disk hangs, as they would a dead one. They must stay in the sync set to replace it.
-        let is_disk_hung = self.health.stall(now) == Some(Stall::Disk);
+        let is_disk_hung = self.health.is_disk_hung(now);
         let Some(primary) = observation.primary() else {
             if !is_disk_hung {
                 leader.replicas.drop_dead(desired, &mut self.state);

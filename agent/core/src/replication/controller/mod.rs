@@ -237,7 +237,8 @@ impl Controller {
     pub fn step(&mut self, observation: &Observation, desired: &DesiredState, now: Instant) -> Decision {
         let (duty, found) = (self.duty(desired), self.found(observation));
         self.was_stalled &= duty != Duty::Serve && !desired.is_taken();
-        self.resync.observe(observation, now);
+        self.resync
+            .observe(observation, self.health.is_disk_hung(now), now);
         self.enter(transition(duty, found), observation, desired, now);
         let mut decision = match self.phase {
             Phase::Stopped | Phase::Resyncing => self.stopped(duty, observation, desired, now),
@@ -375,7 +376,12 @@ impl Controller {
         is_step && result == Ok(Progress::Done)
     }
 
-    /// Takes the result of a job. A job that could not begin counts as failed.
+    /// Records that the engine runs no job. One that was ordered has never begun, or was cancelled, so it is ordered again if it is still due.
+    pub fn no_job_runs(&mut self) {
+        self.job.take_if(|job| *job != Job::Cloned);
+    }
+
+    /// Takes the result of a job.
     pub fn job_finished(&mut self, result: Result<(), ErrorKind>, now: Instant) {
         match (self.job.take(), result) {
             (Some(Job::Start { attempt }), _) => {

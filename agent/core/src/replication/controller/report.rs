@@ -117,8 +117,10 @@ impl Controller {
             .promotion
             .as_ref()
             .is_some_and(|promotion| promotion.is_slow(now));
-        self.report.must_wake =
-            !desired.in_maintenance && (is_slow_promotion || stall.is_some_and(|stall| stall != Stall::Disk));
+        let may_be_stopped = is_slow_promotion
+            || self.resync.is_starving(now)
+            || stall.is_some_and(|stall| stall != Stall::Disk);
+        self.report.must_wake = may_be_stopped && !desired.in_maintenance;
         if self.phase != Phase::Primary {
             return;
         }

@@ -470,12 +470,29 @@ fn a_slow_primary_that_makes_progress_is_never_replaced() {
 }
 
 #[test]
+fn a_commit_that_a_slow_standby_is_still_receiving_moves_nothing() {
+    let mut node = Node::serving();
+    for second in 1..100 {
+        let waiting = Some((Wait::Standby, 1));
+        node.lead(
+            PrimaryState {
+                waiting,
+                ..primary(1000, Some(100 + second))
+            },
+            second * 1000,
+        );
+        assert!(!node.report().comes_last, "{second}");
+    }
+    assert_eq!(node.report().stall, Some(Stall::Standby));
+}
+
+#[test]
 fn a_primary_that_admits_nobody_is_woken_then_replaced_and_else_restarted() {
     let mut node = Node::serving();
     node.probes.login_since = Some(at(0));
     for (millis, must_wake, comes_last, service) in [
-        (2000, false, false, Service::Primary),
-        (2500, true, false, Service::Primary),
+        (1900, false, false, Service::Primary),
+        (2000, true, false, Service::Primary),
         (30_000, true, true, Service::Primary),
         (35_000, true, true, Service::Hung),
     ] {
@@ -640,6 +657,35 @@ fn a_replica_that_gets_nothing_is_rewound_unless_its_disk_is_full() {
     assert_eq!(node.step(5000), follow(Some(beta())));
     node.observation.write_block = None;
     assert_eq!(node.step(5001), Action::Rewind { from: beta() });
+}
+
+#[test]
+fn a_replica_that_gets_nothing_is_woken_first_and_its_hung_disk_does_not_count() {
+    let mut node = Node::new(ON_DISK, Goal::Replica, replica(false), Data::Replica);
+    node.observation.upstream = upstream(History::Shared);
+    for (millis, is_hung, must_wake) in [
+        (0, true, false),
+        (20_000, true, false),
+        (21_000, false, false),
+        (24_000, false, true),
+    ] {
+        node.probes.disk_since = is_hung.then_some(at(0));
+        assert!(matches!(node.step(millis), Action::Follow { .. }), "{millis}");
+        assert_eq!(node.report().must_wake, must_wake, "{millis}");
+    }
+    assert_eq!(node.step(26_000), Action::Rewind { from: beta() });
+}
+
+#[test]
+fn a_start_that_never_began_is_ordered_again() {
+    for goal in [SERVE, Goal::Replica] {
+        let mut node = Node::new(ON_DISK, goal, Server::Stopped(Hold::None), Data::Replica);
+        let start = node.step(0);
+        assert!(matches!(start, Action::Start { .. }));
+        assert_eq!(node.step(100), Action::Wait);
+        node.controller.no_job_runs();
+        assert_eq!(node.step(200), start);
+    }
 }
 
 #[test]

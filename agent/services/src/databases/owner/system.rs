@@ -41,6 +41,12 @@ pub(in crate::databases) fn runs_as(process: Pid) -> Option<Uid> {
     users.split_whitespace().nth(1)?.parse().ok().map(Uid::from_raw)
 }
 
+/// Returns the children of a process that has one thread.
+pub(in crate::databases) fn children(process: Pid) -> Vec<Pid> {
+    let list = fs::read_to_string(format!("/proc/{process}/task/{process}/children")).unwrap_or_default();
+    list.split_whitespace().filter_map(|child| child.parse().ok()).map(Pid::from_raw).collect()
+}
+
 /// The directory in which a process works, without links.
 pub(in crate::databases) fn works_in(process: Pid) -> Option<PathBuf> {
     fs::read_link(format!("/proc/{process}/cwd")).ok()

@@ -3,6 +3,8 @@
 use super::{PostgresqlEngine, Snapshot};
 use crate::databases::engine::Description;
 
+const PAUSED: &str = "its replay is paused, so a failover would wait for the backlog: run `SELECT pg_wal_replay_resume()` there";
+
 impl PostgresqlEngine {
     pub(super) fn description(&self, snapshot: &Snapshot) -> Description {
         let (instance, info) = (&snapshot.server.instance, snapshot.info.as_ref());
@@ -18,9 +20,7 @@ impl PostgresqlEngine {
             exit: snapshot.exit.clone(),
             disks: Some((instance.owner.clone(), disks)),
             problem: snapshot.problem.clone().or_else(|| self.write_problem(snapshot)),
-            hint: self
-                .overridden()
-                .or_else(|| snapshot.files.start_disabled_by.as_deref().map(super::files::start_disabled)),
+            hint: self.hint(snapshot),
             warnings: self
                 .reach
                 .warning(snapshot)
@@ -50,9 +50,17 @@ impl PostgresqlEngine {
         match self.overridden().filter(|_| snapshot.context.settings.synchronous) {
             Some(cause) if !is_primary => Some(format!("commits would hang if this node served: {cause}")),
             Some(cause) if info.has_hanging_commit => Some(format!("commits wait for a replica: {cause}")),
-            Some(_) | None => (is_primary && info.is_crowded).then(|| {
-                "new clients are refused: raise `max_connections`, or have the clients use fewer".to_owned()
+            Some(_) | None => info.is_crowded.then(|| {
+                let effect = if is_primary { "are refused" } else { "would be refused after a failover" };
+                format!("new clients {effect}: raise `max_connections`, or have the clients use fewer")
             }),
         }
+    }
+
+    fn hint(&self, snapshot: &Snapshot) -> Option<String> {
+        let is_paused = snapshot.info.as_ref().is_some_and(|info| info.is_paused && !info.has_target);
+        self.overridden()
+            .or_else(|| snapshot.files.start_disabled_by.as_deref().map(super::files::start_disabled))
+            .or_else(|| is_paused.then(|| PAUSED.to_owned()))
     }
 }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use agent_core::replication::{Connection, Wait};
+use nix::unistd::Pid;
 
 use super::instance::OWN_SETTINGS;
 use super::session::{Row, Session, SessionError};
@@ -18,6 +19,7 @@ const INFO: &str = "SELECT pg_is_in_recovery() AS replica, \
      pg_last_wal_replay_lsn() - '0/0' AS replayed, \
      w.status, w.last_msg_send_time <> w.last_msg_receipt_time AS heard, \
      extract(epoch FROM clock_timestamp() - w.last_msg_receipt_time) AS silence, \
+     extract(epoch FROM current_setting('wal_receiver_timeout')::interval) AS timeout, \
      w.latest_end_lsn - pg_last_wal_replay_lsn() AS behind, \
      extract(epoch FROM clock_timestamp() - pg_last_xact_replay_timestamp()) AS late, \
      current_setting('synchronous_standby_names') AS standbys, current_setting('primary_conninfo') AS source, \
@@ -28,7 +30,7 @@ const INFO: &str = "SELECT pg_is_in_recovery() AS replica, \
      CASE WHEN pg_is_in_recovery() THEN pg_is_wal_replay_paused() END AS paused, \
      CASE WHEN NOT pg_is_in_recovery() THEN ('x' || left(pg_walfile_name(pg_current_wal_lsn()), 8))::bit(32)::int END AS timeline, \
      current_setting('restore_command') AS restore, a.* \
-     FROM (SELECT max(pid) FILTER (WHERE backend_type = 'checkpointer') AS run, \
+     FROM (SELECT max(pid) FILTER (WHERE backend_type = 'checkpointer') AS run, max(pid) FILTER (WHERE backend_type = 'startup') AS startup, \
      max(wait_event) FILTER (WHERE backend_type = 'checkpointer') AS checkpointer, \
      (extract(epoch FROM min(query_start) FILTER (WHERE wait_event = 'SyncRep')) * 1e6)::bigint AS oldest, \
      bool_or(wait_event = 'SyncRep' AND state_change < clock_timestamp() - interval '1 s') AS hanging, \
@@ -38,6 +40,8 @@ const INFO: &str = "SELECT pg_is_in_recovery() AS replica, \
      FROM pg_stat_activity) a LEFT JOIN pg_stat_wal_receiver w ON true";
 /// Time after which a connection without any message counts as a stream. At the start of a file, a primary may be silent for longer.
 const SILENCE: Duration = Duration::from_secs(3);
+/// Silence beyond `wal_receiver_timeout` after which a receiver counts as hung. One that works has exited by then.
+const OVERDUE: Duration = Duration::from_secs(25);
 
 /// All connections that get the data of this server. Anybody can take the name of a node, but only nodes have the role of xbeat: whatever others say, they
 /// are no replica that could take over.
@@ -53,6 +57,8 @@ pub(super) struct ServerInfo {
     pub(super) is_streaming: bool,
     /// The checkpointer's process. It is replaced at each start and each crash recovery, but not at a promotion.
     pub(super) run: String,
+    /// The process that replays WAL on a replica.
+    pub(super) startup: Option<Pid>,
     /// The end of the WAL on disk, and how much of it a replica has replayed.
     pub(super) position: u64,
     pub(super) replayed: u64,
@@ -92,7 +98,9 @@ impl ServerInfo {
             if is_replica { row.number("position").unwrap_or_default() } else { row.known("position")? };
         // A replica that asks for WAL which its primary lacks connects again and again, and calls each of these moments a stream.
         let has_data = row.is("heard") || row.seconds("silence") > SILENCE;
-        let is_streaming = is_replica && row.text("status") == Some("streaming") && has_data;
+        let timeout = row.seconds("timeout");
+        let is_hung = !timeout.is_zero() && row.seconds("silence").saturating_sub(timeout) > OVERDUE;
+        let is_streaming = is_replica && row.text("status") == Some("streaming") && has_data && !is_hung;
         let mut lag = lag(&row);
         if lag.bytes == 0 && is_streaming {
             // If nobody writes, the newest row may be old.
@@ -103,6 +111,7 @@ impl ServerInfo {
             is_replica,
             is_streaming,
             run: text("run"),
+            startup: row.number("startup").map(Pid::from_raw),
             position,
             replayed: row.number("replayed").unwrap_or_default(),
             timeline: row.number("timeline").unwrap_or_default(),

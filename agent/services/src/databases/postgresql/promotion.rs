@@ -37,8 +37,7 @@ impl PostgresqlEngine {
             snapshot.server.stop(Stop::Fast).await?;
             return Ok(Progress::Pending);
         }
-        restore::limit(snapshot).await?;
-        Ok(Progress::Done)
+        restore::limit(snapshot).await
     }
 
     /// A postmaster that is starting removes the trigger file, and a replica that was about to wait for its old primary sleeps for

@@ -6,9 +6,12 @@
 use std::time::Duration;
 
 use agent_config::shell::shell_word;
+use agent_core::replication::Progress;
+use nix::unistd::Pid;
 
 use super::{Snapshot, altered};
-use crate::databases::engine::EngineError;
+use crate::databases::engine::{EngineError, VerbResult};
+use crate::databases::owner::system;
 use crate::tools::blocking;
 
 const SETTING: &str = "restore_command";
@@ -21,22 +24,35 @@ const RELOADABLE_SINCE: u32 = 14;
 /// Time for the postmaster to pass SIGHUP on. After the promotion has begun, the startup process loads no settings.
 const RELOAD_DELAY: Duration = Duration::from_millis(10);
 
-pub(super) async fn limit(snapshot: &Snapshot) -> Result<(), EngineError> {
-    let (Some(info), Some(postmaster)) = (&snapshot.info, &snapshot.files.postmaster) else { return Ok(()) };
-    if info.restore_command.is_empty()
-        || info.restore_command.ends_with(MARK)
-        || info.version < RELOADABLE_SINCE
-    {
-        return Ok(());
+/// Is pending while a run without the limit is under way. If the server found the order to promote after that run, it would never load the limit.
+pub(super) async fn limit(snapshot: &Snapshot) -> VerbResult {
+    let (Some(info), Some(postmaster)) = (&snapshot.info, &snapshot.files.postmaster) else {
+        return Ok(Progress::Done);
+    };
+    if info.restore_command.is_empty() || info.version < RELOADABLE_SINCE {
+        return Ok(Progress::Done);
     }
-    // The server takes a status above 125 for a fatal error.
-    let command =
-        format!("timeout -s KILL {TIMEOUT} sh -c {} || exit 1 {MARK}", shell_word(&info.restore_command));
-    let instance = snapshot.server.instance.clone();
-    blocking::run(move || altered::append(&instance, SETTING, &command)).await?;
-    snapshot.server.reload(postmaster).await;
-    tokio::time::sleep(RELOAD_DELAY).await;
-    Ok(())
+    if !info.restore_command.ends_with(MARK) {
+        // The server takes a status above 125 for a fatal error.
+        let command =
+            format!("timeout -s KILL {TIMEOUT} sh -c {} || exit 1 {MARK}", shell_word(&info.restore_command));
+        let instance = snapshot.server.instance.clone();
+        blocking::run(move || altered::append(&instance, SETTING, &command)).await?;
+        snapshot.server.reload(postmaster).await;
+    }
+    // The second check covers the moment between two runs.
+    for _ in 0..2 {
+        tokio::time::sleep(RELOAD_DELAY).await;
+        let startup = info.startup;
+        if blocking::run(move || startup.is_some_and(has_unlimited_run)).await {
+            return Ok(Progress::Pending);
+        }
+    }
+    Ok(Progress::Done)
+}
+
+fn has_unlimited_run(startup: Pid) -> bool {
+    system::children(startup).into_iter().any(|child| !system::arguments(child).concat().ends_with(MARK))
 }
 
 /// Puts the user's command back into force.
