@@ -172,7 +172,11 @@ impl Injector {
             ),
             Kind::Takeover => "xbeat takeover db".to_owned(),
             Kind::RestartAgent => "xbeat restart".to_owned(),
-            Kind::RestartServer => format!("systemctl restart {unit}"),
+            // A Redis that cannot save ignores SIGTERM, and Debian's unit then waits for ever.
+            Kind::RestartServer => format!(
+                "timeout 20 systemctl restart {unit} || while [ $(systemctl show -P SubState {unit}) = stop-sigterm ]; do {}; sleep 5; done",
+                signal("TERM", unit)
+            ),
             Kind::Reload => "xbeat reload".to_owned(),
             Kind::Maintenance => "xbeat maintenance on".to_owned(),
             Kind::Isolate | Kind::OneWay | Kind::CutReplication => return Ok(()),
