@@ -359,7 +359,6 @@ impl Controller {
             }
             (Action::Kill, _) => {
                 self.is_killed = true;
-                self.was_stalled |= self.report.comes_last;
                 self.phase = Phase::Stopped;
                 self.demoted(Service::Stopped);
             }
@@ -423,6 +422,7 @@ impl Controller {
             // A start that is cut short has not failed.
             Action::Demote(_) | Action::Kill => {
                 self.job = None;
+                self.was_stalled |= *action == Action::Kill && self.report.comes_last;
                 self.health.forget_server();
             }
             Action::Wait
