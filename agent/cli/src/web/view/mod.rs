@@ -7,6 +7,7 @@ mod nodes;
 
 use std::time::Duration;
 
+use agent_api::problem::Code;
 use agent_api::status::{GroupStatus, Status};
 use agent_api::verdict::Served;
 use serde::Serialize;
@@ -157,7 +158,9 @@ fn sentence(text: &str) -> String {
 
 fn mark(status: &Status) -> Mark {
     let is_any = |served| status.groups.iter().any(|group| status.verdict_on(group) == served);
-    if is_any(Served::No) {
+    let is_unwritable =
+        status.groups.iter().any(|group| status.has_problem(Code::DatabaseUnwritable, Some(&group.name)));
+    if is_any(Served::No) || is_unwritable {
         Mark::Bad
     } else if is_any(Served::Unknown) {
         Mark::Unknown
