@@ -30,8 +30,11 @@ pub(super) enum Demotion {
     StopWrites,
     /// The server could not stop its writes, so no replica can have them all.
     Unstoppable,
-    /// `None` until the end of the log has been observed.
-    CatchUp(Option<CatchUp>),
+    CatchUp {
+        /// `None` until the end of the log has been observed.
+        known: Option<CatchUp>,
+        is_quiesced: bool,
+    },
     Objection {
         until: Instant,
         is_quiesced: bool,
@@ -94,19 +97,29 @@ impl Demotion {
                     Self::Unstoppable
                 }
                 // Commits that wait for a dead standby would never let the writes stop.
-                Self::StopWrites if is_cut_off => Self::CatchUp(None),
+                Self::StopWrites if is_cut_off => Self::CatchUp {
+                    known: None,
+                    is_quiesced: false,
+                },
+                // A standby is back, and must also get what has been written meanwhile.
+                Self::CatchUp {
+                    is_quiesced: false, ..
+                } if !is_cut_off => Self::StopWrites,
                 Self::StopWrites => {
                     leader.stop_writes();
                     return Decision::new(Action::StopWrites, URGENT);
                 }
                 Self::Unstoppable => Self::conclude(&BTreeSet::new(), false, leader, desired, state, now),
-                Self::CatchUp(known) => {
+                Self::CatchUp { known, is_quiesced } => {
                     let mut catch_up = known.unwrap_or(CatchUp {
                         goal: primary.position,
                         reached: (0, now),
                     });
                     let Some(complete) = catch_up.complete(leader, state, now) else {
-                        *self = Self::CatchUp(Some(catch_up));
+                        *self = Self::CatchUp {
+                            known: Some(catch_up),
+                            is_quiesced,
+                        };
                         return Decision::wait(URGENT);
                     };
                     Self::conclude(&complete, !is_cut_off, leader, desired, state, now)
@@ -147,7 +160,12 @@ impl Demotion {
     /// Takes the result of [`Action::StopWrites`], which is `None` if that has failed.
     pub(super) const fn writes_stopped(&mut self, result: Option<Progress>) {
         match result {
-            Some(Progress::Done) => *self = Self::CatchUp(None),
+            Some(Progress::Done) => {
+                *self = Self::CatchUp {
+                    known: None,
+                    is_quiesced: true,
+                }
+            }
             Some(Progress::Pending) => {}
             None => *self = Self::Unstoppable,
         }

@@ -401,6 +401,18 @@ fn a_switchover_waits_for_the_replica_and_can_be_cancelled() {
 }
 
 #[test]
+fn writes_are_stopped_after_all_if_a_dead_standby_returns_during_the_demotion() {
+    let mut node = Node::serving();
+    // Only beta's agent is dead: its server connects again.
+    node.cluster().dead.insert(beta());
+    node.lead(primary(100, None), 100);
+    node.desired.goal = Goal::Replica;
+    assert_eq!(node.lead(primary(110, Some(100)), 200), Action::Wait);
+    node.cluster().dead.clear();
+    assert_eq!(node.lead(primary(120, Some(110)), 300), Action::StopWrites);
+}
+
+#[test]
 fn a_switchover_that_has_waited_in_vain_for_a_busy_pair_is_refused_before_writes_stop() {
     let mut node = Node::serving();
     let busy = PrimaryState {
