@@ -11,7 +11,7 @@ use agent_tests::lab::cgroups::cgroup2;
 use agent_tests::lab::executor::Background;
 use agent_tests::lab::postgresql::{self, Databases, Writers, numbers};
 use agent_tests::lab::serial::{SerialSpec, Shape};
-use agent_tests::lab::{Cluster, GROUP, Spec, TIMEOUT, clock, misdeeds, scenario, sleeper};
+use agent_tests::lab::{Cluster, GROUP, Spec, TIMEOUT, clock, misdeeds, replicated, scenario, sleeper};
 use agent_tests::privileged;
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
@@ -313,6 +313,13 @@ mod machines {
             Databases::pair(postgresql::Settings { synchronous: true, keepalive_ms: 50, deadtime_ms: 1000 })?;
         let holder = pair.wait_whole()?;
         let writers = Writers::start(pair.machines.client()?, postgresql::ADDRESS)?;
+        // The replica reports that it follows a moment after the primary has seen it.
+        for node in [1 - holder, holder] {
+            let machine = pair.machines.get(node)?;
+            clock::wait_for("all to be well", TIMEOUT, || {
+                Ok(replicated::is_well(&machine.status()).then_some(()))
+            })?;
+        }
         writers.speed_up()?;
         let report = pair.machines.get(holder)?.ask(&["xbeat", "drill", postgresql::GROUP]);
         let report = report.with_context(|| pair.describe())?;

@@ -41,8 +41,8 @@ fn expect_nothing_lost(pair: &Databases, writers: &Writers) -> Result<()> {
     Ok(())
 }
 
-/// Beta is the primary, and alpha follows it. Beta dies, and somebody else takes its address.
-fn expect_a_stranger_learns_nothing(pair: &mut Databases) -> Result<()> {
+/// Beta is the primary, and alpha follows it. Its server stops, and another program takes its port.
+fn expect_a_stranger_learns_nothing(pair: &Databases) -> Result<()> {
     const CONNECT: &str =
         "runuser -u postgres -- psql 'host=10.77.0.2 user=xbeat dbname=postgres connect_timeout=2'";
     let is_demanded = || {
@@ -51,9 +51,8 @@ fn expect_a_stranger_learns_nothing(pair: &mut Databases) -> Result<()> {
     };
     clock::wait_for("alpha to demand a proof of beta", TIMEOUT, is_demanded)
         .with_context(|| pair.describe())?;
-    // Without the witness alpha is not promoted, and goes on looking for beta.
-    pair.machines.cut_power(2)?;
-    pair.machines.cut_power(1)?;
+    // A replica connects only to a holder that is alive.
+    pair.machines.get(1)?.ask(&["sh", "-ec", "xbeat maintenance on; systemctl stop postgresql@15-main"])?;
     let stranger = Impostor::start(pair.machines.host(1)?)?;
     clock::wait_for("alpha to look for beta", TIMEOUT, || {
         Ok((stranger.heard().connections > 10).then_some(()))
@@ -530,6 +529,6 @@ mod smoke {
         ensure!(pair.wait_whole()? == 1, "the group moved back: {}", pair.describe());
         expect_nothing_lost(&pair, &writers)?;
         drop(writers);
-        expect_a_stranger_learns_nothing(&mut pair)
+        expect_a_stranger_learns_nothing(&pair)
     }
 }
