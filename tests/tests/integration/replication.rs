@@ -200,12 +200,18 @@ mod postgresql {
 
     #[test]
     fn a_stopped_wal_receiver_is_continued() -> Result<()> {
+        const STARTED_AT: &str = "SELECT pg_postmaster_start_time()";
         run(Kind::Postgresql, |pair, _| {
-            let pid = main_pid(pair, BETA)?;
+            // The unit may still be starting, and then has no main process.
+            let started_at = pair.admin(BETA, STARTED_AT)?;
             pair.sh(BETA, "pkill -STOP -f 'postgres: .*[w]alreceiver'")?;
             pair.wait("beta to leave the sync set", || Ok(pair.whole().is_none()))?;
             pair.wait_whole(TIMEOUT)?;
-            ensure!(main_pid(pair, BETA)? == pid, "the replica was restarted\n{}", pair.describe(60));
+            ensure!(
+                pair.admin(BETA, STARTED_AT)? == started_at,
+                "the replica was restarted\n{}",
+                pair.describe(60)
+            );
             Ok(())
         })
     }
