@@ -119,6 +119,12 @@ impl Data<'_> {
         Ok(())
     }
 
+    /// Removes old data and an interrupted copy from inside the data directory. An interrupted exchange is completed first.
+    pub(super) fn remove_nested(&self) -> io::Result<()> {
+        self.mend(|_| false)?;
+        [OLD, COPY].iter().try_for_each(|name| self.owner.remove(&self.directory.join(name)))
+    }
+
     /// Where old data and interrupted copies may be, which nobody needs any more.
     pub(super) fn remains(&self) -> [PathBuf; 4] {
         let inside = |name| self.directory.join(name);

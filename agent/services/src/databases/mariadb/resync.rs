@@ -76,6 +76,10 @@ impl Server {
     /// Starts the server in a role. Returns once it answers.
     pub(super) async fn start(&self, settings: Settings) -> Result<(), EngineError> {
         self.write(settings).await?;
+        if self.instance.dialect == Dialect::Mysql {
+            // MySQL scans all subdirectories for tablespaces, and does not start if it finds one twice.
+            self.blocking(|instance| instance.data().remove_nested()).await?;
+        }
         let mut outcome = self.host.start(&self.instance.unit).await;
         // Not every unit waits until its server is ready.
         while outcome == Outcome::Done {
