@@ -18,6 +18,16 @@ pub enum Goal {
     Replica,
 }
 
+impl Goal {
+    pub(super) const fn attempt(self) -> Option<u64> {
+        if let Self::Primary { attempt } = self {
+            Some(attempt)
+        } else {
+            None
+        }
+    }
+}
+
 /// The agent's view of the group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClusterView {

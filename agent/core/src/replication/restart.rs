@@ -103,25 +103,39 @@ struct Rival<'a> {
 
 impl Rival<'_> {
     fn is_newer(&self, own: Option<&Dataset>, is_latest_snapshot: bool) -> bool {
-        let peer = self.dataset;
-        // Offsets of one replication ID are exact, even if the later writes have deleted every key.
-        let has_more = own.is_some_and(|own| {
-            !own.id.is_empty() && [&peer.id, &peer.previous_id].contains(&&own.id) && peer.offset > own.offset
-        });
-        if has_more {
+        if own.is_some_and(|own| self.continues(own)) {
             return true;
         }
-        if is_latest_snapshot || !peer.has_keys {
+        if is_latest_snapshot || !self.dataset.has_keys {
             return false;
         }
-        let has_outlived =
-            self.is_in_sync && peer.has_followed && own.is_none_or(|own| peer.uptime > own.uptime);
-        let Some(own) = own else { return has_outlived };
-        let is_complete = own.is_from_log || own.id == peer.id;
-        if has_outlived && (self.wins_ties || !is_complete) {
-            return true;
+        match own {
+            Some(own) => self.has_outlived(own) || self.has_higher_offset(own),
+            None => self.was_streaming(),
         }
-        // Offsets continue across promotions and full resyncs, so they also order the unrelated IDs of one group.
+    }
+
+    /// Offsets of one replication ID are exact, even if the later writes have deleted every key.
+    fn continues(&self, own: &Dataset) -> bool {
+        let peer = self.dataset;
+        let is_same_history = !own.id.is_empty() && [&peer.id, &peer.previous_id].contains(&&own.id);
+        is_same_history && peer.offset > own.offset
+    }
+
+    const fn was_streaming(&self) -> bool {
+        self.is_in_sync && self.dataset.has_followed
+    }
+
+    /// Returns whether the peer still has in memory what it received before the local server restarted.
+    fn has_outlived(&self, own: &Dataset) -> bool {
+        let is_complete = own.is_from_log || own.id == self.dataset.id;
+        let is_older_process = self.was_streaming() && self.dataset.uptime > own.uptime;
+        is_older_process && (self.wins_ties || !is_complete)
+    }
+
+    /// Offsets continue across promotions and full resyncs, so they also order the unrelated IDs of one group.
+    fn has_higher_offset(&self, own: &Dataset) -> bool {
+        let peer = self.dataset;
         let is_behind = if own.has_keys {
             !own.is_from_log && peer.offset > own.offset
         } else {

@@ -400,12 +400,9 @@ impl Controller {
     fn began(&mut self, action: &Action, desired: &DesiredState, now: Instant) {
         match action {
             Action::Start { .. } => {
-                let attempt = if let Goal::Primary { attempt } = desired.goal {
-                    Some(attempt)
-                } else {
-                    None
-                };
-                self.job = Some(Job::Start { attempt });
+                self.job = Some(Job::Start {
+                    attempt: desired.goal.attempt(),
+                });
             }
             Action::Rewind { from } => {
                 self.job = Some(Job::Rewind(Transfer {

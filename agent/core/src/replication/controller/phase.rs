@@ -97,33 +97,40 @@ impl Controller {
         now: Instant,
     ) {
         let is_promoted = self.promotion.as_ref().is_some_and(Promotion::is_prepared);
-        let attempt = if let Goal::Primary { attempt } = desired.goal {
-            Some(attempt)
-        } else {
-            None
-        };
-        // A replica that restarts during its promotion keeps its reservation.
-        let may_promote = phase == Phase::Promoting || phase == Phase::Stopped && attempt.is_some();
-        self.promotion
-            .take_if(|promotion| !may_promote || promotion.attempt != attempt);
-        if phase == Phase::Promoting {
-            self.promotion.get_or_insert(Promotion::new(attempt, now));
-        }
-
-        let is_primary = matches!(phase, Phase::Primary | Phase::Demoting);
-        let is_recovering = matches!(observation.server, Server::Starting { .. });
-        self.leader.take_if(|leader| {
-            !is_primary || is_recovering || observation.run().is_some_and(|run| !leader.leads(run))
-        });
-        // Until an agent has named this node, its own server would count as a lost replica.
-        let is_managed = desired.cluster.is_some() && (observation.stored.is_some() || attempt.is_some());
-        if is_primary && is_managed && !is_recovering && self.leader.is_none() {
-            self.leader = Some(Leader::new(is_promoted, &self.state, desired));
-        }
+        self.phase = phase;
+        self.report.notice = None;
+        self.update_promotion(desired.goal.attempt(), now);
+        self.update_leader(is_promoted, observation, desired);
         if phase != Phase::Demoting {
             self.demotion = Demotion::default();
         }
-        self.phase = phase;
-        self.report.notice = None;
+    }
+
+    fn update_promotion(&mut self, attempt: Option<u64>, now: Instant) {
+        // A replica that restarts during its promotion keeps its reservation.
+        let is_restarting = self.phase == Phase::Stopped && attempt.is_some();
+        self.promotion.take_if(|promotion| promotion.attempt != attempt);
+        if self.phase == Phase::Promoting {
+            self.promotion.get_or_insert(Promotion::new(attempt, now));
+        } else if !is_restarting {
+            self.promotion = None;
+        }
+    }
+
+    fn update_leader(&mut self, is_promoted: bool, observation: &Observation, desired: &DesiredState) {
+        let is_primary = matches!(self.phase, Phase::Primary | Phase::Demoting);
+        let is_recovering = matches!(observation.server, Server::Starting { .. });
+        if !is_primary || is_recovering {
+            self.leader = None;
+            return;
+        }
+        self.leader
+            .take_if(|leader| observation.run().is_some_and(|run| !leader.leads(run)));
+        let is_ours = observation.stored.is_some() || desired.goal.attempt().is_some();
+        // Until an agent has named this node, its own server would count as a lost replica.
+        if is_ours && desired.cluster.is_some() {
+            self.leader
+                .get_or_insert_with(|| Leader::new(is_promoted, &self.state, desired));
+        }
     }
 }

@@ -53,6 +53,11 @@ impl Files {
     }
 }
 
+/// Returns whether a running server may have keys that did not come from the group.
+fn may_have_own_data(snapshot: &Snapshot) -> bool {
+    snapshot.info.as_ref().is_none_or(|info| info.has_data && !snapshot.follows_peer(info))
+}
+
 impl RedisEngine {
     pub(super) async fn observe_server(
         &mut self,
@@ -68,16 +73,11 @@ impl RedisEngine {
         let server = self.query(&mut snapshot, saved_at).await;
 
         let is_stopped = matches!(server, Server::Stopped(_));
-        snapshot.is_foreign = state.is_none()
-            && !is_stopped
-            && snapshot.info.as_ref().is_none_or(|info| info.has_data && !snapshot.follows_peer(info));
-        let is_primary = self
-            .known
-            .as_ref()
-            .map_or(snapshot.context.assumed_role != Some(Role::Replica), |info| !info.is_replica);
+        snapshot.is_foreign = state.is_none() && !is_stopped && may_have_own_data(&snapshot);
+        let is_primary = !is_stopped && self.was_primary(&snapshot);
         let observation = Observation {
             server,
-            data: if is_primary && !is_stopped { Data::Primary } else { Data::Replica },
+            data: if is_primary { Data::Primary } else { Data::Replica },
             is_foreign: snapshot.is_foreign,
             stored: state,
             durable: snapshot.info.as_ref().map_or(0, |info| info.log_size),
@@ -86,6 +86,14 @@ impl RedisEngine {
             ..Observation::default()
         };
         Ok((snapshot, observation))
+    }
+
+    /// Returns whether the server was primary when it last answered, or most likely is.
+    fn was_primary(&self, snapshot: &Snapshot) -> bool {
+        match &self.known {
+            Some(info) => !info.is_replica,
+            None => snapshot.context.assumed_role != Some(Role::Replica),
+        }
     }
 
     async fn query(&mut self, snapshot: &mut Snapshot, saved_at: Option<u64>) -> Server {
