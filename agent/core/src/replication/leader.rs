@@ -4,10 +4,10 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use super::decision::{Action, CHANGING, Decision, Notice, STEADY};
+use super::decision::{Action, CHANGING, Decision, Notice, STEADY, URGENT};
 use super::desired::DesiredState;
 use super::observation::{PrimaryState, Readiness};
-use super::replicas::Replicas;
+use super::replicas::{GRACE, Replicas};
 use super::state::PersistentState;
 use crate::base::Instant;
 
@@ -126,8 +126,17 @@ impl Leader {
             disconnect: stale.map(|connection| connection.id.clone()).collect(),
             is_departing,
         };
-        let is_changing = is_departing || !self.admits_clients() || self.replicas.is_changing();
-        Decision::new(action, if is_changing { CHANGING } else { STEADY })
+        Decision::new(action, self.interval(is_departing, now))
+    }
+
+    fn interval(&self, is_departing: bool, now: Instant) -> Duration {
+        match self.barrier {
+            // Clients wait for a replica that is about to reconnect.
+            Barrier::At { since, .. } if now < since.after(GRACE) => URGENT,
+            Barrier::At { .. } | Barrier::Due => CHANGING,
+            Barrier::Passed if is_departing || self.replicas.is_changing() => CHANGING,
+            Barrier::Passed => STEADY,
+        }
     }
 
     /// Returns the standbys that have not reached the read barrier.
