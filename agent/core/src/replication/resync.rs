@@ -234,8 +234,8 @@ impl Resync {
         }
     }
 
-    pub(super) const fn rewind_ended(&mut self, has_failed: bool, now: Instant) {
-        let attempts = &mut self.attempts;
+    pub(super) const fn rewind_ended(&mut self, error: Option<ErrorKind>, now: Instant) {
+        let (attempts, has_failed) = (&mut self.attempts, error.is_some());
         self.starved = None;
         self.has_handed_over = false;
         attempts.is_rewound = !has_failed;
@@ -244,16 +244,23 @@ impl Resync {
             attempts.failed_starts = 0;
             return;
         }
-        attempts.failed_rewinds += 1;
+        let is_hopeless = matches!(error, Some(ErrorKind::Corrupt));
+        attempts.failed_rewinds += if is_hopeless { REWINDS_MAX } else { 1 };
         if attempts.failed_rewinds < REWINDS_MAX {
             attempts.next_at = now.after(BACKOFF);
         }
     }
 
-    pub(super) fn clone_failed(&mut self, now: Instant) {
+    /// Doubles a time for each clone that has failed.
+    pub(super) fn doubled(&self, time: Duration) -> Duration {
+        time.saturating_mul(1 << self.attempts.failed_clones.min(DOUBLINGS_MAX))
+    }
+
+    pub(super) fn clone_failed(&mut self, error: ErrorKind, now: Instant) {
+        self.attempts.next_at = now.after(self.doubled(BACKOFF));
         let attempts = &mut self.attempts;
-        attempts.next_at = now.after(BACKOFF.saturating_mul(1 << attempts.failed_clones.min(DOUBLINGS_MAX)));
-        attempts.failed_clones += 1;
+        // Such a clone was refused before it began, and should follow soon after the fix.
+        attempts.failed_clones += u32::from(error != ErrorKind::NeedsOperator);
         // An operator may fix meanwhile what has prevented the rewind.
         attempts.failed_rewinds = 0;
     }

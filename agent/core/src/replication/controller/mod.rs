@@ -40,7 +40,7 @@ use super::resync::Resync;
 use super::state::PersistentState;
 use crate::base::Instant;
 
-/// Timeout for a clone that does not grow. Its source first has to write a checkpoint.
+/// Timeout for a first clone that does not grow. Its source may first write a checkpoint, and it may end with a recovery.
 const CLONE_STALLED: Duration = Duration::from_secs(600);
 /// Timeout for a rewind, whose progress cannot be observed.
 const REWIND_STALLED: Duration = Duration::from_secs(3600);
@@ -271,7 +271,7 @@ impl Controller {
         self.report.comes_last = desired.holder().is_none();
         let (transfer, timeout, interval) = match &mut self.job {
             Some(Job::Rewind(transfer)) => (transfer, REWIND_STALLED, CHANGING),
-            Some(Job::Clone(transfer)) => (transfer, CLONE_STALLED, STEADY),
+            Some(Job::Clone(transfer)) => (transfer, self.resync.doubled(CLONE_STALLED), STEADY),
             Some(Job::Cloned) if desired.goal == Goal::Replica && !desired.in_maintenance => {
                 self.job = Some(Job::Install);
                 return Decision::new(Action::Install, CHANGING);
@@ -389,10 +389,10 @@ impl Controller {
                     self.fail(attempt, Failure::Engine(error));
                 }
             }
-            (Some(Job::Rewind(_)), _) => self.resync.rewind_ended(result.is_err(), now),
+            (Some(Job::Rewind(_)), _) => self.resync.rewind_ended(result.err(), now),
             (Some(Job::Clone(_)), Ok(())) => self.job = Some(Job::Cloned),
             (Some(Job::Install), Ok(())) => self.resync.clone_installed(),
-            (Some(Job::Clone(_) | Job::Install), Err(_)) => self.resync.clone_failed(now),
+            (Some(Job::Clone(_) | Job::Install), Err(error)) => self.resync.clone_failed(error, now),
             (job @ (Some(Job::Cloned) | None), _) => self.job = job,
         }
     }

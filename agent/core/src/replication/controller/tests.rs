@@ -658,6 +658,31 @@ fn each_failed_remedy_leads_to_the_next_and_never_in_a_circle() {
 }
 
 #[test]
+fn a_hopeless_rewind_is_not_repeated_and_a_refused_clone_is_retried_soon() {
+    let mut node = Node::new(ON_DISK, Goal::Replica, Server::Stopped(Hold::None), Data::Primary);
+    node.observation.upstream = upstream(History::Shared);
+    for millis in [0, 10_000, 20_000, 30_000] {
+        assert_eq!(node.step(millis), Action::Rewind { from: beta() });
+        node.controller.job_finished(Err(ErrorKind::Corrupt), at(millis));
+        assert_eq!(node.step(millis), Action::Clone { from: beta() });
+        node.controller
+            .job_finished(Err(ErrorKind::NeedsOperator), at(millis));
+    }
+}
+
+#[test]
+fn a_clone_that_has_failed_gets_more_time() {
+    let mut node = Node::new(ON_DISK, Goal::Replica, Server::Stopped(Hold::None), Data::Absent);
+    node.observation.upstream = upstream(History::Shared);
+    node.step(0);
+    node.controller.job_finished(Err(ErrorKind::Other), at(0));
+    node.step(10_000);
+    let actions =
+        [1_209_000, 1_210_000].map(|millis| node.controller.step_resync(0, &node.desired, at(millis)).action);
+    assert_eq!(actions, [Action::Wait, Action::AbortResync]);
+}
+
+#[test]
 fn a_replica_that_gets_nothing_is_rewound_unless_its_disk_is_full() {
     let mut node = Node::new(ON_DISK, Goal::Replica, replica(false), Data::Replica);
     node.observation.upstream = upstream(History::Shared);
