@@ -42,8 +42,10 @@ pub(crate) struct ChaosArgs {
 
 /// `cargo xtask chaos` is the benchmark of that name.
 pub(crate) fn chaos(workspace: &Workspace, args: &ChaosArgs) -> Result<()> {
-    let is_mysql = args.options.iter().any(|word| word.to_string_lossy().contains("mysql"));
-    setup::ensure(workspace, &[if is_mysql { Need::Mysql } else { Need::Databases }])?;
+    let is_named =
+        |need: &Need| args.options.iter().any(|word| word.to_string_lossy().contains(&need.name()));
+    let image = [Need::Mysql, Need::Mariadb11].into_iter().find(is_named).unwrap_or(Need::Databases);
+    setup::ensure(workspace, &[Need::NetTools, image])?;
     let benchmark = [OsString::from("chaos")].into_iter().chain(args.options.iter().cloned()).collect();
     run(workspace, &Args { install_peers: false, benchmark })
 }

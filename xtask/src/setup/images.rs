@@ -12,23 +12,39 @@ use crate::{privilege::Privilege, progress, shell, workspace::Workspace};
 pub(super) struct Image {
     name: &'static str,
     packages: &'static str,
-    /// A script that installs more from conda-forge.
-    conda: Option<&'static str>,
+    more: Option<More>,
 }
 
+/// A script that installs servers which the machine's Debian does not have.
+#[derive(Clone, Copy)]
+struct More {
+    origin: &'static str,
+    script: &'static str,
+}
+
+const CONDA_FORGE: &str = "conda-forge";
+
 const fn debian(name: &'static str, packages: &'static str) -> Image {
-    Image { name, packages, conda: None }
+    Image { name, packages, more: None }
 }
 
 /// All that the default tier needs.
-pub(super) const DATABASES: Image =
-    debian("databases", "nginx-light postgresql mariadb-server redis-server openssh-server");
+pub(super) const DATABASES: Image = debian(
+    "databases",
+    "nginx-light postgresql mariadb-server mariadb-backup redis-server openssh-server openssl",
+);
 pub(super) const SERVICES: Image = debian(
     "services",
     "dnf nginx-light postgresql mariadb-server resource-agents libxml2-utils psmisc kmod fence-agents openipmi ipmitool etcd-server keepalived heartbeat openssh-server sudo conntrackd redis-server",
 );
-pub(super) const MYSQL: Image =
-    Image { conda: Some(include_str!("mysql.sh")), ..debian("mysql", "openssh-server openssl") };
+pub(super) const MYSQL: Image = Image {
+    more: Some(More { origin: CONDA_FORGE, script: include_str!("mysql.sh") }),
+    ..debian("mysql", "openssh-server openssl")
+};
+pub(super) const MARIADB_11: Image = Image {
+    more: Some(More { origin: "Debian 13", script: include_str!("mariadb.sh") }),
+    ..debian("mariadb11", "debian-archive-keyring openssl")
+};
 /// For `bench services` and `bench connections`.
 pub(super) const PACEMAKER: Image = debian(
     "pacemaker",
@@ -40,14 +56,14 @@ const INSTALL: &str = include_str!("services.sh");
 
 impl Image {
     pub(super) fn pending(&self, workspace: &Workspace) -> Option<String> {
-        let servers = if self.conda.is_some() { ", and servers from conda-forge" } else { "" };
+        let servers = self.more.map(|more| format!(", and servers from {}", more.origin)).unwrap_or_default();
         (!self.is_current(workspace))
             .then(|| format!("in target/{}.img: {}{servers}", self.name, self.packages))
     }
 
     /// Finds or makes the image.
     pub(super) fn ensure(&self, workspace: &Workspace) -> Result<PathBuf> {
-        let Self { name, packages, conda } = self;
+        let Self { name, packages, more } = self;
         let image = self.path(workspace);
         if self.is_current(workspace) {
             return Ok(image);
@@ -55,7 +71,7 @@ impl Image {
         let privilege = Privilege::detect();
         ensure!(apt::is_here() && privilege.ready(), "{name}.img needs apt-get and root");
         ensure!(
-            conda.is_none() || shell::find_program("micromamba").is_some(),
+            more.is_none_or(|more| more.origin != CONDA_FORGE) || shell::find_program("micromamba").is_some(),
             "{name}.img needs micromamba"
         );
         let new = image.with_extension("new");
@@ -78,7 +94,7 @@ impl Image {
     }
 
     fn script(&self) -> String {
-        format!("{INSTALL}{}", self.conda.unwrap_or_default())
+        format!("{INSTALL}{}", self.more.map_or("", |more| more.script))
     }
 
     /// The content of the file beside the image that records how it was made.

@@ -73,6 +73,8 @@ pub(crate) enum Need {
     Services,
     /// MySQL 8.4 and 9 from conda-forge, in an image for tests; needs micromamba
     Mysql,
+    /// MariaDB 11.8 from Debian 13, in an image for tests
+    Mariadb11,
     /// nginx, PostgreSQL, Pacemaker and keepalived, in an image for `bench services`
     Pacemaker,
     /// PostgreSQL, Patroni and etcd, in an image for `bench databases`
@@ -115,6 +117,7 @@ impl Need {
             Self::Databases => Source::Image(&images::DATABASES),
             Self::Services => Source::Image(&images::SERVICES),
             Self::Mysql => Source::Image(&images::MYSQL),
+            Self::Mariadb11 => Source::Image(&images::MARIADB_11),
             Self::Pacemaker => Source::Image(&images::PACEMAKER),
             Self::Patroni => Source::Image(&images::PATRONI),
         }
