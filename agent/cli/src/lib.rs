@@ -93,6 +93,9 @@ enum Command {
     /// Work on a database's files as its user; the executor starts this
     #[command(hide = true)]
     DatabaseFiles,
+    /// Send or receive a copy of a database as its user; the executor starts this
+    #[command(hide = true)]
+    DatabaseTransfer,
     /// Tell whoever stops the agent at a terminal what nobody serves then; the unit runs this first
     #[command(hide = true)]
     BeforeStop,
@@ -214,6 +217,9 @@ fn run_command(Cli { config, socket, command }: Cli) -> Result<Exit, Failure> {
         }
         Command::DatabaseFiles => {
             return databases::serve().map(|()| Exit::Done).map_err(|error| Failure::of(&error));
+        }
+        Command::DatabaseTransfer => {
+            return databases::serve_transfer().map(|()| Exit::Done).map_err(|error| Failure::of(&error));
         }
         Command::BeforeStop => return stopping::before_stop(&config, socket),
         Command::Check(args) => return check::check(&config, &args),

@@ -10,6 +10,8 @@ use agent_common::KeyId;
 use agent_common::maps::KeyState;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use hmac::{Hmac, Mac as _};
+use sha2::Sha256;
 use thiserror::Error;
 use zeroize::{Zeroize as _, Zeroizing};
 
@@ -78,6 +80,17 @@ pub fn load(path: &Path) -> Result<Keyring, KeyError> {
         }
     }
     Ok(Keyring { sign_with: keys.sign_with, states })
+}
+
+/// Derives a secret for `purpose` from each key, the signing one first. This is HKDF-Extract (RFC 5869) with `purpose` as the salt, so
+/// whoever has the result can sign no heartbeat.
+pub fn derive(path: &Path, purpose: &str) -> Result<Vec<Zeroizing<[u8; 32]>>, KeyError> {
+    let Keys { sign_with, mut list } = parse(path, &read(path)?)?;
+    list.sort_by_key(|key| key.id != sign_with);
+    // HMAC takes a key of any length.
+    let salted = Hmac::<Sha256>::new_from_slice(purpose.as_bytes()).into_iter().cycle();
+    let derived = list.iter().zip(salted).map(|(key, salted)| salted.chain_update(&*key.secret).finalize());
+    Ok(derived.map(|secret| Zeroizing::new(secret.into_bytes().into())).collect())
 }
 
 /// Overwrites HMAC states: with them anybody could sign.

@@ -163,6 +163,7 @@ impl Target {
 
 struct ExecutorClient {
     socket: PathBuf,
+    key_file: Option<PathBuf>,
     /// The names of the nodes, by id.
     nodes: Vec<String>,
     configuration: Configuration,
@@ -211,6 +212,7 @@ impl ExecutorClient {
         };
         Self {
             socket: settings.executor_socket(),
+            key_file: std::path::absolute(&settings.key_file).ok(),
             nodes: settings.nodes.iter().map(|node| node.name.clone()).collect(),
             configuration: configuration(settings),
             groups: groups.collect(),
@@ -314,6 +316,7 @@ impl ExecutorClient {
                 written: now.written,
                 can_write_without_predecessor: now.can_write_without_predecessor,
                 is_departing: now.is_departing,
+                key_file: self.key_file.clone(),
             }))?;
             group.surroundings = Some(now);
         }

@@ -202,6 +202,7 @@ fn a_database_hears_of_the_other_nodes_with_each_configuration_and_each_change()
             written,
             can_write_without_predecessor: true,
             is_departing: false,
+            key_file: Some("/etc/xbeat/keys.toml".into()),
         })
     };
     work(&mut services, 1);

@@ -22,7 +22,7 @@ use self::fault::{Fault, Injector, Kind};
 use self::watch::{Transition, Watch};
 use crate::report::{Report, Summary, rounded};
 
-/// The ballast is written, and later overwritten, in slices. One spans several WAL segments.
+/// The ballast is written, and later overwritten, in slices. One spans several WAL segments, and mostly two relay logs of MariaDB.
 const SLICES: u32 = 6;
 const SLICE_MEGABYTES: u32 = 50;
 /// A clone after two failed rewinds needs less.
@@ -58,7 +58,11 @@ pub struct Args {
 enum Database {
     Postgresql,
     Redis,
+    /// 10.11
     Mariadb,
+    /// 11.8
+    Mariadb11,
+    /// 8.4
     Mysql,
 }
 
@@ -68,6 +72,7 @@ impl From<Database> for replicated::Kind {
             Database::Postgresql => Self::Postgresql,
             Database::Redis => Self::Redis,
             Database::Mariadb => Self::Mariadb(Server::Mariadb),
+            Database::Mariadb11 => Self::Mariadb(Server::Mariadb11),
             Database::Mysql => Self::Mariadb(Server::Mysql("8.4")),
         }
     }

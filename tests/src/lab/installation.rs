@@ -87,6 +87,22 @@ pub fn install_package(machine: &Systemd) -> Result<()> {
     machine.ask(&["systemctl", "daemon-reload"]).map(drop)
 }
 
+/// Replaces xbeat on a machine, as its package does.
+pub fn change_release(machine: &Systemd, release: &Path) -> Result<()> {
+    machine.copy(release, "/usr/sbin/xbeat.new")?;
+    machine.ask(&[
+        "sh",
+        "-ec",
+        "mv /usr/sbin/xbeat.new /usr/sbin/xbeat; xbeat restart; systemctl try-restart xbeat-executor",
+    ])?;
+    // Until the new executor answers, the agent shows what the old one said last.
+    let version = machine.ask(&["xbeat", "--version"])?;
+    clock::wait_for("the executor of this release", clock::TIMEOUT, || {
+        let executor = machine.status()["executor"]["version"].clone();
+        Ok(executor.as_str().is_some_and(|executor| version.contains(executor)).then_some(()))
+    })
+}
+
 /// Waits until `is_there` is true for the first group. Returns the status.
 pub fn wait_for_group(machine: &Systemd, what: &str, is_there: impl Fn(&Value) -> bool) -> Result<Value> {
     clock::wait_for(what, clock::TIMEOUT, || {

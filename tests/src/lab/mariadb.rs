@@ -20,13 +20,20 @@ const STATE: &str = "xbeat status; journalctl -q -o short-precise -n 80 -u xbeat
      mysql -Ee 'SHOW REPLICA STATUS' | grep -E 'Running|Gtid|Error|Host'";
 /// The pause between two checks that start programs.
 const LOOK: Duration = Duration::from_millis(200);
+/// Prints the definition and the checksum of each of the users' tables.
+pub const CHECKSUMS: &str = r#"mysql -rNe "SELECT CONCAT('SHOW COLUMNS FROM ', name, '; SELECT ', QUOTE(engine), '; CHECKSUM TABLE ', name, ';') FROM
+    (SELECT CONCAT(TABLE_SCHEMA, '.', TABLE_NAME) AS name, ENGINE AS engine FROM information_schema.TABLES
+    WHERE TABLE_SCHEMA NOT IN ('mysql', 'sys') AND TABLE_SCHEMA NOT LIKE '%schema' AND TABLE_TYPE <> 'VIEW') AS t ORDER BY name" >/run/checksums.sql
+    mysql -N </run/checksums.sql"#;
 /// The sections of both pages.
 const TO_A_PAIR: &str = "From one server to a pair";
 const AND_BACK: &str = "Back to one server";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Server {
+    /// 10.11, or 11.8 if `XBEAT_MARIADB_11` is set.
     Mariadb,
+    Mariadb11,
     /// With its version: 8.4 or 9.
     Mysql(&'static str),
 }
@@ -35,7 +42,7 @@ impl Server {
     /// Its `type`, and its unit.
     pub const fn word(self) -> &'static str {
         match self {
-            Self::Mariadb => "mariadb",
+            Self::Mariadb | Self::Mariadb11 => "mariadb",
             Self::Mysql(_) => "mysql",
         }
     }
@@ -45,16 +52,17 @@ impl Server {
         format!("/etc/mysql/{}.conf.d", self.word())
     }
 
-    pub const fn image(self) -> &'static str {
+    pub fn image(self) -> &'static str {
         match self {
-            Self::Mariadb => "databases",
+            Self::Mariadb if std::env::var_os("XBEAT_MARIADB_11").is_none() => "databases",
+            Self::Mariadb | Self::Mariadb11 => "mariadb11",
             Self::Mysql(_) => "mysql",
         }
     }
 
     const fn page(self) -> &'static str {
         match self {
-            Self::Mariadb => include_str!("../../../docs/mariadb.md"),
+            Self::Mariadb | Self::Mariadb11 => include_str!("../../../docs/mariadb.md"),
             Self::Mysql(_) => include_str!("../../../docs/mysql.md"),
         }
     }
@@ -62,7 +70,7 @@ impl Server {
     /// Gives a machine what the package does.
     pub fn install(self, machine: &Systemd) -> Result<()> {
         match self {
-            Self::Mariadb => machine.ask(&["sh", "-ec", MOVE]).map(drop),
+            Self::Mariadb | Self::Mariadb11 => machine.ask(&["sh", "-ec", MOVE]).map(drop),
             Self::Mysql(version) => machine.ask(&["choose-mysql", version]).map(drop),
         }
     }
@@ -190,6 +198,68 @@ synchronous = {synchronous}
     pub fn query_behind(&self, node: usize, name: &str, sql: &str) -> Result<()> {
         let script = "(mysql -Ne \"$1\"; echo \"ended $?\") >/run/$0 2>&1 &";
         self.machines.get(node)?.ask(&["sh", "-c", script, name, sql]).map(drop)
+    }
+
+    /// Repeats statements on alpha in the unit `name`, until the test stops that.
+    pub fn repeat(&self, name: &str, sql: &str) -> Result<()> {
+        let script = "yes \"$0;\" | mysql shop";
+        self.machines.get(0)?.ask(&["systemd-run", "-q", "--unit", name, "sh", "-c", script, sql]).map(drop)
+    }
+
+    /// Adds lines to the options of both servers, and restarts that of alpha.
+    pub fn add_options(&self, lines: &str) -> Result<()> {
+        let file = format!("{}/y.cnf", self.server.settings());
+        SERVERS
+            .into_iter()
+            .try_for_each(|node| self.machines.get(node)?.write(&file, &format!("[mysqld]\n{lines}\n")))?;
+        self.ask(0, &format!("systemctl restart {}", self.server.word()))
+            .map(drop)
+            .with_context(|| self.describe())
+    }
+
+    /// Removes `mariadb-backup` from a node, or puts it back.
+    pub fn set_backup_installed(&self, node: usize, is_installed: bool) -> Result<()> {
+        let script =
+            if is_installed { "mv /opt/mariadb-backup /usr/bin" } else { "mv /usr/bin/mariadb-backup /opt" };
+        self.ask(node, script).map(drop)
+    }
+
+    /// Has a node get a new copy, as the manual says.
+    pub fn discard_data(&self, node: usize) -> Result<()> {
+        self.ask(
+            node,
+            &format!(
+                "systemctl stop {}; mv /var/lib/mysql $(mktemp -u /var/lib/unused.XXXX)",
+                self.server.word()
+            ),
+        )
+        .map(drop)
+    }
+
+    /// Returns the output of `xbeat check` in one line.
+    pub fn check(&self, node: usize) -> Result<String> {
+        Ok(self
+            .ask(node, "xbeat check 2>&1 || true")?
+            .split_whitespace()
+            .filter(|word| !["│", "|"].contains(word))
+            .collect::<Vec<_>>()
+            .join(" "))
+    }
+
+    /// Waits until `condition` holds, and describes the nodes if it never does.
+    pub fn wait(&self, what: &str, mut condition: impl FnMut() -> Result<bool>) -> Result<()> {
+        clock::wait_every(LOOK, what, TIMEOUT, || Ok(condition()?.then_some(())))
+            .with_context(|| self.describe())
+    }
+
+    /// Waits until both servers have the same tables. No client may be writing.
+    pub fn expect_same_tables(&self) -> Result<()> {
+        let mut found = [None, None];
+        let compared = self.wait("equal checksums", || {
+            found = SERVERS.map(|node| self.ask(node, CHECKSUMS).ok());
+            Ok(found[0].is_some() && found[0] == found[1])
+        });
+        compared.with_context(|| format!("{found:#?}"))
     }
 
     /// A client that writes already, each row with a new connection. It is idle until [`Writers::speed_up`].

@@ -142,20 +142,6 @@ impl Cluster {
         machine.ask(&["systemctl", "start", "xbeat"]).map(drop)
     }
 
-    /// Replaces xbeat on a machine, as its package does.
-    pub fn change_release(&self, node: usize, release: &Path) -> Result<()> {
-        self.machines.get(node)?.copy(release, "/usr/sbin/xbeat.new")?;
-        let replace =
-            "mv /usr/sbin/xbeat.new /usr/sbin/xbeat; xbeat restart; systemctl try-restart xbeat-executor";
-        self.ask(node, replace)?;
-        // Until the new executor answers, the agent shows what the old one said last.
-        let version = self.ask(node, "xbeat --version")?;
-        clock::wait_for("the executor of this release", TIMEOUT, || {
-            let executor = self.status(node)?["executor"]["version"].clone();
-            Ok(executor.as_str().is_some_and(|executor| version.contains(executor)).then_some(()))
-        })
-    }
-
     /// Runs a script on a machine.
     pub fn ask(&self, node: usize, script: &str) -> Result<String> {
         self.machines.get(node)?.ask(&["sh", "-ec", script])

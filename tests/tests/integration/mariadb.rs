@@ -199,15 +199,13 @@ fn refuse_a_lossy_switchover(server: Server) -> Result<()> {
     Ok(())
 }
 
-/// Cuts the node that serves off, has it write in some sessions, and waits until it follows the other one. Returns whether it has got a copy for that.
-fn write_alone(cluster: &Cluster, holder: usize, sessions: &[&str]) -> Result<bool> {
-    let copies = cluster.logged(holder, COPY)?;
+/// Cuts the node that serves off, has it write in some sessions, and waits until it follows the other one.
+fn write_alone(cluster: &Cluster, holder: usize, sessions: &[&str]) -> Result<()> {
     cluster.machines.isolate(holder)?;
     sessions.iter().try_for_each(|sql| cluster.query_behind(holder, "alone", sql))?;
     cluster.wait_holder(1 - holder)?;
     cluster.machines.rejoin()?;
-    cluster.wait_whole(Some(1 - holder))?;
-    Ok(cluster.logged(holder, COPY)? > copies)
+    cluster.wait_whole(Some(1 - holder)).map(drop)
 }
 
 /// Without `synchronous`, the last writes of a primary that is cut off are lost. No copy may keep them.
@@ -217,26 +215,23 @@ fn an_old_primary_of_mariadb_gives_up_what_only_it_has() -> Result<()> {
         return Ok(());
     }
     let cluster = Cluster::start(Server::Mariadb, false)?;
-    cluster
-        .query(0, "CREATE TABLE shop.orders (number INT PRIMARY KEY); INSERT INTO shop.orders VALUES (1)")?;
-    let _writers = cluster.writers()?;
-    let cascade = "CREATE TABLE shop.items (number INT, FOREIGN KEY (number) REFERENCES orders (number) ON DELETE CASCADE); \
-         INSERT INTO shop.items VALUES (1)";
-    let as_statement = "SET binlog_format = STATEMENT; INSERT INTO shop.orders VALUES (2)";
-    for (holder, before, alone, needs_copy) in [
-        (0, "DO 1", "INSERT INTO shop.orders VALUES (2)", false),
-        (1, "DO 1", "CREATE TABLE shop.strange (number INT)", true),
-        (0, "DO 1", as_statement, true),
-        (1, cascade, "DELETE FROM shop.orders", true),
+    cluster.query(
+        0,
+        "CREATE TABLE shop.orders (number INT PRIMARY KEY, total INT); INSERT INTO shop.orders VALUES (1, 1)",
+    )?;
+    let unlogged = "SET sql_log_bin = 0; INSERT INTO shop.log VALUES (1)";
+    for (holder, before, alone) in [
+        (0, "DO 1", "SET binlog_row_image = MINIMAL; DELETE FROM shop.orders"),
+        (1, "DO 1", "CREATE TABLE shop.strange (number INT) COMMENT '\nCOMMIT\n'"),
+        // A crash can leave a row in such a table that has not reached the log.
+        (0, "CREATE TABLE shop.log (number INT) ENGINE = MyISAM", unlogged),
     ] {
         cluster.query(holder, before)?;
-        cluster.expect_same_rows(holder)?;
-        ensure!(write_alone(&cluster, holder, &[alone])? == needs_copy, "{alone}: {}", cluster.describe());
-        let all = "SHOW TABLES IN shop; SELECT * FROM shop.orders";
-        cluster.wait_answer(holder, all, &cluster.query(1 - holder, all)?)?;
-        cluster.expect_same_rows(1 - holder)?;
+        cluster.expect_same_tables()?;
+        write_alone(&cluster, holder, &[alone])?;
+        cluster.expect_same_tables().context(alone)?;
     }
-    cluster.wait_answer(1, "SELECT * FROM shop.items", "1")
+    Ok(())
 }
 
 /// A replica that was away for long finds its old connection still open, and commits wait for that one.
@@ -269,7 +264,6 @@ fn commits_that_wait_for_a_replica_that_is_away_lose_no_row() -> Result<()> {
     // The clients stop here. If two of their commits waited first, the MyISAM row below would reach its table and no log.
     drop(writers);
 
-    // The old primary cannot cut its log if a MyISAM row follows a commit that waits. If its crashed table lacks the row, it gets a copy.
     write_alone(&cluster, 0, &["INSERT INTO shop.written VALUES (-2)", "INSERT INTO shop.old VALUES (1)"])?;
     cluster.wait_answer(0, "SELECT COUNT(*) FROM shop.old", "0")?;
     cluster.wait_answer(1, "SELECT COUNT(*) FROM shop.written WHERE number = -1", "1")?;

@@ -1,15 +1,14 @@
 //! A MariaDB replica has acknowledged rows that are only in its relay log when its server restarts, or its primary dies.
 
 use agent_tests::lab::mariadb::{Cluster, Server};
-use agent_tests::lab::{TIMEOUT, clock};
 use agent_tests::privileged;
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Result, ensure};
 
 const TABLE: &str = "CREATE TABLE shop.files (number INT PRIMARY KEY, content LONGBLOB)";
 const CONTENTS: &str = "SELECT COUNT(*), SUM(CRC32(content)) FROM shop.files";
 const ENCRYPT: &str = "\
 echo \"1;$(printf '%064d' 7)\" >/etc/mysql/keys
-printf '[mariadbd]\\nplugin_load_add = file_key_management\\nfile_key_management_filename = /etc/mysql/keys\\nencrypt_binlog = ON\\n' \\
+printf '[mariadbd]\\nplugin_load_add = file_key_management\\nfile_key_management_filename = /etc/mysql/keys\\nencrypt_binlog = ON\\ninnodb_encrypt_log = ON\\n' \\
     >/etc/mysql/mariadb.conf.d/y.cnf";
 
 /// Has alpha commit `statements` while a lock keeps beta from applying them. Returns what the table has then.
@@ -48,10 +47,20 @@ fn a_replica_that_is_restarted_with_a_backlog_across_relay_logs_has_every_row() 
     if privileged::skip() {
         return Ok(());
     }
-    let cluster = Cluster::start(Server::Mariadb, true)?;
+    let mut cluster = Cluster::start(Server::Mariadb, true)?;
     let insert =
         |at| format!("INSERT INTO files SELECT {at}000 + seq, REPEAT(MD5(seq), 32) FROM seq_0_to_999;");
     let contents = build_backlog(&cluster, &(1..=75).map(insert).collect::<String>())?;
+    restart_replica(&cluster, &contents)?;
+
+    // This time there is no primary from which it could fetch the rows again.
+    cluster.query(0, "DROP TABLE shop.files")?;
+    let contents = build_backlog(&cluster, &(1..=75).map(insert).collect::<String>())?;
+    lose_power_and_boot_the_replica(&mut cluster)?;
+    expect_promoted_with(&cluster, &contents)
+}
+
+fn restart_replica(cluster: &Cluster, contents: &str) -> Result<()> {
     cluster.ask(1, "systemctl kill -s KILL mariadb; systemctl restart mariadb")?;
     cluster.query(0, "INSERT INTO shop.written VALUES (-1)")?;
     cluster.wait_answer(1, "SELECT COUNT(*) FROM shop.written", "1")?;
@@ -73,6 +82,7 @@ fn an_encrypted_backlog_is_applied_after_both_nodes_lost_power() -> Result<()> {
     cluster.ask(0, &format!("{ENCRYPT}; systemctl restart mariadb"))?;
     cluster.join()?;
     cluster.wait_whole(Some(0))?;
+    ensure!(cluster.logged(1, "the copy has failed")? == 0, "{}", cluster.describe());
     let statements = "INSERT INTO files VALUES (1, REPEAT('a', 10000000)); UPDATE files SET content = REPEAT('b', 10000000); \
          CREATE TABLE later (number INT); INSERT INTO files SELECT seq, 'c' FROM seq_2_to_99";
     let contents = build_backlog(&cluster, statements)?;
@@ -84,28 +94,39 @@ fn an_encrypted_backlog_is_applied_after_both_nodes_lost_power() -> Result<()> {
     cluster.wait_answer(0, CONTENTS, &contents)
 }
 
-/// The manual copies `/etc/mysql` to beta. Typed again, that brings xbeat's own file of the primary.
+/// The manual copies `/etc/mysql` to beta. Operators type that again after each change.
 #[test]
 fn settings_that_were_copied_from_the_primary_cost_no_row() -> Result<()> {
     if privileged::skip() {
         return Ok(());
     }
     let mut cluster = Cluster::start(Server::Mariadb, true)?;
-    let file = "/etc/mysql/mariadb.conf.d/zz-xbeat.cnf";
-    let copy = format!("tar -C / -c {} | ssh beta tar -C / -x", &file[1..]);
-    let own = cluster.ask(1, &format!("cat {file}"))?;
+    let options = "cat /etc/mysql/mariadb.conf.d/*";
+    assert_eq!(cluster.ask(0, options)?, cluster.ask(1, options)?, "/etc/mysql has facts about one node");
     let contents = build_backlog(
         &cluster,
         "INSERT INTO files SELECT seq, 'a' FROM seq_1_to_99; DELETE FROM files LIMIT 9",
     )?;
-    cluster.ask(0, &copy)?;
-    let is_corrected = || Ok((cluster.ask(1, &format!("cat {file}"))? == own).then_some(()));
-    clock::wait_for("beta to correct its file", TIMEOUT, is_corrected).with_context(|| cluster.describe())?;
-
-    // This time the primary dies first.
     cluster.ask(1, "systemctl kill -s STOP xbeat-executor")?;
-    cluster.ask(0, &format!("systemctl kill -s STOP xbeat-executor; {copy}"))?;
+    cluster.ask(0, "systemctl kill -s STOP xbeat-executor; tar -C / -c etc/mysql | ssh beta tar -C / -x")?;
     cluster.machines.cut_power(0)?;
     cluster.ask(1, "systemctl kill -s CONT xbeat-executor")?;
     expect_promoted_with(&cluster, &contents)
+}
+
+/// The errant transaction takes the number of an acknowledged one, which the replica then cannot apply.
+#[test]
+fn a_write_on_the_replica_does_not_stand_in_for_one_of_the_primary() -> Result<()> {
+    if privileged::skip() {
+        return Ok(());
+    }
+    let mut cluster = Cluster::start(Server::Mariadb, true)?;
+    (0..2).try_for_each(|node| cluster.ask(node, "systemctl kill -s STOP xbeat-executor").map(drop))?;
+    cluster.query(1, "INSERT INTO shop.written VALUES (-1); FLUSH LOCAL ENGINE LOGS")?;
+    cluster.query(0, "INSERT INTO shop.written VALUES (1); INSERT INTO shop.written VALUES (2)")?;
+    lose_power_and_boot_the_replica(&mut cluster)?;
+    cluster.wait_told(1, "it cannot apply what it has received")?;
+    cluster.boot(0)?;
+    cluster.wait_whole(Some(0))?;
+    cluster.wait_answer(1, "SELECT * FROM shop.written", "1\n2")
 }

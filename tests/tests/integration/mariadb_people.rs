@@ -158,6 +158,7 @@ fn check_names_what_would_lose_rows_and_how_to_fix_it() -> Result<()> {
          INSERT INTO shop.places (name, east, changes) VALUES (0xff270a00, 1234567, 0), ('b', 0.5, 0); \
          CREATE TRIGGER shop.counted BEFORE UPDATE ON shop.places FOR EACH ROW SET NEW.changes = OLD.changes + 1";
     cluster.query(0, places)?;
+    cluster.set_backup_installed(1, false)?;
     let writers = cluster.writers()?;
     cluster.query(1, "SET sql_log_bin = 0; INSERT INTO shop.written VALUES (-1)")?;
     cluster.query(0, "INSERT INTO shop.written VALUES (-1), (-2)")?;
@@ -235,13 +236,14 @@ fn no_node_reports_a_password_that_a_server_quotes_in_an_error() -> Result<()> {
     expect_reported_without_secret("more than the 96 bytes")
 }
 
-/// A copy corrects `FLOAT` values by their row's key, with all rights. The last byte of `表` in Shift JIS is a backslash.
+/// A dump corrects `FLOAT` values by their row's key, with all rights. The last byte of `表` in Shift JIS is a backslash.
 #[test]
 fn a_copy_takes_the_key_of_a_row_for_a_value_whatever_its_type() -> Result<()> {
     if privileged::skip() {
         return Ok(());
     }
     let cluster = Cluster::prepared(Server::Mariadb)?;
+    cluster.set_backup_installed(1, false)?;
     let keys = [
         ("a VARCHAR(9) CHARSET sjis, b VARBINARY(99)", "_sjis x'955c', '; CREATE DATABASE marker; #'"),
         ("a VARCHAR(9) CHARSET latin1, b BINARY(3)", "_latin1 x'4bf66c6e', x'ff27'"),

@@ -4,6 +4,7 @@ use std::path::Path;
 
 use agent_tests::lab::agent::xbeat_binary;
 use agent_tests::lab::clock;
+use agent_tests::lab::installation::change_release;
 use agent_tests::lab::redis::{Cluster, Writer, expect_keys};
 use agent_tests::lab::upgrade::last_release;
 use agent_tests::privileged;
@@ -18,7 +19,7 @@ fn upgrade(last: &Path, order: [usize; 2]) -> Result<()> {
     let this = xbeat_binary()?;
     for (release, node) in [(&*this, order[0]), (&*this, order[1]), (last, order[0]), (last, order[1])] {
         let from_ns = clock::now_ns();
-        cluster.change_release(node, release)?;
+        change_release(cluster.machines.get(node)?, release)?;
         let holder = cluster.wait_whole(None)?;
         println!("{node} changed to {}: away for {:?}", release.display(), writer.pause(from_ns));
         expect_keys(&cluster, &writer, holder, cluster.wait_replicated(holder)?)

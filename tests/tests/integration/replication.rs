@@ -114,6 +114,18 @@ fn maintain(pair: &mut Pair, clients: &Clients) -> Result<()> {
     pair.sh(ALPHA, "xbeat maintenance off").map(drop)
 }
 
+/// Beta has confirmed rows that are only in its relay log, and is back first.
+fn lose_both_with_a_backlog(pair: &mut Pair, clients: &Clients) -> Result<()> {
+    pair.sh(BETA, "systemd-run mysql shop -e 'LOCK TABLES written READ; DO SLEEP(600)'")?;
+    wait_for_problem(pair, BETA, "applies none")?;
+    pair.sh(ALPHA, "systemctl kill -s STOP xbeat-executor")?;
+    pair.machines.cut_power(BETA)?;
+    pair.machines.cut_power(ALPHA)?;
+    pair.boot(BETA)?;
+    clients.wait_for_commit(pair)?;
+    pair.boot(ALPHA)
+}
+
 mod postgresql {
     use super::*;
 
@@ -277,6 +289,11 @@ mod mariadb {
     use super::*;
 
     #[test]
+    fn confirmed_rows_survive_a_power_loss_of_both_nodes() -> Result<()> {
+        run(MARIADB, lose_both_with_a_backlog)
+    }
+
+    #[test]
     fn a_hung_disk_is_reported_and_fails_over_unless_it_is_a_snapshot() -> Result<()> {
         run(MARIADB, hang_disk)
     }
@@ -361,6 +378,11 @@ mod redis {
 
 mod mysql {
     use super::*;
+
+    #[test]
+    fn confirmed_rows_survive_a_power_loss_of_both_nodes() -> Result<()> {
+        run(Kind::Mariadb(Server::Mysql("8.4")), lose_both_with_a_backlog)
+    }
 
     /// `STOP REPLICA` waits a minute for the rest of a transaction (MySQL bug 96400).
     #[test]

@@ -9,8 +9,8 @@ use super::{
     Work::{Tests, Verb},
 };
 use crate::setup::Need::{
-    Ansible, BpfLinker, Browser, Databases, EbpfRust, Musl, Mysql, NetTools, Packagers, Peers, Postgresql17,
-    Repositories, Services,
+    Ansible, BpfLinker, Browser, Databases, EbpfRust, Mariadb11, Musl, Mysql, NetTools, Packagers, Peers,
+    Postgresql17, Repositories, Services,
 };
 
 const AGENTS: &[Prerequisite] = &[Root, Installed(NetTools), Agent];
@@ -402,14 +402,18 @@ pub(crate) static SUITES: &[Suite] = &[
         name: "database-upgrade",
         about: "Database pairs are upgraded from the last release, and go back",
         tier: Tier::Ci,
-        work: Tests(Percent(70), &["integration::redis_upgrade", "integration::release_databases"]),
+        work: Tests(
+            Percent(70),
+            &["integration::mariadb_upgrade", "integration::redis_upgrade", "integration::release_databases"],
+        ),
         needs: &[Root, Installed(NetTools), Installed(Databases), Agent, LastRelease],
         guards: &[
             "agent/api/src/executor/",
             "agent/src/handover/",
             "agent/services/src/databases/state_file.rs",
+            "agent/services/src/databases/mariadb/settings.rs",
         ],
-        seconds: 55,
+        seconds: 100,
     },
     Suite {
         name: "ebpf-objects",
@@ -462,6 +466,18 @@ pub(crate) static SUITES: &[Suite] = &[
         seconds: 300,
     },
     Suite {
+        name: "mariadb-operations",
+        about: "Copies, TLS and changed settings of MariaDB",
+        tier: Tier::All,
+        work: Tests(
+            Percent(45),
+            &["integration::mariadb_copy", "integration::mariadb_settings", "integration::mariadb_tls"],
+        ),
+        needs: DATABASES,
+        guards: &["agent/services/src/databases/mariadb/", "agent/services/src/databases/transfer/"],
+        seconds: 280,
+    },
+    Suite {
         name: "mysql",
         about: "MySQL 8.4 and 9 pairs on machines",
         tier: Tier::All,
@@ -470,6 +486,7 @@ pub(crate) static SUITES: &[Suite] = &[
             &[
                 "integration::mariadb::mysql",
                 "integration::mariadb_people::mysql",
+                "integration::mariadb_settings::mysql",
                 "integration::replication::mysql",
             ],
         ),
@@ -523,6 +540,24 @@ pub(crate) static SUITES: &[Suite] = &[
         seconds: 150,
     },
     Suite {
+        name: "mariadb-11",
+        about: "The MariaDB suites with version 11.8",
+        tier: Tier::Long,
+        work: Verb("XBEAT_MARIADB_11=1 test --suite mariadb,mariadb-operations"),
+        needs: &[Root, Installed(NetTools), Installed(Mariadb11)],
+        guards: &[],
+        seconds: 600,
+    },
+    Suite {
+        name: "large-copies",
+        about: "Copies of a MariaDB with 2 GB, and with 10,000 databases",
+        tier: Tier::Long,
+        work: Tests(Alone, &["integration::mariadb_copy::large"]),
+        needs: DATABASES,
+        guards: &[],
+        seconds: 200,
+    },
+    Suite {
         name: "repeated-faults",
         about: "Each fault of fencing, stalls and databases, ten times",
         tier: Tier::Long,
@@ -548,6 +583,33 @@ pub(crate) static SUITES: &[Suite] = &[
         needs: &[Root],
         guards: &[],
         seconds: 3900,
+    },
+    Suite {
+        name: "chaos-mariadb",
+        about: "An hour of random faults on a MariaDB 10.11 pair",
+        tier: Tier::Long,
+        work: Verb("chaos --minutes 60 --seed {seed} --database mariadb"),
+        needs: &[Root],
+        guards: &[],
+        seconds: 3900,
+    },
+    Suite {
+        name: "chaos-mariadb11",
+        about: "Twenty minutes of them on MariaDB 11.8",
+        tier: Tier::Long,
+        work: Verb("chaos --minutes 20 --seed {seed} --database mariadb11"),
+        needs: &[Root],
+        guards: &[],
+        seconds: 1500,
+    },
+    Suite {
+        name: "chaos-mysql",
+        about: "Twenty minutes of them on MySQL 8.4",
+        tier: Tier::Long,
+        work: Verb("chaos --minutes 20 --seed {seed} --database mysql"),
+        needs: &[Root],
+        guards: &[],
+        seconds: 1500,
     },
     Suite {
         name: "soak",

@@ -61,6 +61,9 @@ pub struct Surroundings {
     pub can_write_without_predecessor: bool,
     /// Whether another node is to have the group as soon as the services here are prepared for that.
     pub is_departing: bool,
+    /// The file with the cluster's keys, which authenticate copies between the nodes. Absent before 0.4.0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub key_file: Option<PathBuf>,
 }
 
 /// Everything that the executor must run. It ends what runs but is not listed here.
@@ -443,6 +446,7 @@ mod tests {
             written: 3,
             can_write_without_predecessor: true,
             is_departing: false,
+            key_file: None,
         };
         assert_eq!(serde_json::to_value(&surroundings).unwrap(), said);
         assert_eq!(serde_json::from_value::<Surroundings>(said).unwrap(), surroundings);

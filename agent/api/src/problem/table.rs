@@ -494,6 +494,41 @@ problems! {
         warning("<{group} on {node}: >server version {version} is not supported with this `type`.")
         .remedy("Correct `type`, or install {required} on both nodes.").shared();
 
+    /// xbeat knows no reason why this release series would fail, but its tests do not run it.
+    MysqlVersionUntested = "mysql_version_untested" { version: String, tested: String } =>
+        info("<{group} on {node}: >server version {version} is untested with xbeat.")
+        .remedy("Rehearse a failover and a copy, or install {tested}.").shared();
+
+    /// The replication account can read all data.
+    MysqlLoginExposed = "mysql_login_exposed" { file: String, user: String } =>
+        warning("<{group} on {node}: >every local user can read the password in {file}.")
+        .remedy("Run $(chgrp {user} {file}) and $(chmod 640 {file}), and change the password.").shared();
+
+    /// xbeat needs a certificate of X.509 version 3, signed by the authority in `ssl-ca`. The commands in MariaDB's manual make version 1.
+    MysqlCertificateUnusable = "mysql_certificate_unusable" { address: String, reason: String, sign: Shell } =>
+        warning("<{group} on {node}: >no TLS with the server at {address}: {reason}.")
+        .remedy("Make a certificate for `ssl_cert` of both servers: $({sign})").shared();
+
+    /// A MariaDB replica demands TLS only if it also checks the name in the certificate. xbeat's own connections and copies always do.
+    MysqlTlsNotEnforced = "mysql_tls_not_enforced" { address: String, sign: Shell } =>
+        warning("<{group} on {node}: >the server's certificate does not name {address}, so a replica cannot verify it, and would also log in without TLS.")
+        .remedy("Make a certificate for `ssl_cert` of both servers: $({sign})").shared();
+
+    /// A MySQL replica still demands TLS and a certificate from the authority in `ssl-ca`.
+    MysqlCertificateUnnamed = "mysql_certificate_unnamed" { address: String } =>
+        info("<{group} on {node}: >the server's certificate does not name {address}, so any certificate of its authority is accepted.")
+        .remedy("Use that authority only for this pair.").shared();
+
+    /// The server has not been restarted since xbeat wrote its options. xbeat restarts it before it next begins to replicate.
+    MysqlRestartPending = "mysql_restart_pending" { option: String } =>
+        info("<{group} on {node}: >the server runs without `{option}`, which it needs as a replica.")
+        .remedy("xbeat restarts it when it becomes one.").shared();
+
+    /// Without `mariadb-backup` a replica is made by a logical dump, which cannot copy every table exactly.
+    MysqlBackupMissing = "mysql_backup_missing" { tables: Vec<String> } =>
+        warning("<{group} on {node}: >mariadb-backup is not installed, and a dump cannot copy {tables}.")
+        .remedy("Install the package mariadb-backup on both nodes.").shared();
+
     /// Variables from `SET PERSIST` take precedence over every option file.
     MysqlPersistedVariables = "mysql_persisted_variables" { count: u64, statements: Statements } =>
         warning("<{group} on {node}: >`SET PERSIST` overrides settings of xbeat ({count}).").remedy("Run: {statements}").shared();

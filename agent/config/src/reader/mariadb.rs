@@ -1,5 +1,7 @@
 //! `type = "mariadb"` and `"mysql"`: a server on each of the two nodes that may serve the group.
 
+use std::ops::RangeInclusive;
+
 use crate::reader::replicas::{self, Owners};
 use crate::reader::section::Section;
 use crate::reader::unit::unit;
@@ -9,6 +11,8 @@ use crate::services::{Dialect, Mariadb};
 const DIRECTORY: &str = "/var/lib/mysql";
 /// A commit waits for one replica, and the server does not say for which. So of two replicas nobody would know which has everything.
 const COPIES_MAX: usize = 2;
+/// A process of the server's user listens for a copy.
+const UNPRIVILEGED_PORTS: RangeInclusive<u64> = 1024..=65_535;
 
 pub(super) fn mariadb(section: &Section<'_>, dialect: Dialect, owners: &Owners<'_>) -> Option<Mariadb> {
     let name = dialect.name();
@@ -35,6 +39,9 @@ pub(super) fn mariadb(section: &Section<'_>, dialect: Dialect, owners: &Owners<'
         addresses: replicas::addresses(section, owners),
         unit: if section.has("unit") { unit(section)? } else { format!("{}.service", dialect.word()) },
         user: replicas::user(section, "mysql"),
+        copy_port: section
+            .integer("copy_port", UNPRIVILEGED_PORTS)
+            .and_then(|port| u16::try_from(port.value).ok()),
         stall_timeout: replicas::stall_timeout(section),
     })
 }

@@ -58,9 +58,11 @@ pub(super) const TYPES: &Types<ResourceType> = &[
     ),
     ("redis", (ResourceType::Redis, &["config", "addresses", "unit", "user", "stall_timeout"])),
     ("mariadb", (ResourceType::Mariadb(Dialect::Mariadb), OF_MARIADB)),
-    ("mysql", (ResourceType::Mariadb(Dialect::Mysql), OF_MARIADB)),
+    ("mysql", (ResourceType::Mariadb(Dialect::Mysql), OF_MYSQL)),
 ];
-const OF_MARIADB: &[&str] = &["directory", "synchronous", "addresses", "unit", "user", "stall_timeout"];
+const OF_MARIADB: &[&str] =
+    &["directory", "synchronous", "addresses", "unit", "user", "stall_timeout", "copy_port"];
+const OF_MYSQL: &[&str] = &["directory", "synchronous", "addresses", "unit", "user", "stall_timeout"];
 /// The keys of every service.
 pub(super) const COMMON: &[&str] = &["name", "start", "stop", "monitor", "exclusive", "nodes"];
 

@@ -51,6 +51,16 @@ impl EngineError {
         }
     }
 
+    pub(super) fn map_text(mut self, change: impl FnOnce(&str) -> String) -> Self {
+        let (Self::Unreachable(text)
+        | Self::Refused(text)
+        | Self::Corrupt(text)
+        | Self::NeedsOperator(text)
+        | Self::Other(text)) = &mut self;
+        *text = change(text);
+        self
+    }
+
     pub(super) fn no_session() -> Self {
         Self::Unreachable("its server does not answer".to_owned())
     }
@@ -69,6 +79,8 @@ pub(super) struct Context<S> {
     /// Empty until an agent has connected, as is `group`.
     pub(super) node: String,
     pub(super) group: String,
+    /// The file with the cluster's keys, unless the agent is older than 0.4.0.
+    pub(super) key_file: Option<PathBuf>,
     /// The other nodes that have the data.
     pub(super) peers: BTreeSet<String>,
     /// The node from which a streaming replica must be receiving.

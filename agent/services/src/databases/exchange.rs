@@ -19,11 +19,12 @@ pub(super) const COPY: &str = "xbeat-copy";
 pub(super) const OLD: &str = "xbeat-old";
 const WHOLE: &str = "xbeat-whole";
 const NEXT: &str = "xbeat-next";
+/// What a data directory may have besides the database. Some file systems make the last.
+pub(super) const NOT_DATA: [&str; 5] = [COPY, OLD, WHOLE, NEXT, "lost+found"];
 
 /// Whether an entry of a data directory may be part of a database.
 pub(super) fn is_data(entry: &Path) -> bool {
-    // Some file systems have the last one.
-    ![COPY, OLD, WHOLE, NEXT, "lost+found"].iter().any(|name| entry.ends_with(name))
+    !NOT_DATA.iter().any(|name| entry.ends_with(name))
 }
 
 /// A path beside a data directory, on the same file system unless the directory is a mount itself.
@@ -56,7 +57,9 @@ impl Data<'_> {
     /// Whether the data directory is a file system of its own.
     fn is_mount(&self) -> io::Result<bool> {
         match self.owner.file_system(self.directory) {
-            Ok(found) => Ok(found.device != self.owner.file_system(self.parent())?.device),
+            Ok(found) => {
+                Ok(found.is_mount_point || found.device != self.owner.file_system(self.parent())?.device)
+            }
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
             Err(error) => Err(error),
         }

@@ -27,6 +27,11 @@ impl Allowance {
         self.0.store(ANSWER_MAX, Ordering::Relaxed);
     }
 
+    /// Removes the limit, for data that are passed on and not kept.
+    pub(super) fn lift(&self) {
+        self.0.store(usize::MAX, Ordering::Relaxed);
+    }
+
     fn take(&self, bytes: usize) -> io::Result<()> {
         let left = self.0.load(Ordering::Relaxed).checked_sub(bytes);
         self.0.store(left.unwrap_or_default(), Ordering::Relaxed);

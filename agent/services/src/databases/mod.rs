@@ -11,6 +11,7 @@
 //! owner       reads and changes all files of a database, as its user
 //! state_file  the persistent state of the engines that have no settings file for it
 //! exchange    replaces the data by a clone
+//! transfer    streams a clone between two nodes, encrypted
 //! limited     bounds the size of replies; tls: verifies a server by its CA; shell: quotes paths for operators
 //! ```
 
@@ -29,6 +30,7 @@ mod shell;
 mod state_file;
 mod status;
 mod tls;
+mod transfer;
 
 use std::pin::Pin;
 use std::rc::Rc;
@@ -57,6 +59,7 @@ pub use redis::{Conf as RedisConf, installed as installed_redis};
 use runner::Channel;
 pub use shell::{put_aside, word};
 pub(crate) use status::Status;
+pub use transfer::serve as serve_transfer;
 
 /// Timeout for new settings to take effect.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(30);

@@ -82,6 +82,7 @@ impl Orders {
         Context {
             settings,
             group: view.map(|view| view.group.clone()).unwrap_or_default(),
+            key_file: view.and_then(|view| view.key_file.clone()),
             expected_upstream: desired.expected_upstream().cloned(),
             assumed_role,
             is_managed: self.order != ServicesOrder::Leave && !self.in_maintenance,

@@ -7,10 +7,12 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
-use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::{WebPkiServerVerifier, verify_server_name};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::server::ParsedCertificate;
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsConnector;
@@ -47,7 +49,7 @@ impl Certificates {
         let verifier =
             WebPkiServerVerifier::builder_with_provider(Arc::new(authorities), Arc::clone(&provider))
                 .build()?;
-        let config = ClientConfig::builder_with_provider(provider)
+        let config = ClientConfig::builder_with_provider(Arc::clone(&provider))
             .with_safe_default_protocol_versions()?
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(ByAuthority(verifier)));
@@ -56,7 +58,32 @@ impl Certificates {
         }
         let own =
             CertificateDer::pem_slice_iter(self.certificate.as_bytes()).collect::<Result<Vec<_>, _>>()?;
-        Ok(config.with_client_auth_cert(own, PrivateKeyDer::from_pem_slice(self.key.as_bytes())?)?)
+        let key =
+            provider.key_provider.load_private_key(PrivateKeyDer::from_pem_slice(self.key.as_bytes())?)?;
+        // The server judges this certificate. rustls would reject one of X.509 version 1.
+        Ok(config.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(CertifiedKey::new(own, key)))))
+    }
+}
+
+/// Returns whether the server's certificate has `host` as a subject alternative name.
+pub(super) fn names<S>(stream: &TlsStream<S>, host: &str) -> bool {
+    let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+    let certificate = certificate.and_then(|certificate| ParsedCertificate::try_from(certificate).ok());
+    certificate
+        .zip(ServerName::try_from(host).ok())
+        .is_some_and(|(certificate, name)| verify_server_name(&certificate, &name).is_ok())
+}
+
+/// Returns why a handshake has failed.
+pub(super) fn explain(error: &io::Error) -> String {
+    match error.get_ref().and_then(|error| error.downcast_ref()) {
+        Some(Error::InvalidCertificate(CertificateError::Other(_))) => {
+            "its certificate is no server certificate of X.509 version 3".to_owned()
+        }
+        Some(Error::InvalidCertificate(CertificateError::UnknownIssuer)) => {
+            "its certificate is not signed by the configured authority".to_owned()
+        }
+        _ => error.to_string(),
     }
 }
 

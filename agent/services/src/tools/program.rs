@@ -52,6 +52,8 @@ pub(crate) enum Hear {
     Everything,
     /// The standard output, without the standard error.
     Output,
+    /// The standard error. The standard output goes where the command says.
+    Errors,
 }
 
 /// How a program ended.
@@ -206,10 +208,11 @@ impl Running {
             File::options().read(true).write(true).open(format!("/proc/self/fd/{}", input.as_raw_fd()))?;
         // Root made the pipe, and a program of another user opens it by name: `echo >/dev/stderr`.
         input.set_permissions(Permissions::from_mode(0o622))?;
-        command.stdout(input.try_clone()?).process_group(0);
+        command.process_group(0);
         match hear {
-            Hear::Everything => command.stderr(input),
-            Hear::Output => command.stderr(Stdio::null()),
+            Hear::Everything => command.stdout(input.try_clone()?).stderr(input),
+            Hear::Output => command.stdout(input).stderr(Stdio::null()),
+            Hear::Errors => command.stderr(input),
         };
         // This drops the command, and with it the writing ends of the pipes. Now only the child has them.
         let (child, group) = spawn(command)?;

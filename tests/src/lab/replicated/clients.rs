@@ -16,7 +16,7 @@ use tokio::task::{AbortHandle, LocalSet, spawn_local};
 use tokio::time::{sleep, timeout};
 use tokio_postgres::{Config, NoTls, SimpleQueryMessage};
 
-use super::{Kind, Pair};
+use super::{Kind, Pair, workload};
 use crate::lab::clock;
 use crate::lab::mariadb_client;
 use crate::lab::postgresql::{ADDRESS, TABLE, USER};
@@ -151,10 +151,10 @@ async fn run(shared: &Arc<Shared>, must_stop: impl Fn() -> bool) {
             }
         });
     }
-    while !must_stop() {
+    for step in (0..).take_while(|_| !must_stop()) {
         if !shared.is_paused.load(Ordering::Relaxed) {
             let shared = Arc::clone(shared);
-            spawn_local(async move { shared.connect_and_write().await });
+            spawn_local(async move { shared.connect_and_write(step).await });
         }
         sleep(CONNECT_INTERVAL).await;
     }
@@ -186,9 +186,13 @@ impl Shared {
         Ok(number)
     }
 
-    async fn connect_and_write(&self) -> Result<()> {
-        self.write(&mut self.connect().await?).await?;
+    async fn connect_and_write(&self, step: u64) -> Result<()> {
+        let mut connection = self.connect().await?;
+        self.write(&mut connection).await?;
         self.history().commits_ns.push(clock::now_ns());
+        if let Connection::Mariadb(client) = &mut connection {
+            timeout(TIMEOUT, client.run(&workload::statement(step))).await??;
+        }
         Ok(())
     }
 

@@ -2,6 +2,7 @@
 //! where the database can do that.
 
 mod clients;
+mod workload;
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -228,12 +229,7 @@ impl Pair {
                 self.admin(node, &format!("SELECT {}", sums.join(", ")))
             }
             Kind::Redis => self.sh(node, "redis-cli -e debug digest"),
-            Kind::Mariadb(_) => self.sh(
-                node,
-                &format!(
-                    "mysql -Ne 'SHOW TABLES' {USER} | sed 's/.*/CHECKSUM TABLE `&`;/' | mysql -N {USER}"
-                ),
-            ),
+            Kind::Mariadb(_) => self.sh(node, mariadb::CHECKSUMS),
         }
     }
 

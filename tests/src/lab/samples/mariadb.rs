@@ -11,7 +11,7 @@ use crate::lab::mariadb::{Cluster, Server};
 use crate::lab::postgresql::GROUP;
 use crate::lab::tap::Side;
 
-const SETTINGS: &str = "/etc/mysql/mariadb.conf.d/zz-xbeat.cnf";
+const SETTINGS: &str = "/var/lib/mysql.xbeat.cnf";
 const STATE_FILE: &str = "/var/lib/mysql/xbeat";
 /// The node, the file there, and the name of its sample.
 const FILES: [(usize, &str, &str); 6] = [

@@ -40,10 +40,11 @@ fn the_type_is_enough_and_every_key_is_read() {
         addresses: [address("alpha", "10.0.0.1"), address("beta", "10.0.0.2")].into(),
         unit: "mariadb.service".to_owned(),
         user: None,
+        copy_port: None,
     };
     assert_eq!(read(""), expected);
     let keys = "directory = \"/srv/db/\"\nsynchronous = true\nunit = \"mariadb@shop\"\nuser = \"dba\"\n\
-                addresses = { alpha = \"10.1.0.1\", beta = \"10.1.0.2\" }\n";
+                copy_port = 4568\naddresses = { alpha = \"10.1.0.1\", beta = \"10.1.0.2\" }\n";
     let expected = Mariadb {
         stall_timeout: None,
         dialect: Dialect::Mariadb,
@@ -52,6 +53,7 @@ fn the_type_is_enough_and_every_key_is_read() {
         addresses: [address("alpha", "10.1.0.1"), address("beta", "10.1.0.2")].into(),
         unit: "mariadb@shop.service".to_owned(),
         user: Some("dba".to_owned()),
+        copy_port: Some(4568),
     };
     assert_eq!(read(keys), expected);
 }

@@ -5,15 +5,15 @@ use agent_api::problem::{Details, Problem};
 use agent_config::services::Dialect;
 use agent_core::replication::Data;
 
-use super::info::{Feeds, ServerInfo, is_same_series};
+use super::activity::Activity;
+use super::error_code::ER_CON_COUNT_ERROR;
+use super::info::ServerInfo;
 use super::pace::Slowness;
 use super::peer::Answer;
+use super::version::Version;
 use super::wire::WireError;
 use super::{MariadbEngine, Snapshot, words};
 use crate::databases::engine::Description;
-
-/// `ER_CON_COUNT_ERROR`.
-const TOO_MANY: u16 = 1040;
 
 impl MariadbEngine {
     pub(super) fn description(&self, snapshot: &Snapshot) -> Description {
@@ -26,7 +26,7 @@ impl MariadbEngine {
             exit: snapshot.exit.clone(),
             disks: Some((instance.owner.clone(), instance.disks())),
             problem: snapshot.data_problem().or_else(|| snapshot.server_problem()),
-            hint: snapshot.peer_problem(),
+            hint: snapshot.peer_problem().or_else(|| self.switchover_problem(snapshot)),
             backlog: backlog.map(|count| {
                 format!(
                     "{node} first applies what it has received ({count} to go): clients can write after that"
@@ -43,6 +43,14 @@ impl MariadbEngine {
             discard_command: instance.how_to_put_aside(),
             ..Description::default()
         }
+    }
+
+    fn switchover_problem(&self, snapshot: &Snapshot) -> Option<String> {
+        let id = snapshot.activity.long_write.filter(|id| self.awaited_write == Some(*id))?;
+        Some(format!(
+            "a switchover must wait for the long statement of session {id}: `SHOW PROCESSLIST` on {} shows it",
+            snapshot.context.node
+        ))
     }
 
     fn lag(&self, replica: &ServerInfo) -> Lag {
@@ -62,11 +70,11 @@ impl MariadbEngine {
         if info.gets_data() {
             found.extend(self.pace.slowness().map(slow_apply));
             found.extend(
-                snapshot.peer.info().and_then(|primary| check_versions(&info.version, &primary.version)),
+                snapshot.peer.info().and_then(|primary| check_versions(info.version, primary.version)),
             );
         }
-        found.extend(check_feeds(
-            &snapshot.feeds,
+        found.extend(check_activity(
+            &snapshot.activity,
             info.max_connections,
             snapshot.context.settings.synchronous,
             snapshot.instance.dialect,
@@ -102,7 +110,7 @@ impl Snapshot {
         }
         let info = self.info.as_ref()?;
         if info.has_domains {
-            return Some("its transactions are in more than one GTID domain, so that nobody knows which copy is newer: use only domain 0".to_owned());
+            return Some("its transactions are in more than one GTID domain, so that nobody knows which copy is newer: docs/mariadb.md shows how to remove all but domain 0".to_owned());
         }
         (is_primary && !info.can_lead).then(|| {
             let (service, node) = (self.instance.service(), &self.context.node);
@@ -115,7 +123,7 @@ impl Snapshot {
         let node = &self.context.node;
         if let Answer::Refusal(cause) = &self.peer {
             // A server that is still to get its copy knows no user of the group.
-            let is_needed = self.has_upstream || self.feeds.own.is_some();
+            let is_needed = self.has_upstream || self.activity.own.is_some();
             return is_needed.then(|| format!("{node} cannot ask the other node's server: {cause}"));
         }
         let follows =
@@ -126,7 +134,7 @@ impl Snapshot {
 
     /// Returns why this node cannot query its server, and what to do.
     pub(super) fn explain(&self, error: &WireError) -> String {
-        if error.code() == Some(TOO_MANY) {
+        if error.code() == Some(ER_CON_COUNT_ERROR) {
             let remedy = Problem::from(Details::MysqlConnectionsExhausted {}).remedy();
             return format!("its server runs, and does not let xbeat in ({error}). {}", remedy.trim_end());
         }
@@ -141,12 +149,17 @@ fn slow_apply(slowness: Slowness) -> Problem {
     }
 }
 
-fn check_feeds(feeds: &Feeds, max_connections: u64, is_synchronous: bool, dialect: Dialect) -> Vec<Problem> {
+fn check_activity(
+    activity: &Activity,
+    max_connections: u64,
+    is_synchronous: bool,
+    dialect: Dialect,
+) -> Vec<Problem> {
     let mut found = Vec::new();
-    if feeds.connections >= max_connections {
+    if activity.connections >= max_connections {
         found.push(Details::MysqlConnectionsExhausted {}.into());
     }
-    if feeds.others > 0 && is_synchronous {
+    if activity.others > 0 && is_synchronous {
         let variable = format!("rpl_semi_sync_{}_enabled", words::of(dialect).replica);
         found.push(Details::MysqlForeignSemisync { variable }.into());
     }
@@ -154,9 +167,9 @@ fn check_feeds(feeds: &Feeds, max_connections: u64, is_synchronous: bool, dialec
 }
 
 /// A replica may be newer than its primary for a while, but the old primary could not follow it.
-fn check_versions(replica: &str, primary: &str) -> Option<Problem> {
-    let details = Details::MysqlVersionsDiffer { replica: replica.to_owned(), primary: primary.to_owned() };
-    (!is_same_series(replica, primary)).then(|| details.into())
+fn check_versions(replica: Version, primary: Version) -> Option<Problem> {
+    let details = Details::MysqlVersionsDiffer { replica: replica.to_string(), primary: primary.to_string() };
+    (replica.series() != primary.series()).then(|| details.into())
 }
 
 #[cfg(test)]
@@ -167,14 +180,21 @@ mod tests {
 
     #[test]
     fn risks_of_a_running_pair_are_reported() {
-        let feeds = |others, is_synchronous| {
-            let found =
-                check_feeds(&Feeds { others, ..Feeds::default() }, 151, is_synchronous, Dialect::Mariadb);
+        let activity = |others, is_synchronous| {
+            let found = check_activity(
+                &Activity { others, ..Activity::default() },
+                151,
+                is_synchronous,
+                Dialect::Mariadb,
+            );
             found.iter().map(Problem::code).collect::<Vec<_>>()
         };
-        assert_eq!(feeds(1, true), [Code::MysqlForeignSemisync]);
-        assert_eq!([feeds(0, true), feeds(1, false)], [[], []]);
-        let versions = |replica| check_versions(replica, "10.11.9-MariaDB").map(|problem| problem.code());
+        assert_eq!(activity(1, true), [Code::MysqlForeignSemisync]);
+        assert_eq!([activity(0, true), activity(1, false)], [[], []]);
+        let versions = |replica| {
+            check_versions(Version::parse(replica), Version::parse("10.11.9-MariaDB"))
+                .map(|problem| problem.code())
+        };
         assert_eq!(
             [versions("11.4.3-MariaDB"), versions("10.11.19-MariaDB")],
             [Some(Code::MysqlVersionsDiffer), None]

@@ -3,6 +3,9 @@
 
 use std::fmt;
 
+pub(super) const ER_CON_COUNT_ERROR: u16 = 1040;
+pub(super) const ER_ACCESS_DENIED_ERROR: u16 = 1045;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct ErrorCode(pub(super) u16);
 
@@ -10,8 +13,10 @@ impl ErrorCode {
     /// Returns the number of the last error in the output of a client program, such as `ERROR 1062 (23000) at line 7: ...`.
     pub(super) fn in_output(output: &str) -> Option<Self> {
         let number = |line: &str| {
-            let rest =
-                line.strip_prefix("ERROR ").or_else(|| Some(line.split_once("-dump: Got error: ")?.1))?;
+            let of_dump = || {
+                ["-dump: Got error: ", "-dump: Error "].iter().find_map(|mark| Some(line.split_once(mark)?.1))
+            };
+            let rest = line.strip_prefix("ERROR ").or_else(of_dump)?;
             rest.split([' ', ':']).next()?.parse().ok()
         };
         output.lines().rev().find_map(number).map(Self)
@@ -22,9 +27,9 @@ impl ErrorCode {
         Some(match self.0 {
             1021 | 1114 => "the disk is full",
             1032 => "a row is missing",
-            1040 => "too many connections",
+            ER_CON_COUNT_ERROR => "too many connections",
             1044 | 1142 | 1227 => "a privilege is missing",
-            1045 | 1698 => "access denied",
+            ER_ACCESS_DENIED_ERROR | 1698 => "access denied",
             1062 => "duplicate key",
             1129 => "this host is blocked after too many connection errors",
             1130 => "no account admits this host",
@@ -61,6 +66,7 @@ mod tests {
                 Some(1062),
             ),
             ("mariadb-dump: Got error: 1356: \"View 'a.b' references invalid table(s)\"", Some(1356)),
+            ("mariadb-dump: Error 1412: Table definition has changed", Some(1412)),
             ("bash: mariadb-dump: command not found", None),
         ] {
             assert_eq!(ErrorCode::in_output(output), expected.map(ErrorCode), "{output}");

@@ -51,7 +51,7 @@ impl Positions {
     }
 
     /// The last transaction that both copies have. `None` if they have none in common, or if that cannot be told.
-    pub(super) fn last_common(&self, other: &Self) -> Option<Position> {
+    fn last_common(&self, other: &Self) -> Option<Position> {
         let common = self.0.iter().filter_map(|(server, number)| {
             let other = other.0.get(server)?;
             Some(Position { server: *server, number: *number.min(other) })
@@ -61,29 +61,20 @@ impl Positions {
 
     /// Whether this copy has transactions that its `own` server wrote, and the `primary` lacks.
     pub(super) fn is_ahead_of(&self, primary: &Self, own: u32) -> bool {
-        self.0.get(&own).copied() > self.last_common(primary).map(|it| it.number)
+        // A copy knows no writer from before it was made.
+        let known = primary.0.get(&own).copied().or_else(|| Some(self.last_common(primary)?.number));
+        self.0.get(&own).copied() > known
+    }
+
+    /// Returns the number of the last transaction that another server than `own` has written.
+    pub(super) fn last_of_others(&self, own: u32) -> Option<u64> {
+        self.0.iter().filter(|(writer, _)| **writer != own).map(|(_, number)| *number).max()
     }
 
     /// Whether this copy has received transactions behind all that the `primary` has. After a copy, a server knows only the last of its
     /// transactions, so that is what counts.
     pub(super) fn is_newer_than(&self, primary: &Self, own: u32) -> bool {
-        let received = self.0.iter().filter(|(writer, _)| **writer != own).map(|(_, number)| number);
-        received.max() > primary.0.values().max()
-    }
-
-    /// What is left of this history once the copy has gone back to `position`, as the server wants it: the last transaction comes last.
-    pub(super) fn up_to(&self, position: Position) -> String {
-        let mut left: Vec<Position> = self
-            .0
-            .iter()
-            .map(|(server, number)| (*server, *number))
-            .filter_map(|(server, number)| {
-                (server != position.server && number < position.number).then_some(Position { server, number })
-            })
-            .collect();
-        left.push(position);
-        left.sort_by_key(|it| it.number);
-        left.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
+        self.last_of_others(own) > primary.0.values().copied().max()
     }
 }
 
@@ -102,6 +93,8 @@ mod tests {
             ("0-2-5,0-1-11", "0-2-5,0-1-8,0-2-9", Some("0-1-8"), true),
             // The binary log of the other copy began when it was made.
             ("0-2-5,0-1-8", "0-1-9", Some("0-1-8"), false),
+            // An errant transaction, and later ones of the primary.
+            ("0-1-9,0-2-12", "0-1-5,0-2-12", Some("0-2-12"), true),
             ("0-1-8", "0-2-9", None, true),
             ("", "0-2-9", None, false),
         ];
@@ -130,9 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_that_goes_back_keeps_its_history_until_there() {
-        let history = Positions::of(&["0-2-5,0-1-11", "0-3-9"]);
-        assert_eq!(history.up_to(Position { server: 1, number: 8 }), "0-2-5,0-1-8");
+    fn a_list_has_a_last_position_and_maybe_other_domains() {
         assert_eq!(Position::last("0-1-11,0-2-9").map(|it| it.number), Some(11));
         assert_eq!(Position::last(""), None);
         assert!(has_domains("0-1-11,1-2-9") && !has_domains("0-1-11") && !has_domains(""));

@@ -12,20 +12,17 @@ use super::gtid::{Position, Positions, has_domains};
 use super::gtid_set::{self, GtidSet};
 use super::history::GtidHistory;
 use super::settings;
-use super::wire::{Row, Session, WireError};
+use super::version::Version;
+use super::wire::{ANSWER_LIMIT, Row, Session, WireError};
 use super::words::{self, DialectWords};
 
 const OF_BOTH: &str =
-    "@@version AS version, @@server_id AS id, @@read_only AS closed, @@max_connections AS connections";
-const OF_MARIADB: &str = "@@log_bin AND @@gtid_strict_mode AS logs, @@server_id AS server, @@gtid_binlog_pos AS position, \
+    "@@version AS version, @@GLOBAL.server_id AS id, @@read_only AS closed, @@max_connections AS connections";
+const OF_MARIADB: &str = "@@log_bin AND @@gtid_strict_mode AS logs, @@log_slave_updates AS relogs, @@GLOBAL.server_id AS server, @@gtid_binlog_pos AS position, \
      @@gtid_binlog_state AS written, @@gtid_slave_pos AS received";
 /// A transaction is *owned* while its commit waits, and *executed* afterwards. In this order none is missed.
-const OF_MYSQL: &str = "@@log_bin AND @@gtid_mode = 'ON' AS logs, @@server_uuid AS server, @@GLOBAL.gtid_owned AS owned, \
+const OF_MYSQL: &str = "@@log_bin AND @@gtid_mode = 'ON' AS logs, @@log_replica_updates AS relogs, @@server_uuid AS server, @@GLOBAL.gtid_owned AS owned, \
      @@GLOBAL.gtid_executed AS executed";
-/// The sessions of replicas, and one of those that are committing.
-const SESSIONS: &str = "(SELECT ID AS id, USER AS user, 0 AS commits FROM information_schema.PROCESSLIST WHERE COMMAND LIKE 'Binlog Dump%') \
-     UNION ALL (SELECT ID, USER, 1 FROM information_schema.PROCESSLIST WHERE COMMAND IN ('Query', 'Execute') \
-     AND STATE IN ('Commit', 'Writing to binlog', 'waiting for handler commit') LIMIT 1)";
 /// MySQL knows the settings of a plugin only once that is loaded.
 const UNKNOWN_SETTING: u16 = 1193;
 /// The errors of a replica whose primary has no log that continues its own: MariaDB's, and MySQL's.
@@ -34,18 +31,24 @@ const NO_LOG: [u16; 2] = [1236, 13114];
 #[derive(Clone, Debug)]
 pub(super) struct ServerInfo {
     pub(super) asked_at: Instant,
-    pub(super) version: String,
+    pub(super) version: Version,
+    /// As in [`Session::is_name_verified`].
+    pub(super) is_name_verified: bool,
     pub(super) server_id: u32,
     /// Whether clients can only read.
     pub(super) only_reads: bool,
     pub(super) max_connections: u64,
     /// Whether the server was started with what it needs so that others can follow it.
     pub(super) can_lead: bool,
+    /// Whether the binary log also gets the transactions that the server applies as a replica.
+    pub(super) logs_replica_updates: bool,
     pub(super) has_domains: bool,
     /// How many transactions the server has, with those that it has only received.
     pub(super) position: u64,
     /// How many of them it has applied.
     pub(super) applied: u64,
+    /// How many it has applied from its primary. A write on a MariaDB replica takes the number of the primary's next transaction.
+    pub(super) replicated: u64,
     /// For MariaDB: the last one that it has applied.
     pub(super) last: Option<Position>,
     pub(super) history: GtidHistory,
@@ -62,6 +65,9 @@ pub(super) struct ServerInfo {
 #[derive(Clone, Debug)]
 pub(super) struct Follows {
     pub(super) host: String,
+    /// The file of the authority, if the receiver uses TLS, and whether it checks the name in the certificate.
+    pub(super) ca: Option<String>,
+    pub(super) verifies_name: bool,
     pub(super) receiving: Receiving,
     pub(super) applies: bool,
     /// Whether a MariaDB goes by file and position, as while it applies its relay log after a restart.
@@ -92,6 +98,10 @@ impl Follows {
         let error = |column: &str| row.number(column).filter(|code| *code != 0).map(ErrorCode);
         Self {
             host: row.text(&format!("{source}_Host")).to_owned(),
+            ca: row
+                .is_on(&format!("{source}_SSL_Allowed"))
+                .then(|| row.text(&format!("{source}_SSL_CA_File")).to_owned()),
+            verifies_name: row.is_on(&format!("{source}_SSL_Verify_Server_Cert")),
             receiving: match row.text(&format!("{replica}_IO_Running")) {
                 "Yes" => Receiving::Connected,
                 "No" => Receiving::Stopped,
@@ -113,6 +123,7 @@ impl Follows {
 struct Contents {
     position: u64,
     applied: u64,
+    replicated: u64,
     last: Option<Position>,
     history: GtidHistory,
 }
@@ -122,11 +133,19 @@ impl Contents {
     fn of_mariadb(row: &Row, arrived: &str) -> Self {
         let [position, written, received] = ["position", "written", "received"].map(|it| row.text(it));
         let last = Position::last(&format!("{received},{position}"));
-        let [applied, arrived] = [last, Position::last(arrived)].map(|it| it.map_or(0, |it| it.number));
+        let [newest, arrived, resumes_at] = [last, Position::last(arrived), Position::last(received)]
+            .map(|position| position.map_or(0, |position| position.number));
         let server = row.number("server").unwrap_or_default();
-        let history =
-            GtidHistory::Mariadb { server, positions: Positions::of(&[written, position, received]) };
-        Self { position: applied.max(arrived), applied, last, history }
+        let positions = Positions::of(&[written, position, received]);
+        let replicated = positions.last_of_others(server).unwrap_or_default().max(resumes_at);
+        let applied = if arrived > replicated && row.is_on("closed") { replicated } else { newest };
+        Self {
+            position: newest.max(arrived),
+            applied,
+            replicated,
+            last,
+            history: GtidHistory::Mariadb { server, positions },
+        }
     }
 
     fn of_mysql(row: &Row, arrived: &str) -> Self {
@@ -135,7 +154,13 @@ impl Contents {
         let set = GtidSet::of(&[row.text("executed"), committing, arrived]);
         let (position, applied) = (set.count(), GtidSet::of(&[row.text("executed"), committing]).count());
         let server = gtid_set::server(row.text("server")).unwrap_or_default();
-        Self { position, applied, last: None, history: GtidHistory::Mysql { server, set } }
+        Self {
+            position,
+            applied,
+            replicated: applied,
+            last: None,
+            history: GtidHistory::Mysql { server, set },
+        }
     }
 }
 
@@ -143,20 +168,31 @@ impl ServerInfo {
     pub(super) async fn query(session: &mut Session) -> Result<Self, WireError> {
         let (asked_at, dialect) = (clock::now(), session.dialect);
         let words = words::of(dialect);
-        let state = session.rows(&format!("SHOW {} STATUS", words.replica)).await?;
-        let follows = state.first().map(|row| Follows::of(row, words));
-        let arrived = follows.as_ref().map_or("", |it| &it.received);
         let (columns, read): (_, fn(&Row, &str) -> Contents) = match dialect {
             Dialect::Mariadb => (OF_MARIADB, Contents::of_mariadb),
             Dialect::Mysql => (OF_MYSQL, Contents::of_mysql),
         };
-        let row = session.row(&format!("SELECT {OF_BOTH}, {columns}")).await?;
-        let Contents { position, applied, last, history } = read(&row, arrived);
-        let commits = commits(session).await?;
+        let statements = [
+            format!("SHOW {} STATUS", words.replica),
+            format!("SELECT {OF_BOTH}, {columns}"),
+            commit_settings(dialect),
+        ];
+        let [state, row, commits] =
+            session.pipeline(ANSWER_LIMIT, statements.each_ref().map(String::as_str)).await?;
+        let follows = state?.first().map(|row| Follows::of(row, words));
+        let row = row?.pop().unwrap_or_default();
+        let Contents { position, applied, replicated, last, history } =
+            read(&row, follows.as_ref().map_or("", |follows| &follows.received));
+        let commits = match commits {
+            Err(error) if error.code() == Some(UNKNOWN_SETTING) => None,
+            rows => rows?.pop(),
+        };
         let is_on = |column| commits.as_ref().is_some_and(|row| row.is_on(column));
         Ok(Self {
             asked_at,
-            version: row.text("version").to_owned(),
+            version: Version::parse(row.text("version")),
+            is_name_verified: session.is_name_verified,
+            logs_replica_updates: row.is_on("relogs"),
             server_id: row.number("id").ok_or(WireError::Odd)?,
             only_reads: row.is_on("closed"),
             max_connections: row.number("connections").unwrap_or(u64::MAX),
@@ -164,6 +200,7 @@ impl ServerInfo {
             has_domains: has_domains(row.text("position")) || has_domains(row.text("received")),
             position,
             applied,
+            replicated,
             last,
             history,
             waits: is_on("waits"),
@@ -175,9 +212,10 @@ impl ServerInfo {
 
     /// Notes that the relay log of a MariaDB reaches to `last`, which the server itself has forgotten.
     pub(super) fn note_received(&mut self, last: Position) {
-        if let Some(follows) = self.follows.as_mut().filter(|_| last.number > self.position) {
+        if let Some(follows) = self.follows.as_mut().filter(|_| last.number > self.replicated) {
             follows.received = last.to_string();
-            self.position = last.number;
+            self.position = self.position.max(last.number);
+            self.applied = self.replicated;
         }
     }
 
@@ -195,72 +233,14 @@ impl ServerInfo {
     pub(super) const fn unapplied(&self) -> u64 {
         self.position.saturating_sub(self.applied)
     }
-
-    /// Whether the server is of the series of this version: alike but for the last number.
-    pub(super) fn is_of_series(&self, version: &str) -> bool {
-        is_same_series(&self.version, version)
-    }
 }
 
-pub(super) fn is_same_series(one: &str, other: &str) -> bool {
-    one.split('.').take(2).eq(other.split('.').take(2))
-}
-
-/// The settings by which commits wait. `None` if the server cannot have them wait.
-async fn commits(session: &mut Session) -> Result<Option<Row>, WireError> {
-    let DialectWords { source, replica, .. } = words::of(session.dialect);
-    let safe = settings::safe(session.dialect).map(|(name, value)| format!("@@GLOBAL.{name} = {value}"));
-    let question = format!(
+/// Returns the query for the settings by which commits wait.
+fn commit_settings(dialect: Dialect) -> String {
+    let DialectWords { source, replica, .. } = words::of(dialect);
+    let safe = settings::safe(dialect).map(|(name, value)| format!("@@GLOBAL.{name} = {value}"));
+    format!(
         "SELECT @@rpl_semi_sync_{source}_enabled AS waits, @@rpl_semi_sync_{replica}_enabled AS confirms, {} AS safe",
         safe.collect::<Vec<_>>().join(" AND ")
-    );
-    match session.row(&question).await {
-        Err(error) if error.code() == Some(UNKNOWN_SETTING) => Ok(None),
-        answer => answer.map(Some),
-    }
-}
-
-/// Who gets the data of a primary.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Feeds {
-    /// The newest session of the other node's server, if that confirms what it gets.
-    pub(super) own: Option<u64>,
-    /// How many other programs confirm what they get.
-    pub(super) others: usize,
-    /// How many commits no replica has confirmed. If it grows, a replica may lack them.
-    pub(super) alone: u64,
-    /// Of clients and replicas together.
-    pub(super) connections: u64,
-    /// Set if a commit waits for the replica's confirmation, and if one is being written.
-    pub(super) awaits_replica: bool,
-    pub(super) is_committing: bool,
-    /// How many commits have stopped waiting for the replica.
-    pub(super) completed: u64,
-}
-
-impl Feeds {
-    /// `user`: the name of the nodes' user.
-    pub(super) async fn query(session: &mut Session, user: &str) -> Result<Self, WireError> {
-        let (committers, feeds): (Vec<Row>, Vec<Row>) =
-            session.rows(SESSIONS).await?.into_iter().partition(|row| row.is_on("commits"));
-        let own = feeds.iter().filter(|row| row.text("user") == user);
-        let own: Vec<u64> = own.filter_map(|row| row.number("id")).collect();
-        let prefix = format!("Rpl_semi_sync_{}_", words::of(session.dialect).source);
-        let names = format!("Variable_name LIKE '{prefix}%' OR Variable_name = 'Threads_connected'");
-        let counters = session.rows(&format!("SHOW GLOBAL STATUS WHERE {names}")).await?;
-        let counter = |name: &str| {
-            let row = counters.iter().find(|row| row.text("Variable_name") == name);
-            row.and_then(|row| row.number::<u64>("Value")).unwrap_or_default()
-        };
-        let confirming = usize::try_from(counter(&format!("{prefix}clients"))).unwrap_or_default();
-        Ok(Self {
-            own: own.iter().copied().max().filter(|_| confirming > 0),
-            others: confirming.saturating_sub(own.len()),
-            alone: counter(&format!("{prefix}no_tx")),
-            connections: counter("Threads_connected"),
-            awaits_replica: counter(&format!("{prefix}wait_sessions")) > 0,
-            is_committing: !committers.is_empty(),
-            completed: counter(&format!("{prefix}yes_tx")) + counter(&format!("{prefix}no_tx")),
-        })
-    }
+    )
 }

@@ -7,6 +7,7 @@ use agent_api::problem::{Details, Problem, Statements};
 use agent_config::services::{Dialect, Mariadb};
 
 use super::options::ServerOptions;
+use super::version::Version;
 use super::words::{self, DialectWords};
 use crate::databases::engine::EngineError;
 use crate::databases::exchange::Data;
@@ -18,6 +19,9 @@ use crate::tools::program::{ANSWER_LIMIT, answer, as_user, command};
 
 /// The file that is read last.
 const OWN_SETTINGS: &str = "zz-xbeat.cnf";
+/// The option file with the facts about this node, which that file includes. It is neither in `/etc`, which operators copy between nodes,
+/// nor in the data directory: root's clients read it, too, so the server's user must not be able to write it.
+pub(super) const NODE_SETTINGS: &str = "/var/lib/mysql.xbeat.cnf";
 /// How the nodes log in to each other's server.
 const LOGIN: &str = "/etc/mysql/xbeat.cnf";
 const PORT: u16 = 3306;
@@ -32,6 +36,7 @@ const USER: &str = "mysql";
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Instance {
     pub(super) dialect: Dialect,
+    pub(super) is_synchronous: bool,
     pub(super) directory: PathBuf,
     pub(super) socket: PathBuf,
     pub(super) port: u16,
@@ -55,13 +60,15 @@ impl Instance {
         })?;
         let settings = Path::new(directory).join(OWN_SETTINGS);
         let mut owner = owner(database)?;
-        for path in [settings.clone(), LOGIN.into(), state_file::path(&database.directory)] {
+        for path in
+            [settings.clone(), NODE_SETTINGS.into(), LOGIN.into(), state_file::path(&database.directory)]
+        {
             owner.tell(path);
         }
         let listed = ask(&owner, "my_print_defaults", groups).await?;
         let (reader, file) = (owner.clone(), settings.clone());
-        let own = blocking::run(move || reader.text(&file)).await?;
-        let options = ServerOptions::of(&listed, &own.unwrap_or_default());
+        let own = blocking::run(move || own_options(&reader, &file)).await?;
+        let options = ServerOptions::of(&listed, &own);
         if let Some(other) = options.get("datadir").filter(|it| Path::new(it) != database.directory) {
             return Err(EngineError::NeedsOperator(format!(
                 "the server's data are in {other}: write directory = \"{other}\""
@@ -70,6 +77,7 @@ impl Instance {
         let usual = SOCKETS.into_iter().find(|it| system::exists(Path::new(it))).unwrap_or(SOCKETS[0]);
         Ok(Self {
             dialect,
+            is_synchronous: database.synchronous,
             directory: database.directory.clone(),
             socket: options.get("socket").unwrap_or(usual).into(),
             port: options.get("port").and_then(|port| port.parse().ok()).unwrap_or(PORT),
@@ -87,13 +95,23 @@ impl Instance {
     }
 
     /// The version that is installed, from a text such as `mariadbd  Ver 10.11.19-MariaDB-0+deb12u1 for debian-linux-gnu`.
-    pub(super) async fn version(&self) -> Result<String, EngineError> {
+    pub(super) async fn version(&self) -> Result<Version, EngineError> {
         let program = words::of(self.dialect).server;
         let said = ask(&self.owner, program, &["--version"]).await?;
         let version = said.split_whitespace().skip_while(|word| *word != "Ver").nth(1);
         version
-            .map(str::to_owned)
-            .ok_or_else(|| EngineError::Other(format!("{program} has no version: {said}")))
+            .map(Version::parse)
+            .ok_or_else(|| EngineError::Other(format!("`{program} --version` prints no version")))
+    }
+
+    /// Returns whether the programs for a physical copy of MariaDB are installed.
+    pub(super) async fn has_backup_tools(&self) -> bool {
+        for program in ["mariadb-backup", "mbstream"] {
+            if ask(&self.owner, program, &["--version"]).await.is_err() {
+                return false;
+            }
+        }
+        true
     }
 
     /// The path of a kind of logs, without their numbers. `option`: `log-bin` or `relay-log`. `None` if the users leave it to the server.
@@ -140,6 +158,15 @@ impl Instance {
     pub(super) fn how_to_put_aside(&self) -> String {
         format!("`systemctl stop {}`, then `{}`", self.service(), put_aside(&self.directory))
     }
+}
+
+/// Returns the text of xbeat's option file, with the file that it includes.
+fn own_options(owner: &Owner, file: &Path) -> io::Result<String> {
+    let mut text = owner.text(file)?.unwrap_or_default();
+    if text.contains(NODE_SETTINGS) {
+        text += &owner.text(Path::new(NODE_SETTINGS))?.unwrap_or_default();
+    }
+    Ok(text)
 }
 
 /// Whose the server is.

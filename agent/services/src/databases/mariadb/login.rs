@@ -1,7 +1,7 @@
 //! How xbeat logs in: at the server of this node by its socket, and at the other node's by the file that the servers' own programs read, too.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::Path;
 use std::time::Duration;
 
 use agent_config::services::Dialect;
@@ -20,10 +20,19 @@ const CONNECT_LIMIT: Duration = Duration::from_secs(1);
 
 /// Logs in as the user that runs the server. Also returns the server's process.
 pub(super) async fn open(instance: &Instance) -> Result<(Option<Pid>, Session), WireError> {
-    let (owner, socket) = (instance.owner.clone(), instance.socket.clone());
+    open_at(instance, &instance.socket, &instance.owner.name).await
+}
+
+/// Logs in at a socket without a password.
+pub(super) async fn open_at(
+    instance: &Instance,
+    socket: &Path,
+    user: &str,
+) -> Result<(Option<Pid>, Session), WireError> {
+    let (owner, socket) = (instance.owner.clone(), socket.to_owned());
     let stream = UnixStream::from_std(blocking::run(move || owner.connect(&socket)).await?)?;
     let process = stream.peer_cred()?.pid().map(Pid::from_raw);
-    let account = Account { user: &instance.owner.name, password: "", tls: None };
+    let account = Account { user, password: "", tls: None };
     Ok((process, Session::open(stream, instance.dialect, account).await?))
 }
 
@@ -35,8 +44,35 @@ pub(super) struct Login {
     pub(super) port: u16,
     pub(super) user: String,
     pub(super) password: String,
-    /// The file of the authority that has signed the server's certificate, and what it says. Without one there is no TLS.
-    pub(super) authority: Option<(PathBuf, Certificates)>,
+    /// Set by `ssl-ca`, which makes TLS mandatory.
+    pub(super) tls: Option<Tls>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Tls {
+    /// The paths in `ssl-ca`, `ssl-cert` and `ssl-key`. The last two may be empty.
+    pub(super) ca: String,
+    pub(super) cert: String,
+    pub(super) key: String,
+    contents: Certificates,
+}
+
+impl Tls {
+    fn from_options(instance: &Instance, text: &str) -> io::Result<Option<Self>> {
+        let Some(ca) = option(text, "ssl-ca") else { return Ok(None) };
+        let cert = option(text, "ssl-cert").unwrap_or_default();
+        // As for the servers' programs, one file may have both.
+        let key = option(text, "ssl-key").unwrap_or_else(|| cert.clone());
+        let read = |file: &str| {
+            if file.is_empty() { Ok(String::new()) } else { instance.owner.read(Path::new(file)) }
+        };
+        let contents = Certificates {
+            authorities: instance.owner.read(Path::new(&ca))?,
+            certificate: read(&cert)?,
+            key: read(&key)?,
+        };
+        Ok(Some(Self { ca, cert, key, contents }))
+    }
 }
 
 impl Login {
@@ -68,22 +104,16 @@ impl Login {
         let text = instance.owner.read(&instance.login)?;
         let needed =
             |name| option(&text, name).ok_or_else(|| io::Error::other(format!("it names no `{name}`")));
-        let authority = match option(&text, "ssl-ca").map(PathBuf::from) {
-            Some(file) => {
-                let authorities = instance.owner.read(&file)?;
-                Some((file, Certificates { authorities, ..Certificates::default() }))
-            }
-            None => None,
-        };
+        let tls = Tls::from_options(instance, &text)?;
         let (user, password) = (needed("user")?, needed("password")?);
-        Ok(Self { dialect: instance.dialect, host, port: instance.port, user, password, authority })
+        Ok(Self { dialect: instance.dialect, host, port: instance.port, user, password, tls })
     }
 
     pub(super) async fn connect(&self) -> Result<Session, WireError> {
         let stream = timeout(CONNECT_LIMIT, TcpStream::connect((self.host.as_str(), self.port))).await;
         let stream = stream.map_err(|_| WireError::Late)??;
         stream.set_nodelay(true)?;
-        let tls = self.authority.as_ref().map(|(_, certificates)| certificates);
+        let tls = self.tls.as_ref().map(|tls| (&tls.contents, self.host.as_str()));
         Session::open(stream, self.dialect, Account { user: &self.user, password: &self.password, tls }).await
     }
 }
@@ -92,9 +122,39 @@ impl Login {
 fn option(text: &str, name: &str) -> Option<String> {
     let mut lines = text.lines().filter_map(|line| line.split_once('='));
     let value = lines.rfind(|(key, _)| key.trim().replace('_', "-") == name)?.1.trim();
-    let quoted = |quote: char| value.strip_prefix(quote)?.rsplit_once(quote).map(|(inside, _)| inside);
-    let value = quoted('"').or_else(|| quoted('\'')).or_else(|| value.split('#').next().map(str::trim))?;
-    Some(value.replace("\\\\", "\\"))
+    let value = without_comment(value).trim_end();
+    let unquoted = ['"', '\''].into_iter().find_map(|quote| value.strip_prefix(quote)?.strip_suffix(quote));
+    Some(unescape(unquoted.unwrap_or(value)))
+}
+
+fn without_comment(value: &str) -> &str {
+    let (mut quote, mut is_escaped) = (None, false);
+    for (index, character) in value.char_indices() {
+        match (character, quote) {
+            ('#', None) => return &value[..index],
+            ('"' | '\'', None) => quote = Some(character),
+            (_, Some(open)) if character == open && !is_escaped => quote = None,
+            _ => {}
+        }
+        is_escaped = character == '\\' && !is_escaped;
+    }
+    value
+}
+
+fn unescape(value: &str) -> String {
+    let (mut text, mut characters) = (String::new(), value.chars().peekable());
+    while let Some(character) = characters.next() {
+        let escaped = characters.next_if(|next| character == '\\' && "ntrbs\"'\\".contains(*next));
+        text.push(match escaped {
+            Some('n') => '\n',
+            Some('t') => '\t',
+            Some('r') => '\r',
+            Some('b') => '\u{8}',
+            Some('s') => ' ',
+            other => other.unwrap_or(character),
+        });
+    }
+    text
 }
 
 #[cfg(test)]
@@ -108,6 +168,7 @@ mod tests {
             ("password=old\npassword = new # since May", Some("new")),
             ("password = \"a#b='c\" # why", Some("a#b='c")),
             ("password = 'a\\\\b'", Some("a\\b")),
+            (r##"password = "a\"#b\sc\x" # "why""##, Some(r##"a"#b c\x"##)),
             ("# password = old\nuser = xbeat", None),
         ] {
             assert_eq!(option(text, "password").as_deref(), expected, "{text}");

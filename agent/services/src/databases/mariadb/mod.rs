@@ -3,13 +3,14 @@
 //! ```text
 //! observe     the local server, as the controller sees it; describe: as operators do; pace: how long a failover would take
 //! primary     leading and demoting; promotion; replica: following, and comparing with the primary
-//! resync      starts a server, rewinds it, and clones the primary; floats: fixes what a dump rounds
+//! server      starts and stops it; rewind: rolls back a former primary's waiting commits; copy: replaces the data by the primary's
 //! relay_log   has a MariaDB apply what it had received before a restart
 //! inspection  settings and tables that would lose data, or stop the replica
 //! peer        polls the other node's server
 //! statements  what a server is told; events: its scheduled jobs
+//! activity    the sessions of a primary; schema: its tables; version: which ones are tested
 //! info        the queries; history: which server has what, by gtid (MariaDB) or gtid_set (MySQL)
-//! files       the data directory; settings: the option file with which the server starts in its role
+//! files       the data directory; settings: the option files with which the server starts in its role
 //! login       how xbeat logs in; wire: the protocol; password: its proof
 //! instance    where the server's parts are; options: the user's option files
 //! error_code  what may be reported of a server's error; words: the two dialects' names for the same thing
@@ -18,11 +19,12 @@
 //! A server starts read-only, and replicates nothing until it is told to. Its option file decides what becomes of transactions that only
 //! it has: a primary keeps them, and a replica rolls them back.
 
+mod activity;
+mod copy;
 mod describe;
 mod error_code;
 mod events;
 mod files;
-mod floats;
 mod gtid;
 mod gtid_set;
 mod history;
@@ -39,13 +41,15 @@ mod primary;
 mod promotion;
 mod relay_log;
 mod replica;
-mod resync;
+mod rewind;
+mod schema;
+mod server;
 mod settings;
 mod statements;
+mod version;
 mod wire;
 mod words;
 
-use std::cell::Cell;
 use std::rc::Rc;
 
 use agent_config::services::{Mariadb, ServiceKind};
@@ -57,13 +61,16 @@ use nix::unistd::Pid;
 use super::engine::{Context, Description, Engine, EngineError, Job, VerbResult};
 use super::host::{Host, Task};
 use crate::sequence::Outcome;
+use activity::Activity;
+use copy::Donor;
 use files::Files;
-use info::{Feeds, ServerInfo};
+use info::ServerInfo;
 use inspection::Examination;
 use instance::Instance;
 use pace::Pace;
 use peer::{Answer, Peer};
 use replica::ReplicaNotes;
+use server::Server;
 use settings::Settings;
 use wire::{Session, WireError};
 
@@ -75,11 +82,15 @@ pub(super) struct MariadbEngine {
     /// The server that answered last.
     process: Option<Pid>,
     peer: Option<Peer>,
+    login_read_at: Instant,
     replica: ReplicaNotes,
     /// Enables the events of a new primary, and has it forget its old primary.
     settling: Option<Task<()>>,
-    /// The expected size of a clone, or 0.
-    clone_bytes: Rc<Cell<u64>>,
+    /// The copies that this node gets, and the one that it sends.
+    copies: Rc<copy::Attempts>,
+    donor: Option<Donor>,
+    /// The session whose long statement has held up a switchover.
+    awaited_write: Option<u64>,
     /// The lag of the replica, on whichever node it is.
     pace: Pace,
     examination: Examination,
@@ -93,7 +104,7 @@ pub(super) struct Snapshot {
     /// Why a running server does not let xbeat in.
     refusal: Option<WireError>,
     exit: Option<Outcome>,
-    feeds: Feeds,
+    activity: Activity,
     peer: Answer,
     /// Set if the other node holds the group.
     has_upstream: bool,
@@ -104,8 +115,8 @@ impl MariadbEngine {
         self.session.as_mut().ok_or_else(EngineError::no_session)
     }
 
-    fn server(&self, snapshot: &Snapshot) -> resync::Server {
-        resync::Server {
+    fn server(&self, snapshot: &Snapshot) -> Server {
+        Server {
             instance: snapshot.instance.clone(),
             me: snapshot.context.node.clone(),
             host: Rc::clone(&self.host),
@@ -116,11 +127,11 @@ impl MariadbEngine {
     fn resync_job(
         &mut self,
         snapshot: &Snapshot,
-        work: impl AsyncFnOnce(resync::Server, login::Login) -> Result<(), EngineError> + 'static,
+        work: impl AsyncFnOnce(Server, login::Login) -> Result<(), EngineError> + 'static,
     ) -> Job {
         self.session = None;
         self.replica = ReplicaNotes::default();
-        let (server, login) = (self.server(snapshot), self.peer.as_ref().map(|peer| peer.login().clone()));
+        let (server, login) = (self.server(snapshot), self.peer.as_ref().map(Peer::login));
         Box::pin(async move { work(server, login.ok_or_else(EngineError::no_session)?).await })
     }
 }
@@ -145,7 +156,10 @@ impl Engine for MariadbEngine {
             peer: None,
             replica: ReplicaNotes::default(),
             settling: None,
-            clone_bytes: Rc::default(),
+            copies: Rc::default(),
+            donor: None,
+            awaited_write: None,
+            login_read_at: Instant::ZERO,
             pace: Pace::default(),
             examination: Examination::default(),
         }
@@ -201,10 +215,10 @@ impl Engine for MariadbEngine {
         &mut self,
         snapshot: &Snapshot,
         upstream: Option<&str>,
-        _: bool,
+        may_restart: bool,
         state: &PersistentState,
     ) -> VerbResult {
-        self.follow_upstream(snapshot, upstream.is_some(), state).await
+        self.follow_upstream(snapshot, upstream.is_some(), may_restart, state).await
     }
 
     async fn prepare_promotion(&mut self, snapshot: &Snapshot) -> VerbResult {
@@ -221,9 +235,11 @@ impl Engine for MariadbEngine {
         &mut self,
         snapshot: &Snapshot,
         _: &[String],
-        _: bool,
+        is_departing: bool,
         state: &PersistentState,
     ) -> VerbResult {
+        self.awaited_write =
+            snapshot.activity.long_write.filter(|id| is_departing || self.awaited_write == Some(*id));
         self.lead_replica(snapshot, state).await
     }
 
@@ -246,29 +262,31 @@ impl Engine for MariadbEngine {
 
     async fn do_chores(&mut self, snapshot: &Snapshot) {
         if let Some(info) = &snapshot.info {
-            self.examination.renew(&snapshot.context.settings, (self.process, info.only_reads));
+            self.examination.renew(
+                &snapshot.context.settings,
+                &snapshot.instance,
+                (self.process, info.only_reads),
+            );
         }
     }
 
     fn rewind(&mut self, snapshot: &Snapshot, _: &PersistentState) -> Job {
-        self.resync_job(snapshot, async |server, login| server.rewind(&login).await)
+        self.resync_job(snapshot, async |server, login| rewind::rewind(&server, &login).await)
     }
 
     fn clone_upstream(&mut self, snapshot: &Snapshot, _: &PersistentState) -> Job {
-        let total = Rc::clone(&self.clone_bytes);
-        total.set(0);
-        self.resync_job(snapshot, async move |server, login| server.copy(&login, &total).await)
+        let (attempts, route) = (Rc::clone(&self.copies), copy::route(&snapshot.context));
+        self.resync_job(snapshot, async move |server, login| {
+            copy::make(&server, &login, route, &attempts).await
+        })
     }
 
     fn install_clone(&mut self, snapshot: &Snapshot, state: &PersistentState) -> Job {
         let (server, state) = (self.server(snapshot), state.clone());
-        Box::pin(async move { server.replace(state).await })
+        Box::pin(async move { copy::install(&server, state).await })
     }
 
-    async fn clone_progress(&self, snapshot: &Snapshot) -> (u64, u64) {
-        let instance = snapshot.instance.clone();
-        let copied =
-            self.host.reads.run(move || instance.data().copy().map_or(0, |copy| instance.owner.size(&copy)));
-        (copied.await, self.clone_bytes.get())
+    async fn clone_progress(&self, _: &Snapshot) -> (u64, u64) {
+        self.copies.progress()
     }
 }

@@ -9,18 +9,21 @@ use agent_core::replication::{
 };
 use agent_kernel::clock;
 
+use super::activity::Activity;
 use super::files::{self, Files};
-use super::info::{Feeds, Receiving, ServerInfo};
+use super::info::{Receiving, ServerInfo};
 use super::instance::Instance;
 use super::login::{self, Login};
 use super::pace::Pace;
 use super::peer::{Answer, Peer};
-use super::wire::WireError;
-use super::{MariadbEngine, Snapshot};
+use super::wire::{Session, WireError};
+use super::{MariadbEngine, Snapshot, settings};
 use crate::databases::engine::{Context, EngineError};
 
 /// Interval at which the parts of a server that does not run are located again.
 const LOCATE_INTERVAL: Duration = Duration::from_secs(10);
+/// Interval at which the file with the login is read again.
+const LOGIN_INTERVAL: Duration = Duration::from_secs(1);
 /// A replica under load always has a few transactions to apply, and needs only milliseconds for this many.
 const FEW: u64 = 50;
 /// Maximum lag for a switchover. Servers count it in whole seconds, so one second may be a millisecond.
@@ -43,12 +46,15 @@ impl MariadbEngine {
             info: None,
             refusal: None,
             exit: None,
-            feeds: Feeds::default(),
+            activity: Activity::default(),
             peer,
             has_upstream: false,
         };
         let server = self.query(&mut snapshot).await;
         self.measure_pace(&snapshot);
+        if matches!(server, Server::Stopped(_) | Server::Replica(_)) {
+            self.donor = None;
+        }
         let observation = Observation {
             server,
             data: snapshot.data(),
@@ -87,19 +93,15 @@ impl MariadbEngine {
         let Some(host) = context.peers.first().and_then(|node| context.settings.addresses.get(node)) else {
             return Answer::Silence;
         };
-        // The file is read again while its password is refused.
-        let is_current = self
-            .peer
-            .as_ref()
-            .is_some_and(|peer| peer.login().host == *host && !matches!(peer.answer(), Answer::Refusal(_)));
-        if !is_current {
-            match Login::read(instance, host).await {
-                Ok(login) if self.peer.as_ref().is_some_and(|peer| *peer.login() == login) => {}
-                Ok(login) => self.peer = Some(Peer::new(login)),
-                Err(error) => {
-                    self.peer = None;
-                    return Answer::Refusal(error.to_string());
-                }
+        self.peer.take_if(|peer| peer.login().host != *host);
+        if self.peer.is_none() || clock::now() >= self.login_read_at.after(LOGIN_INTERVAL) {
+            self.login_read_at = clock::now();
+            match (Login::read(instance, host).await, &self.peer) {
+                (Ok(login), Some(peer)) => peer.set_login(login),
+                (Ok(login), None) => self.peer = Some(Peer::new(login)),
+                // An editor may be replacing the file. If not, the inspection reports it.
+                (Err(_), Some(_)) => {}
+                (Err(error), None) => return Answer::Refusal(error.to_string()),
             }
         }
         let Some(peer) = &self.peer else { return Answer::Silence };
@@ -127,26 +129,37 @@ impl MariadbEngine {
         if snapshot.refusal.is_some() { Server::Refusing } else { Server::Unresponsive }
     }
 
+    async fn open_session(&mut self, snapshot: &Snapshot) -> Result<Session, WireError> {
+        let (process, mut session) = login::open(&snapshot.instance).await?;
+        if self.process == process {
+            return Ok(session);
+        }
+        // A restarted server may have read other options.
+        self.located = None;
+        // AppArmor or a copied file may have kept it from reading its ID, by which histories are compared.
+        let instance = snapshot.instance.clone();
+        let id = self.host.reads.run(move || settings::own_server_id(&instance)).await?;
+        if let Some(id) = id.filter(|_| snapshot.files.state.is_some())
+            && session.row("SELECT @@GLOBAL.server_id AS id").await?.number("id") != Some(id)
+        {
+            session.run(&format!("SET GLOBAL server_id = {id}")).await?;
+        }
+        self.process = process;
+        Ok(session)
+    }
+
     /// Keeps the session only if it has worked.
     async fn query_once(&mut self, snapshot: &mut Snapshot) -> Result<Server, WireError> {
-        let mut session = match self.session.take().filter(super::Session::is_idle) {
+        let mut session = match self.session.take().filter(Session::is_idle) {
             Some(session) => session,
-            None => {
-                let (process, session) = login::open(&snapshot.instance).await?;
-                if self.process != process {
-                    // A restarted server may have read other options.
-                    self.located = None;
-                }
-                self.process = process;
-                session
-            }
+            None => self.open_session(snapshot).await?,
         };
         let mut info = ServerInfo::query(&mut session).await?;
         self.replica.complete(&mut info, self.process).await;
         let run = self.process.map(|process| process.to_string()).unwrap_or_default();
         let server = if snapshot.is_primary(&info) {
-            let user = self.peer.as_ref().map(|peer| peer.login().user.as_str());
-            snapshot.feeds = Feeds::query(&mut session, user.unwrap_or_default()).await?;
+            let user = self.peer.as_ref().map(|peer| peer.login().user).unwrap_or_default();
+            snapshot.activity = Activity::query(&mut session, &user, &snapshot.instance.owner.name).await?;
             Server::Primary(PrimaryState {
                 run,
                 waiting: self.waiting(snapshot, &info).await,
@@ -161,11 +174,11 @@ impl MariadbEngine {
     }
 
     async fn waiting(&self, snapshot: &Snapshot, info: &ServerInfo) -> Option<(Wait, u64)> {
-        let feeds = &snapshot.feeds;
-        if feeds.awaits_replica {
-            return Some((Wait::Standby, feeds.completed));
+        let activity = &snapshot.activity;
+        if activity.awaits_replica {
+            return Some((Wait::Standby, activity.completed));
         }
-        if !feeds.is_committing {
+        if !activity.is_committing {
             return None;
         }
         // A large transaction is one commit, which makes progress as long as the log grows.
@@ -203,7 +216,7 @@ fn replica_state(run: String, info: &ServerInfo) -> ReplicaState {
 }
 
 impl Snapshot {
-    /// A primary is read-only after each start. The option file may have been copied from the other node, so what the server says counts first.
+    /// A primary is read-only after each start. An option file of 0.3.0 may have come from the other node, so what the server says counts first.
     pub(super) fn is_primary(&self, info: &ServerInfo) -> bool {
         !info.only_reads
             || self.files.has_led() && info.receiving() == Receiving::Stopped && !self.has_followed(info)
@@ -246,7 +259,7 @@ impl Snapshot {
     /// Returns what the other node's server says, if it follows this primary.
     pub(super) fn follower(&self, primary: &ServerInfo) -> Option<&ServerInfo> {
         let replica = self.peer.info()?;
-        let is_fed = self.feeds.own.is_some() && replica.gets_data();
+        let is_fed = self.activity.own.is_some() && replica.gets_data();
         let has_more = replica.history.is_ahead_of(&primary.history) || replica.position > primary.position;
         (is_fed && !has_more).then_some(replica)
     }
@@ -261,7 +274,7 @@ impl Snapshot {
         let base =
             Connection { name, is_streaming: true, sent: Some(info.position), ..Connection::default() };
         // A replica that may lack a commit, because one has completed without it, is as good as a new one.
-        let id = format!("{} {}", self.feeds.own.unwrap_or_default(), self.feeds.alone);
+        let id = format!("{} {}", self.activity.own.unwrap_or_default(), self.activity.alone);
         let replica = replica.map(|replica| Connection {
             id,
             flushed: Some(replica.position),
@@ -269,7 +282,7 @@ impl Snapshot {
             ..base.clone()
         });
         // A commit waits for any one client, so another program may confirm it instead of the replica.
-        let other = (self.feeds.others > 0).then(|| Connection {
+        let other = (self.activity.others > 0).then(|| Connection {
             id: "another".to_owned(),
             flushed: Some(info.position),
             ..base
@@ -280,7 +293,11 @@ impl Snapshot {
             standbys: self.context.peers.iter().filter(|_| info.waits && info.is_safe).cloned().collect(),
             reads_settings: true,
             connections: replica.into_iter().chain(other).collect(),
-            readiness: if is_behind { Readiness::Busy } else { Readiness::Ready },
+            readiness: if is_behind || self.activity.long_write.is_some() {
+                Readiness::Busy
+            } else {
+                Readiness::Ready
+            },
             ..PrimaryState::default()
         }
     }

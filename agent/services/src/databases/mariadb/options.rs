@@ -64,7 +64,7 @@ fn last<'a>(settings: &'a [Setting], name: &str) -> Option<&'a str> {
     settings.iter().rfind(|(known, _)| known == name).map(|(_, value)| value.as_str())
 }
 
-fn is_same(one: &str, other: &str) -> bool {
+pub(super) fn is_same(one: &str, other: &str) -> bool {
     let plain = |value: &str| match value.to_ascii_uppercase().as_str() {
         "" | "ON" | "TRUE" => "1".to_owned(),
         "OFF" | "FALSE" => "0".to_owned(),

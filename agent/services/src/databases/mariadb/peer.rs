@@ -6,6 +6,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use agent_core::Instant;
+use agent_kernel::clock;
 use tokio::sync::Notify;
 use tokio::task::{AbortHandle, spawn_local};
 use tokio::time::timeout;
@@ -24,6 +25,7 @@ const INTERVAL_MAX: Duration = Duration::from_secs(1);
 const BACKOFF: Duration = Duration::from_millis(100);
 /// How often a primary is asked for its events.
 const EVENTS_EVERY: Duration = Duration::from_secs(5);
+const RENEW_INTERVAL: Duration = Duration::from_secs(30);
 
 /// What the other node's server said last.
 #[derive(Clone, Debug, Default)]
@@ -43,13 +45,14 @@ impl Answer {
 }
 
 pub(super) struct Peer {
-    login: Login,
     shared: Rc<Shared>,
     work: AbortHandle,
 }
 
-#[derive(Default)]
 struct Shared {
+    login: RefCell<Login>,
+    /// When the session is replaced, so that it uses the present login and sees the present certificate.
+    renew_at: Cell<Instant>,
     answer: RefCell<Answer>,
     /// The events that were switched off while that server was primary, and when it was asked for them.
     idle_events: RefCell<BTreeSet<String>>,
@@ -60,14 +63,28 @@ struct Shared {
 
 impl Peer {
     pub(super) fn new(login: Login) -> Self {
-        let shared = Rc::new(Shared::default());
-        shared.pause.set(BACKOFF);
-        let work = spawn_local(watch(login.clone(), Rc::clone(&shared))).abort_handle();
-        Self { login, shared, work }
+        let shared = Rc::new(Shared {
+            login: RefCell::new(login),
+            renew_at: Cell::default(),
+            answer: RefCell::default(),
+            idle_events: RefCell::default(),
+            events_at: Cell::default(),
+            pause: Cell::new(BACKOFF),
+            is_urgent: Notify::new(),
+        });
+        let work = spawn_local(watch(Rc::clone(&shared))).abort_handle();
+        Self { shared, work }
     }
 
-    pub(super) const fn login(&self) -> &Login {
-        &self.login
+    pub(super) fn login(&self) -> Login {
+        self.shared.login.borrow().clone()
+    }
+
+    /// Changes the login. The old session stays until the new one works, so the file and the account can be changed in any order.
+    pub(super) fn set_login(&self, login: Login) {
+        if self.shared.login.replace(login) != *self.shared.login.borrow() {
+            self.shared.renew_at.set(Instant::ZERO);
+        }
     }
 
     pub(super) fn answer(&self) -> Answer {
@@ -92,13 +109,17 @@ impl Drop for Peer {
     }
 }
 
-async fn watch(login: Login, shared: Rc<Shared>) {
+async fn watch(shared: Rc<Shared>) {
     loop {
-        let error = match login.connect().await {
+        let error = match shared.connect().await {
             Ok(session) => shared.keep_asking(session).await,
             Err(error) => error,
         };
-        if error.is_refusal() {
+        if matches!(error, WireError::NoGreeting) {
+            shared.answer.replace(Answer::Refusal(format!(
+                "{error}. It hangs, or waits for its name server: `skip_name_resolve` prevents that"
+            )));
+        } else if error.is_refusal() {
             shared.answer.replace(Answer::Refusal(error.to_string()));
             // A server logs each connection that it refuses.
             tokio::time::sleep(INTERVAL_MAX).await;
@@ -110,9 +131,19 @@ async fn watch(login: Login, shared: Rc<Shared>) {
 }
 
 impl Shared {
+    async fn connect(&self) -> Result<Session, WireError> {
+        self.renew_at.set(clock::now().after(RENEW_INTERVAL));
+        let login = self.login.borrow().clone();
+        login.connect().await
+    }
+
     /// Returns why the session is of no more use.
     async fn keep_asking(&self, mut session: Session) -> WireError {
         loop {
+            let may_renew = clock::now() >= self.renew_at.get() && self.pause.get() > INTERVAL_MIN;
+            if may_renew && let Ok(Ok(fresh)) = timeout(LIMIT, self.connect()).await {
+                std::mem::replace(&mut session, fresh).close().await;
+            }
             match timeout(LIMIT, self.ask(&mut session)).await {
                 Ok(Ok(())) => self.rest(self.pause.get()).await,
                 Ok(Err(error)) => return error,

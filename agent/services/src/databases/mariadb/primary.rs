@@ -1,13 +1,15 @@
 //! The verbs for a primary.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use agent_core::replication::{Data, PersistentState, Progress};
 use tracing::{info, warn};
 
+use super::copy::{self, Donor};
 use super::info::ServerInfo;
 use super::settings::Settings;
-use super::{MariadbEngine, Snapshot, statements};
+use super::{MariadbEngine, Snapshot, login, statements};
 use crate::databases::engine::{EngineError, VerbResult};
 use crate::databases::host::Task;
 use crate::databases::state_file;
@@ -34,7 +36,7 @@ impl MariadbEngine {
         Ok(())
     }
 
-    /// Writes the option file, with the ID of the running server. The file may have been copied from the other node.
+    /// Writes the option files, with the ID of the running server.
     pub(super) async fn write_options(
         &self,
         snapshot: &Snapshot,
@@ -52,16 +54,33 @@ impl MariadbEngine {
             self.settling = Some(self.settle(snapshot));
         }
         self.set_commits(snapshot, info, state).await?;
+        self.serve_copy(snapshot);
         self.write_options(snapshot, Settings::primary(state)).await?;
         Ok(Progress::Done)
     }
 
+    /// Sends a physical copy if the other node requests one.
+    fn serve_copy(&mut self, snapshot: &Snapshot) {
+        let request = snapshot.activity.copy_request;
+        self.donor.take_if(|donor| donor.is_obsolete(request));
+        if let Some(donor) = &self.donor {
+            donor.set_blocking(snapshot.activity.is_blocked_by_backup);
+        } else if let Some((request, route)) = request.zip(copy::route(&snapshot.context)) {
+            self.donor = Some(Donor::start(self.server(snapshot), route, request));
+        }
+    }
+
+    fn idle_events(&self) -> BTreeSet<String> {
+        self.peer.as_ref().map(super::Peer::idle_events).unwrap_or_default()
+    }
+
     /// Enables the events, and removes the old source. Clients do not wait for this.
     fn settle(&self, snapshot: &Snapshot) -> Task<()> {
-        let (instance, idle_events) =
-            (snapshot.instance.clone(), self.peer.as_ref().map(super::Peer::idle_events).unwrap_or_default());
+        let (instance, idle_events) = (snapshot.instance.clone(), self.idle_events());
         Task::spawn(async move {
-            if let Err(error) = statements::settle(&instance, &idle_events).await {
+            let settle =
+                async { statements::settle(&mut login::open(&instance).await?.1, &idle_events).await };
+            if let Err(error) = settle.await {
                 warn!(
                     "{} may not run its events, or may look for its old primary: {error}",
                     instance.directory.display()
@@ -100,7 +119,10 @@ impl MariadbEngine {
     pub(super) async fn freeze(&mut self, snapshot: &Snapshot) -> VerbResult {
         // A read-only server that still knows a source would be taken for a replica.
         if snapshot.info.as_ref().is_some_and(|info| snapshot.has_followed(info)) {
-            self.settling.take().unwrap_or_else(|| self.settle(snapshot)).join().await;
+            // The task may find no free connection.
+            self.settling = None;
+            let idle_events = self.idle_events();
+            statements::settle(self.session()?, &idle_events).await?;
         }
         if let Some(peer) = &self.peer {
             peer.set_interval(Duration::ZERO);

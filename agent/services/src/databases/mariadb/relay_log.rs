@@ -35,6 +35,8 @@ pub(super) enum RelayLogError {
     File(#[from] io::Error),
     #[error("the server cannot read its relay log {} from byte {offset} on", file.display())]
     Unreadable { file: PathBuf, offset: u64 },
+    #[error("its relay log lacks the transactions before {0}")]
+    Gap(Position),
 }
 
 /// The transactions of the relay log that are not applied.
@@ -48,6 +50,8 @@ struct Backlog {
     last: Option<Position>,
     /// The transaction whose end has not been read, and whether it is a single statement without `BEGIN`.
     open: Option<(Position, bool)>,
+    /// The first transaction whose predecessor is missing. By position, the server would apply it nevertheless.
+    gap: Option<Position>,
 }
 
 impl Backlog {
@@ -57,6 +61,8 @@ impl Backlog {
             let gtid = info.split(' ').skip_while(|word| *word != "GTID").nth(1).and_then(Position::last);
             self.open =
                 gtid.filter(|gtid| gtid.number > self.applied).map(|gtid| (gtid, info.starts_with("GTID")));
+            let next = self.last.map_or(self.applied, |last| last.number).saturating_add(1);
+            self.gap = self.gap.or(gtid.filter(|gtid| gtid.number > next));
             if self.open.is_some() && self.start.is_none() {
                 self.start = Some((file.to_owned(), offset));
             }
@@ -79,11 +85,14 @@ pub(super) async fn start_applying(instance: &Instance) -> Result<Option<Positio
     let mut session = open_for_large_events(instance).await?;
     // An earlier executor may have started it.
     session.rows_within(STEP_LIMIT, "STOP SLAVE").await?;
-    let applied = ServerInfo::query(&mut session).await?.applied;
+    let applied = ServerInfo::query(&mut session).await?.replicated;
     let current = session.row("SHOW SLAVE STATUS").await?.text("Relay_Log_File").to_owned();
     let mut backlog = Backlog { applied, ..Backlog::default() };
     for file in files_from(instance, &current).await? {
         read_file(&mut session, &instance.owner, file, &mut backlog).await?;
+    }
+    if let Some(gtid) = backlog.gap {
+        return Err(RelayLogError::Gap(gtid));
     }
     let (Some((file, offset)), Some(last)) = (backlog.start, backlog.last) else { return Ok(None) };
     let file = literal(&file);
@@ -204,6 +213,20 @@ mod tests {
             }
             assert_eq!(backlog.start, Some(("relay.000002".to_owned(), 2)), "{events:?}");
             assert_eq!(backlog.last, Position::last("0-1-8").filter(|_| is_whole), "{events:?}");
+        }
+    }
+
+    #[test]
+    fn a_missing_transaction_is_noticed() {
+        for (numbers, expected) in
+            [([6, 7, 8], None), ([8, 9, 10], None), ([9, 10, 11], Some(9)), ([8, 10, 12], Some(10))]
+        {
+            let mut backlog = Backlog { applied: 7, ..Backlog::default() };
+            for number in numbers {
+                backlog.read_event("relay.000002", 4, "Gtid", &format!("BEGIN GTID 0-1-{number}"));
+                backlog.read_event("relay.000002", 9, "Xid", "COMMIT");
+            }
+            assert_eq!(backlog.gap.map(|gtid| gtid.number), expected, "{numbers:?}");
         }
     }
 

@@ -30,6 +30,10 @@ pub(super) struct ReplicaNotes {
     connected_at: Option<Instant>,
     /// How many transactions it had applied when it failed at the next one, and fetched that again.
     stumbled_at: Option<u64>,
+    /// Since when the server has been observed to receive nothing.
+    stopped_at: Option<Instant>,
+    /// Set once the server was restarted for its options. Another restart would not help.
+    was_restarted: bool,
     /// The scan of a MariaDB's relay log, and the process that it is about. It is valid until the server restarts or receives again.
     scan: Option<(Option<Pid>, Scan)>,
 }
@@ -97,6 +101,8 @@ impl ReplicaNotes {
         if !info.only_reads {
             self.mark = None;
         }
+        self.stopped_at =
+            (info.receiving() == Receiving::Stopped).then(|| self.stopped_at.unwrap_or_else(clock::now));
         self.scan.take_if(|(scanned, _)| *scanned != process || info.receiving() != Receiving::Stopped);
         if let Some((process, Scan::Running(task))) =
             self.scan.take_if(|(_, scan)| matches!(scan, Scan::Running(task) if task.is_finished()))
@@ -106,6 +112,14 @@ impl ReplicaNotes {
         if let Some((_, Scan::Done(Ok(Some(last))))) = self.scan {
             info.note_received(last);
         }
+    }
+
+    /// Returns whether the primary lives, and has stopped waiting for this node since it last received. Until then the node may be
+    /// promoted, and needs its relay log.
+    fn may_discard_relay_log(&self, snapshot: &Snapshot, replica: &ServerInfo) -> bool {
+        let Some((primary, stopped_at)) = snapshot.peer.info().zip(self.stopped_at) else { return false };
+        let is_alone = !primary.only_reads && !primary.waits;
+        is_alone && primary.asked_at >= stopped_at && primary.position >= replica.position
     }
 
     pub(super) const fn is_scanning(&self) -> bool {
@@ -118,6 +132,7 @@ impl MariadbEngine {
         &mut self,
         snapshot: &Snapshot,
         may_receive: bool,
+        may_restart: bool,
         state: &PersistentState,
     ) -> VerbResult {
         let Some(info) = snapshot.info.as_ref().filter(|info| info.only_reads) else {
@@ -134,21 +149,63 @@ impl MariadbEngine {
             statements::end_delay(self.session()?).await?;
             return Ok(Progress::Pending);
         }
-        if info.gets_data() && !state.is_ahead {
+        let must_secure = may_receive && follows.is_some_and(|follows| self.lacks_tls(snapshot, follows));
+        if info.gets_data() && !state.is_ahead && !must_secure {
             self.replica.connected_at = None;
             self.write_options(snapshot, Settings::REPLICA).await?;
             return Ok(Progress::Done);
         }
         self.server(snapshot).write(Settings::REPLICA).await?;
-        let unapplied = self.apply_rest(snapshot, info).await?;
+        let unapplied = self.apply_or_discard_rest(snapshot, info).await?;
         // By itself the server would reconnect to a primary that has lost transactions, and reuses their numbers.
-        if state.is_ahead || follows.is_some_and(|follows| follows.receive_error.is_some()) {
+        if state.is_ahead || must_secure || follows.is_some_and(|follows| follows.receive_error.is_some()) {
             self.stop_receiving(info).await?;
         }
-        if may_receive {
-            self.connect(snapshot, info, &unapplied).await?;
+        if !may_receive {
+            return Ok(Progress::Done);
         }
-        Ok(Progress::Done)
+        // The first primary may have run since before xbeat wrote its options.
+        if may_restart
+            && !info.logs_replica_updates
+            && !std::mem::replace(&mut self.replica.was_restarted, true)
+        {
+            info!(
+                "{} is restarted, so that its binary log gets what it replicates",
+                snapshot.instance.directory.display()
+            );
+            self.server(snapshot).stop().await?;
+            return Ok(Progress::Pending);
+        }
+        self.connect(snapshot, info, &unapplied).await?;
+        Ok(if must_secure { Progress::Pending } else { Progress::Done })
+    }
+
+    /// Returns whether the receiver was set up with less than the login and the primary's certificate now allow.
+    fn lacks_tls(&self, snapshot: &Snapshot, follows: &Follows) -> bool {
+        let tls = self.peer.as_ref().and_then(|peer| peer.login().tls);
+        let Some((tls, primary)) = tls.zip(snapshot.peer.info()) else { return false };
+        follows.ca != Some(tls.ca) || primary.is_name_verified && !follows.verifies_name
+    }
+
+    /// A restarted MariaDB applies its relay log with one thread, so it rather fetches that again if it may.
+    async fn apply_or_discard_rest(
+        &mut self,
+        snapshot: &Snapshot,
+        info: &ServerInfo,
+    ) -> Result<Unapplied, EngineError> {
+        let may_discard = snapshot.instance.dialect == Dialect::Mariadb
+            && self.replica.may_discard_relay_log(snapshot, info);
+        let replayed = info.follows.as_ref().filter(|follows| needs_scan(follows, info.unapplied() > 0));
+        let Some(follows) = replayed.filter(|_| may_discard && !self.replica.is_scanning()) else {
+            return self.apply_rest(snapshot, info).await;
+        };
+        // If the primary dies before the next connection, the log is scanned again.
+        self.replica.scan = None;
+        if follows.applies {
+            statements::stop_replica(self.session()?).await?;
+            return Ok(Unapplied::Applying);
+        }
+        Ok(Unapplied::Nothing)
     }
 
     /// Takes the next step towards a connection with the primary.
@@ -158,7 +215,7 @@ impl MariadbEngine {
         info: &ServerInfo,
         unapplied: &Unapplied,
     ) -> Result<(), EngineError> {
-        let Some(login) = self.peer.as_ref().map(|peer| peer.login().clone()) else { return Ok(()) };
+        let Some(login) = self.peer.as_ref().map(super::Peer::login) else { return Ok(()) };
         let now = clock::now();
         if self.replica.connected_at.is_some_and(|at| now < at.after(CONNECT_INTERVAL)) {
             return Ok(());
@@ -171,9 +228,8 @@ impl MariadbEngine {
             // The next observation shows what it has by then.
             (Receiving::Connecting | Receiving::Connected, _) => return self.stop_receiving(info).await,
             (Receiving::Stopped, Unapplied::Applying) => return Ok(()),
-            // While commits wait for this node it may be promoted, and must know that it cannot apply all that it has confirmed.
             (Receiving::Stopped, Unapplied::Stuck(_))
-                if snapshot.peer.info().is_none_or(|primary| primary.waits) =>
+                if !self.replica.may_discard_relay_log(snapshot, info) =>
             {
                 return Ok(());
             }
@@ -182,9 +238,11 @@ impl MariadbEngine {
         }
         login.check_password_length()?;
         self.replica.connected_at = Some(now);
+        self.replica.stopped_at = None;
         self.replica.scan = None;
         info!("{} follows {}", snapshot.instance.directory.display(), login.host);
-        Ok(statements::follow(self.session()?, &snapshot.instance, &login).await?)
+        let verifies_name = snapshot.peer.info().is_none_or(|primary| primary.is_name_verified);
+        Ok(statements::follow(self.session()?, &snapshot.instance, &login, verifies_name).await?)
     }
 
     pub(super) async fn stop_receiving(&mut self, info: &ServerInfo) -> Result<(), EngineError> {

@@ -1,16 +1,20 @@
-//! The settings that a server reads when it starts. They say what it was, and what it does with transactions that no other node has.
+//! xbeat's two option files. One is the same on both nodes. It includes the other, which has this node's `server_id` and its last role.
+//!
+//! 0.3.0 had everything in the first. Such a file is read, and split at the next write.
 
 use std::io;
+use std::path::Path;
 
 use agent_config::services::Dialect;
 use agent_core::replication::PersistentState;
 use sha2::{Digest as _, Sha256};
 
-use super::instance::Instance;
+use super::instance::{Instance, NODE_SETTINGS};
 use super::options::PLUGIN;
 use super::words;
 
 const HEADING: &str = "# Written by xbeat. These settings count, whatever other files say.\n";
+const NODE_HEADING: &str = "# Written by xbeat, for this node only. Do not copy it to another.\n";
 /// The line of a server that has the group.
 const LEADS: &str = "# This server is the primary.";
 /// A server that starts takes no writes and follows nobody before xbeat knows what is so. Positions count only if each transaction is in the log.
@@ -31,6 +35,7 @@ const OF_MYSQL: &str = "\
 super_read_only = ON
 skip_replica_start = ON
 event_scheduler = OFF
+log_replica_updates = ON
 gtid_mode = ON
 enforce_gtid_consistency = ON
 relay_log_recovery = OFF
@@ -66,7 +71,22 @@ pub(super) fn following(instance: &Instance) -> impl Iterator<Item = (&'static s
         Dialect::Mariadb => [("slave_parallel_threads", 16), ("slave_net_timeout", 5)],
         Dialect::Mysql => [("replica_parallel_workers", 16), ("replica_net_timeout", 5)],
     };
-    defaults.into_iter().filter(|(name, _)| instance.options.get(&name.replace('_', "-")).is_none())
+    let defaults = defaults.into_iter().filter(|(name, _)| is_unset(instance, name));
+    defaults.chain(durable_relay_log(instance).map(|name| (name, 1)))
+}
+
+/// Returns the variables that must be 1, so that a replica confirms only what would survive its loss of power. With GTIDs, MariaDB
+/// writes its two info files only at a new source or a new log; without them it would not find the relay log.
+pub(super) fn durable_relay_log(instance: &Instance) -> impl Iterator<Item = &'static str> {
+    let names: &[_] = match instance.dialect {
+        Dialect::Mariadb => &["sync_relay_log", "sync_relay_log_info", "sync_master_info"],
+        Dialect::Mysql => &["sync_relay_log"],
+    };
+    names.iter().copied().filter(|name| instance.is_synchronous && is_unset(instance, name))
+}
+
+pub(super) fn is_unset(instance: &Instance, variable: &str) -> bool {
+    instance.options.get(&variable.replace('_', "-")).is_none()
 }
 
 /// What was last written.
@@ -87,9 +107,11 @@ impl Settings {
 
     /// `None` if xbeat has never looked after the server.
     pub(super) fn read(instance: &Instance) -> io::Result<Option<Self>> {
-        Ok(instance.owner.text(&instance.settings)?.map(|text| Self::parse(&text, instance.dialect)))
+        let text = read_both(instance)?;
+        Ok(server_id(&text).map(|_| Self::parse(&text, instance.dialect)))
     }
 
+    /// If the two files disagree, as after a downgrade, the server counts as primary: that discards nothing.
     fn parse(text: &str, dialect: Dialect) -> Self {
         let has = |line: &str| text.lines().any(|it| it == line);
         Self { leads: has(LEADS), waits: has(&waiting(dialect, true)) }
@@ -99,51 +121,69 @@ impl Settings {
     ///
     /// Transactions name their server by its number, so a server keeps that for as long as it has its data. The first primary has that of its users.
     pub(super) fn write(self, instance: &Instance, me: &str) -> io::Result<()> {
-        let before = instance.owner.text(&instance.settings)?.unwrap_or_default();
-        let kept = before.lines().find_map(|line| line.strip_prefix("server_id = "));
-        let of_users = self.leads.then(|| instance.options.get("server-id").unwrap_or("1"));
-        let number = kept.or(of_users).and_then(|number| number.parse().ok());
-        self.write_with_id(instance, number.unwrap_or_else(|| number_of(me)))
+        let of_users = instance.options.get("server-id").unwrap_or("1").parse().ok().filter(|_| self.leads);
+        let id = server_id(&read_both(instance)?).or(of_users);
+        self.write_with_id(instance, id.unwrap_or_else(|| number_of(me)))
     }
 
     /// Writes the settings with this `server_id`, if they have changed.
     pub(super) fn write_with_id(self, instance: &Instance, server_id: u32) -> io::Result<()> {
-        let text = self.text(instance, server_id);
-        if instance.owner.text(&instance.settings)?.is_some_and(|before| before == text) {
-            return Ok(());
+        let own = (Path::new(NODE_SETTINGS), self.node_text(instance.dialect, server_id));
+        for (file, text) in [own, (&instance.settings, shared_text(instance))] {
+            if instance.owner.text(file)?.is_none_or(|before| before != text) {
+                instance.owner.replace(file, &text, 0o644)?;
+            }
         }
-        instance.owner.replace(&instance.settings, &text, 0o644)
+        Ok(())
     }
 
-    /// Writes the settings for a new copy. The file that is there may have come from the other node, with its number.
+    /// Writes the settings for a new copy. The machine may be a clone of the other node, with its number.
     pub(super) fn write_for_copy(instance: &Instance, me: &str) -> io::Result<()> {
         Self::REPLICA.write_with_id(instance, number_of(me))
     }
 
-    fn text(self, instance: &Instance, number: u32) -> String {
-        let (dialect, options) = (instance.dialect, &instance.options);
+    fn node_text(self, dialect: Dialect, server_id: u32) -> String {
         let mut lines = vec![format!("[{}]", words::of(dialect).server)];
         lines.extend(self.leads.then(|| LEADS.to_owned()));
-        match dialect {
-            Dialect::Mariadb => {
-                lines.push(format!("init_rpl_role = {}", if self.leads { "MASTER" } else { "SLAVE" }));
-                lines.extend(OF_MARIADB.lines().map(str::to_owned));
-            }
-            Dialect::Mysql => {
-                let missing = PLUGINS.iter().filter(|library| !options.loads(library));
-                lines.extend(missing.map(|library| format!("{PLUGIN} = {library}")));
-                lines.extend(OF_MYSQL.lines().map(str::to_owned));
-            }
+        if dialect == Dialect::Mariadb {
+            lines.push(format!("init_rpl_role = {}", if self.leads { "MASTER" } else { "SLAVE" }));
         }
-        lines.extend([format!("server_id = {number}"), waiting(dialect, self.waits)]);
-        // A MySQL that makes a new database loads no plugins, and would refuse their settings without `loose`.
-        lines.extend(
-            safe(dialect).map(|(name, value)| format!("loose-{name} = {}", value.trim_matches('\''))),
-        );
-        lines.extend(following(instance).map(|(name, value)| format!("{name} = {value}")));
-        lines.extend(options.get("log-bin").is_none().then(|| format!("log_bin = {BINARY_LOG}")));
-        format!("{HEADING}{}\n", lines.join("\n"))
+        lines.extend([format!("server_id = {server_id}"), waiting(dialect, self.waits)]);
+        format!("{NODE_HEADING}{}\n", lines.join("\n"))
     }
+}
+
+fn shared_text(instance: &Instance) -> String {
+    let (dialect, options) = (instance.dialect, &instance.options);
+    let mut lines = vec![format!("[{}]", words::of(dialect).server)];
+    match dialect {
+        Dialect::Mariadb => lines.extend(OF_MARIADB.lines().map(str::to_owned)),
+        Dialect::Mysql => {
+            let missing = PLUGINS.iter().filter(|library| !options.loads(library));
+            lines.extend(missing.map(|library| format!("{PLUGIN} = {library}")));
+            lines.extend(OF_MYSQL.lines().map(str::to_owned));
+        }
+    }
+    // A MySQL that makes a new database loads no plugins, and would refuse their settings without `loose`.
+    lines.extend(safe(dialect).map(|(name, value)| format!("loose-{name} = {}", value.trim_matches('\''))));
+    lines.extend(following(instance).map(|(name, value)| format!("{name} = {value}")));
+    lines.extend(options.get("log-bin").is_none().then(|| format!("log_bin = {BINARY_LOG}")));
+    format!("{HEADING}{}\n!include {NODE_SETTINGS}\n", lines.join("\n"))
+}
+
+/// Returns the text of both files, that of this node first.
+fn read_both(instance: &Instance) -> io::Result<String> {
+    let own = instance.owner.text(Path::new(NODE_SETTINGS))?.unwrap_or_default();
+    Ok(own + &instance.owner.text(&instance.settings)?.unwrap_or_default())
+}
+
+/// Returns the `server_id` of this node, once it is in a file that cannot have come from the other.
+pub(super) fn own_server_id(instance: &Instance) -> io::Result<Option<u32>> {
+    Ok(instance.owner.text(Path::new(NODE_SETTINGS))?.as_deref().and_then(server_id))
+}
+
+fn server_id(text: &str) -> Option<u32> {
+    text.lines().find_map(|line| line.strip_prefix("server_id = ")?.parse().ok())
 }
 
 fn waiting(dialect: Dialect, waits: bool) -> String {

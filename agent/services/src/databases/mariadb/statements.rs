@@ -4,11 +4,13 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use agent_config::services::Dialect;
+use agent_kernel::clock;
 
+use super::error_code::ER_CON_COUNT_ERROR;
 use super::info::ServerInfo;
 use super::instance::Instance;
 use super::login::{self, Login};
-use super::wire::{Session, WireError};
+use super::wire::{ANSWER_LIMIT, Session, WireError};
 use super::words::{self, DialectWords, literal};
 use super::{events, settings};
 use crate::databases::host::Task;
@@ -92,6 +94,7 @@ pub(super) async fn follow(
     session: &mut Session,
     instance: &Instance,
     login: &Login,
+    verifies_name: bool,
 ) -> Result<(), WireError> {
     let DialectWords { source, replica, read_only, .. } = words::of(session.dialect);
     stop_receiving(session).await?;
@@ -114,11 +117,11 @@ pub(super) async fn follow(
         // What it wrote itself counts, too.
         session.run(&format!("SET GLOBAL gtid_slave_pos = '{last}'")).await?;
     }
-    session.run(&change_source(login)).await?;
+    session.run(&change_source(login, verifies_name)).await?;
     session.run(&format!("START {replica}")).await
 }
 
-fn change_source(login: &Login) -> String {
+fn change_source(login: &Login, verifies_name: bool) -> String {
     let DialectWords { source, change_source, by_position, .. } = words::of(login.dialect);
     let mut options = vec![
         ("HOST", literal(&login.host)),
@@ -128,9 +131,17 @@ fn change_source(login: &Login) -> String {
         ("CONNECT_RETRY", "1".to_owned()),
         ("HEARTBEAT_PERIOD", "1".to_owned()),
     ];
-    if let Some((file, _)) = &login.authority {
-        let by_any_name = ("SSL_VERIFY_SERVER_CERT", "0".to_owned());
-        options.extend([("SSL", "1".to_owned()), ("SSL_CA", literal(&file.to_string_lossy())), by_any_name]);
+    if let Some(tls) = &login.tls {
+        // Only while it verifies the name does a MariaDB refuse a source that offers no TLS (`send_client_reply_packet` in client.c).
+        options.extend([
+            ("SSL", "1".to_owned()),
+            ("SSL_VERIFY_SERVER_CERT", u8::from(verifies_name).to_string()),
+        ]);
+        options.extend([
+            ("SSL_CA", literal(&tls.ca)),
+            ("SSL_CERT", literal(&tls.cert)),
+            ("SSL_KEY", literal(&tls.key)),
+        ]);
     }
     let options: String =
         options.iter().map(|(name, value)| format!(", {source}_{name} = {value}")).collect();
@@ -138,9 +149,26 @@ fn change_source(login: &Login) -> String {
 }
 
 async fn forget_source(session: &mut Session) -> Result<(), WireError> {
-    let replica = words::of(session.dialect).replica;
-    session.rows_within(FORGET, &format!("STOP {replica}")).await?;
-    session.run(&format!("RESET {replica} ALL")).await
+    stop_replica(session).await?;
+    session.run(&format!("RESET {} ALL", words::of(session.dialect).replica)).await
+}
+
+pub(super) async fn stop_replica(session: &mut Session) -> Result<(), WireError> {
+    session.rows_within(FORGET, &format!("STOP {}", words::of(session.dialect).replica)).await.map(drop)
+}
+
+/// Opens a second session for a change of the role. A server keeps only one connection for administrators, so clients may have to go.
+pub(super) async fn open_second(session: &mut Session, instance: &Instance) -> Result<Session, WireError> {
+    let deadline = clock::now().after(ANSWER_LIMIT);
+    loop {
+        match login::open(instance).await {
+            Err(error) if error.code() == Some(ER_CON_COUNT_ERROR) && clock::now() < deadline => {
+                end_clients(session).await?
+            }
+            opened => return Ok(opened?.1),
+        }
+        tokio::time::sleep(AGAIN).await;
+    }
 }
 
 /// Has commits wait for the replica, or no longer.
@@ -167,17 +195,16 @@ pub(super) async fn thaw(session: &mut Session, instance: &Instance) -> Result<(
 }
 
 /// Enables the events of a new primary, except `idle_events`. Its source is removed last, and so shows that this is still to do.
-pub(super) async fn settle(instance: &Instance, idle_events: &BTreeSet<String>) -> Result<(), WireError> {
-    let (_, mut session) = login::open(instance).await?;
-    let resumed = events::resume(&mut session, idle_events).await;
-    forget_source(&mut session).await.and(resumed)
+pub(super) async fn settle(session: &mut Session, idle_events: &BTreeSet<String>) -> Result<(), WireError> {
+    let resumed = events::resume(session, idle_events).await;
+    forget_source(session).await.and(resumed)
 }
 
 /// Stops the applier of a MySQL that has applied all whole transactions, and rolls back half a one.
 ///
 /// `STOP REPLICA` alone waits a minute for the rest, and holds the row locks meanwhile (MySQL bug 96400).
 pub(super) async fn stop_applying(session: &mut Session, instance: &Instance) -> Result<(), WireError> {
-    let (_, mut other) = login::open(instance).await?;
+    let mut other = open_second(session, instance).await?;
     let stop =
         Task::spawn(async move { other.rows_within(FORGET, "STOP REPLICA SQL_THREAD").await.map(drop) });
     while !stop.is_finished() {
@@ -201,7 +228,7 @@ pub(super) async fn freeze(
     instance: &Instance,
     limit: Duration,
 ) -> Result<(), WireError> {
-    let (_, mut other) = login::open(instance).await?;
+    let mut other = open_second(session, instance).await?;
     let spared = [other.id];
     let close =
         format!("SET GLOBAL {} = 1, GLOBAL event_scheduler = OFF", words::of(instance.dialect).read_only);

@@ -4,6 +4,7 @@
 //! end: the server's user may have any program in its place.
 
 use std::io;
+use std::rc::Rc;
 use std::time::Duration;
 
 use agent_config::services::Dialect;
@@ -18,26 +19,30 @@ use super::error_code::ErrorCode;
 use super::password::Method;
 use crate::databases::engine::EngineError;
 use crate::databases::limited::{Allowance, Limited};
-use crate::databases::tls::Certificates;
+use crate::databases::tls::{self, Certificates};
 
 /// A server that takes longer to answer hangs.
 pub(super) const ANSWER_LIMIT: Duration = Duration::from_secs(5);
 
 /// What this client knows: long passwords, the protocol since 4.1, transactions, and accounts that choose how to log in.
-const ABILITIES: u32 = 0x1 | 0x200 | 0x2000 | 0x8000 | 0x8_0000;
+pub(super) const ABILITIES: u32 = 0x1 | 0x200 | 0x2000 | 0x8000 | 0x8_0000;
 /// The ability to speak TLS.
 const TLS: u32 = 0x800;
 /// The longest packet that this client takes, in bytes.
 const PACKET_MAX: u32 = 1 << 24;
 /// Number of bytes that [`Session::scan`] keeps of each row.
 const SCANNED_MAX: u32 = 1024;
+/// Maximum number of columns of a reply. `SHOW REPLICA STATUS` has about 60.
+const COLUMNS_MAX: u64 = 256;
+/// Maximum number of values in a reply. Each takes about 64 bytes of memory beside its text, even if it arrives as one byte.
+const VALUES_MAX: usize = 200_000;
 /// `utf8mb4`.
-const TEXT: u8 = 45;
+pub(super) const TEXT: u8 = 45;
 const COM_QUIT: u8 = 1;
 const COM_QUERY: u8 = 3;
 /// What users have set for all sessions would change the meaning of statements here, or end a session that is still needed.
 const OWN_WAYS: &str =
-    "SET SESSION sql_mode = '', autocommit = 1, sql_select_limit = 1000000, wait_timeout = 3600";
+    "SET SESSION sql_mode = '', autocommit = 1, sql_select_limit = 18446744073709551615, wait_timeout = 3600";
 
 /// The beginnings of packets.
 const OK: u8 = 0;
@@ -58,8 +63,14 @@ pub(super) enum WireError {
     Server(ErrorCode),
     #[error("it wants the password itself, which is told only over TLS: name its authority with `ssl-ca`")]
     WantsPassword,
-    #[error("its user logs in by {0}: give the user a plain password")]
-    UnknownMethod(String),
+    #[error(
+        "the account needs an authentication plugin that xbeat lacks: use mysql_native_password or caching_sha2_password"
+    )]
+    UnknownMethod,
+    #[error("its reply has more than {COLUMNS_MAX} columns or {VALUES_MAX} values")]
+    TooLarge,
+    #[error("it accepts the connection, but sends no greeting")]
+    NoGreeting,
     #[error("no TLS with it: {0}")]
     Tls(String),
     #[error("it answers something unexpected")]
@@ -71,7 +82,7 @@ pub(super) enum WireError {
 impl WireError {
     /// Whether the server is alive, but does not do what it was asked for.
     pub(super) const fn is_refusal(&self) -> bool {
-        !matches!(self, Self::Connection(_) | Self::Late)
+        !matches!(self, Self::Connection(_) | Self::Late | Self::NoGreeting)
     }
 
     pub(super) fn into_login_error(self) -> EngineError {
@@ -106,6 +117,8 @@ pub(super) struct Session {
     pub(super) dialect: Dialect,
     /// Set from a statement until the end of its reply.
     is_busy: bool,
+    /// Set if the server's certificate names the address at which it was reached.
+    pub(super) is_name_verified: bool,
 }
 
 /// Who logs in.
@@ -114,7 +127,8 @@ pub(super) struct Account<'a> {
     pub(super) user: &'a str,
     /// Empty on a socket, where the server looks at the user of the other end.
     pub(super) password: &'a str,
-    pub(super) tls: Option<&'a Certificates>,
+    /// Makes TLS mandatory: the certificates, and the server's address.
+    pub(super) tls: Option<(&'a Certificates, &'a str)>,
 }
 
 /// What a server says first.
@@ -126,21 +140,24 @@ struct Greeting {
 
 /// A row whose values are read by the names of their columns.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Row(Vec<(String, Option<String>)>);
+pub(super) struct Row {
+    names: Rc<[String]>,
+    values: Box<[Option<String>]>,
+}
 
 impl Row {
     pub(super) fn text(&self, column: &str) -> &str {
-        let found = self.0.iter().find(|(name, _)| name.eq_ignore_ascii_case(column));
-        found.and_then(|(_, value)| value.as_deref()).unwrap_or_default()
+        let index = self.names.iter().position(|name| name.eq_ignore_ascii_case(column));
+        index.and_then(|index| self.values.get(index)?.as_deref()).unwrap_or_default()
     }
 
     pub(super) fn number<T: std::str::FromStr>(&self, column: &str) -> Option<T> {
         self.text(column).parse().ok()
     }
 
-    /// Whether a setting is on.
+    /// Returns whether a setting is on. MariaDB 12 has two more values for a `read_only` that is.
     pub(super) fn is_on(&self, column: &str) -> bool {
-        matches!(self.text(column), "1" | "ON" | "Yes")
+        matches!(self.text(column), "1" | "ON" | "Yes" | "NO_LOCK" | "NO_LOCK_NO_ADMIN")
     }
 }
 
@@ -153,25 +170,40 @@ impl Session {
     ) -> Result<Self> {
         let (stream, allowance) = Limited::new(stream);
         let stream: Box<dyn Stream> = Box::new(stream);
-        let session =
-            Self { stream: BufReader::new(stream), allowance, number: 0, id: 0, dialect, is_busy: false };
+        let mut session = Self {
+            stream: BufReader::new(stream),
+            allowance,
+            number: 0,
+            id: 0,
+            dialect,
+            is_busy: false,
+            is_name_verified: false,
+        };
+        let greeting = timeout(ANSWER_LIMIT, session.read()).await.map_err(|_| WireError::NoGreeting)??;
+        let greeting = greet(&greeting).ok_or(WireError::Odd)?;
         let mut session =
-            timeout(ANSWER_LIMIT, session.log_in(account)).await.map_err(|_| WireError::Late)??;
+            timeout(ANSWER_LIMIT, session.log_in(greeting, account)).await.map_err(|_| WireError::Late)??;
         session.run(OWN_WAYS).await?;
         Ok(session)
     }
 
-    async fn log_in(mut self, account: Account<'_>) -> Result<Self> {
-        let greeting = greet(&self.read().await?).ok_or(WireError::Odd)?;
+    /// Returns the connection, over which another client can send its statements.
+    pub(super) fn into_stream(self) -> impl AsyncRead + AsyncWrite + Unpin {
+        self.allowance.lift();
+        self.stream
+    }
+
+    async fn log_in(mut self, greeting: Greeting, account: Account<'_>) -> Result<Self> {
         self.id = greeting.id;
         let abilities = if account.tls.is_some() { ABILITIES | TLS } else { ABILITIES };
         let head = [&abilities.to_le_bytes()[..], &PACKET_MAX.to_le_bytes(), &[TEXT], &[0; 23]].concat();
-        if let Some(certificates) = account.tls {
+        if let Some((certificates, host)) = account.tls {
             if !greeting.has_tls {
                 return Err(WireError::Tls("it has no certificate".to_owned()));
             }
             self.write(&head).await?;
             let secured = certificates.connect(self.stream.into_inner()).await.map_err(of_tls)?;
+            self.is_name_verified = tls::names(&secured, host);
             self.stream = BufReader::new(Box::new(secured));
         }
         let method = Method::usual(self.dialect);
@@ -195,7 +227,7 @@ impl Session {
                     match Method::named(&name) {
                         Some(method) => method.prove(account.password, way.0.get(..20).unwrap_or_default()),
                         None if account.password.is_empty() => Vec::new(),
-                        None => return Err(WireError::UnknownMethod(name.replace(char::is_control, " "))),
+                        None => return Err(WireError::UnknownMethod),
                     }
                 }
                 // Whoever has taken the address of a server could ask for that.
@@ -215,12 +247,33 @@ impl Session {
 
     /// Like [`Session::rows`], for a statement that may take longer. A session that did not answer in time is of no more use.
     pub(super) async fn rows_within(&mut self, limit: Duration, statement: &str) -> Result<Vec<Row>> {
+        let [rows] = self.pipeline(limit, [statement]).await?;
+        rows
+    }
+
+    /// Runs statements in one round trip, and so with one wait for a thread of a busy pool. An inner error is that of the server.
+    pub(super) async fn pipeline<const N: usize>(
+        &mut self,
+        limit: Duration,
+        statements: [&str; N],
+    ) -> Result<[Result<Vec<Row>>; N]> {
         if std::mem::replace(&mut self.is_busy, true) {
             return Err(WireError::Late);
         }
-        let rows = timeout(limit, self.ask(statement)).await.map_err(|_| WireError::Late)?;
-        self.is_busy = !matches!(rows, Ok(_) | Err(WireError::Server(_)));
-        rows
+        let exchange = async {
+            self.send(&statements).await?;
+            let mut replies = statements.map(|_| Ok(Vec::new()));
+            for reply in &mut replies {
+                *reply = match self.read_rows().await {
+                    Err(error) if error.code().is_none() => return Err(error),
+                    rows => rows,
+                };
+            }
+            Ok(replies)
+        };
+        let replies = timeout(limit, exchange).await.map_err(|_| WireError::Late)??;
+        self.is_busy = false;
+        Ok(replies)
     }
 
     /// Returns false after a statement that was cancelled or has timed out. Its reply would be taken for that of the next one.
@@ -231,6 +284,10 @@ impl Session {
     /// The first row of an answer. Without any, all its values are empty.
     pub(super) async fn row(&mut self, statement: &str) -> Result<Row> {
         Ok(self.rows(statement).await?.into_iter().next().unwrap_or_default())
+    }
+
+    pub(super) async fn is_read_only(&mut self) -> Result<bool> {
+        Ok(self.row("SELECT @@read_only AS closed").await?.is_on("closed"))
     }
 
     /// Says goodbye. A server logs each session that ends without.
@@ -251,7 +308,8 @@ impl Session {
         statement: &str,
         mut visit: impl FnMut(Row),
     ) -> Result<()> {
-        let names = timeout(limit, self.query(statement)).await.map_err(|_| WireError::Late)??;
+        self.send(&[statement]).await?;
+        let names = timeout(limit, self.read_columns()).await.map_err(|_| WireError::Late)??;
         if names.is_empty() {
             return Ok(());
         }
@@ -261,12 +319,15 @@ impl Session {
                 return Ok(());
             }
             let mut values = Reader(&row);
-            visit(Row(names.iter().map(|name| (name.clone(), values.text_or_rest())).collect()));
+            visit(Row {
+                names: Rc::clone(&names),
+                values: names.iter().map(|_| values.text_or_rest()).collect(),
+            });
         }
     }
 
-    async fn ask(&mut self, statement: &str) -> Result<Vec<Row>> {
-        let names = self.query(statement).await?;
+    async fn read_rows(&mut self) -> Result<Vec<Row>> {
+        let names = self.read_columns().await?;
         let mut rows = Vec::new();
         if names.is_empty() {
             return Ok(rows);
@@ -276,23 +337,36 @@ impl Session {
             if is_end(&row) {
                 return Ok(rows);
             }
-            let mut values = Reader(&row);
-            let value = |name: &String| Some((name.clone(), values.text()?));
-            rows.push(Row(names.iter().map(value).collect::<Option<_>>().ok_or(WireError::Odd)?));
+            if rows.len() * names.len() >= VALUES_MAX {
+                return Err(WireError::TooLarge);
+            }
+            let mut reader = Reader(&row);
+            let values = names.iter().map(|_| reader.text()).collect::<Option<_>>().ok_or(WireError::Odd)?;
+            rows.push(Row { names: Rc::clone(&names), values });
         }
     }
 
-    /// Sends a statement. Returns the names of the columns whose rows follow, if any do.
-    async fn query(&mut self, statement: &str) -> Result<Vec<String>> {
+    async fn send(&mut self, statements: &[&str]) -> Result<()> {
         self.allowance.renew();
-        self.number = 0;
-        self.write(&[&[COM_QUERY], statement.as_bytes()].concat()).await?;
+        let mut bytes = Vec::new();
+        for statement in statements {
+            bytes.extend(frame(0, &[&[COM_QUERY], statement.as_bytes()].concat())?);
+        }
+        self.stream.write_all(&bytes).await?;
+        Ok(self.stream.flush().await?)
+    }
+
+    /// Returns the names of the columns whose rows follow, if any do.
+    async fn read_columns(&mut self) -> Result<Rc<[String]>> {
         let head = self.read().await?;
         let count = match head.first() {
-            Some(&OK) => return Ok(Vec::new()),
+            Some(&OK) => return Ok(Rc::default()),
             Some(&FILE) | None => return Err(WireError::Odd),
             Some(_) => Reader(&head).number().ok_or(WireError::Odd)?,
         };
+        if count > COLUMNS_MAX {
+            return Err(WireError::TooLarge);
+        }
         let mut names = Vec::new();
         for _ in 0..count {
             let column = self.read().await?;
@@ -304,7 +378,7 @@ impl Session {
         if !is_end(&self.read().await?) {
             return Err(WireError::Odd);
         }
-        Ok(names)
+        Ok(names.into())
     }
 
     /// Returns the length of the next packet.
@@ -364,15 +438,18 @@ impl Session {
     }
 
     async fn write(&mut self, packet: &[u8]) -> Result<()> {
-        let length = u32::try_from(packet.len()).ok().filter(|length| *length < PACKET_MAX - 1);
-        let mut bytes = length.ok_or(WireError::Odd)?.to_le_bytes().to_vec();
-        bytes.truncate(3);
-        bytes.push(self.number);
-        bytes.extend(packet);
+        let bytes = frame(self.number, packet)?;
         self.number = self.number.wrapping_add(1);
         self.stream.write_all(&bytes).await?;
         Ok(self.stream.flush().await?)
     }
+}
+
+/// Returns a payload with the header of its packet.
+pub(super) fn frame(sequence: u8, payload: &[u8]) -> Result<Vec<u8>> {
+    let length = u32::try_from(payload.len()).ok().filter(|length| *length < PACKET_MAX - 1);
+    let [low, middle, high, _] = length.ok_or(WireError::Odd)?.to_le_bytes();
+    Ok([&[low, middle, high, sequence], payload].concat())
 }
 
 fn is_end(packet: &[u8]) -> bool {
@@ -393,7 +470,7 @@ fn greet(greeting: &[u8]) -> Option<Greeting> {
 /// A certificate that is no good is a refusal. A connection that ends is not.
 fn of_tls(error: io::Error) -> WireError {
     let is_of_certificate = matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::Other);
-    if is_of_certificate { WireError::Tls(error.to_string()) } else { WireError::Connection(error) }
+    if is_of_certificate { WireError::Tls(tls::explain(&error)) } else { WireError::Connection(error) }
 }
 
 /// What is left of a packet.
@@ -458,10 +535,12 @@ mod tests {
     fn server(answers: Vec<Vec<u8>>) -> impl AsyncRead + AsyncWrite + Unpin {
         let (client, mut server) = duplex(1 << 16);
         tokio::spawn(async move {
-            for (number, packet) in (0_u8..).zip(answers) {
+            for (number, packet) in (0..=u8::MAX).cycle().zip(answers) {
                 let length = u32::try_from(packet.len()).unwrap().to_le_bytes();
                 let sent = [&length[..3], &[number], &packet].concat();
-                server.write_all(&sent).await.unwrap();
+                if server.write_all(&sent).await.is_err() {
+                    return;
+                }
             }
             // The client may still write.
             let _ = server.read_to_end(&mut Vec::new()).await;
@@ -510,6 +589,29 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_small_reply_cannot_take_much_memory() {
+        let (ok, end) = (vec![OK, 0, 0, 2, 0, 0, 0], vec![END, 0, 0, 2, 0]);
+        let rows = async |count: usize| {
+            let head = vec![greeting(), ok.clone(), ok.clone(), vec![200]];
+            let columns = vec![column(&"x".repeat(250)); 200];
+            let reply =
+                [head, columns, vec![end.clone()], vec![vec![FILE; 200]; count], vec![end.clone()]].concat();
+            open(reply, "x").await.unwrap().rows_within(Duration::from_secs(120), "SELECT").await
+        };
+        let few = rows(2).await.unwrap();
+        assert!(Rc::ptr_eq(&few[0].names, &few[1].names), "each row has its own names");
+        assert!(matches!(rows(10_000).await, Err(WireError::TooLarge)));
+    }
+
+    #[test]
+    fn each_read_only_mode_of_mariadb_12_is_on() {
+        let is_on = |value: &str| {
+            Row { names: ["a".to_owned()].into(), values: [Some(value.to_owned())].into() }.is_on("a")
+        };
+        assert_eq!(["OFF", "ON", "NO_LOCK", "NO_LOCK_NO_ADMIN"].map(is_on), [false, true, true, true]);
+    }
+
+    #[tokio::test]
     async fn an_error_has_the_number_and_none_of_the_text() {
         let refused = [&[ERROR, 0x10, 0x04][..], b"#08004secret"].concat();
         let error = open(vec![refused], "x").await.err().unwrap();
@@ -526,7 +628,7 @@ mod tests {
     async fn nobody_is_told_the_password_without_tls() {
         let in_clear = [&[END][..], b"mysql_clear_password\0"].concat();
         let error = open(vec![greeting(), in_clear], "x").await.err();
-        assert!(matches!(error, Some(WireError::UnknownMethod(_))), "{error:?}");
+        assert!(matches!(error, Some(WireError::UnknownMethod)), "{error:?}");
         let error = open(vec![greeting(), vec![MORE, WHOLE_PASSWORD]], "x").await.err();
         assert!(matches!(error, Some(WireError::WantsPassword)), "{error:?}");
     }

@@ -229,9 +229,10 @@ mod tests {
             assert_eq!(line(rights), ["0000000000000000"], "{rights}");
         }
         let ask = |task| helper.ask(&Wish::Work(task), PATIENCE).unwrap();
-        let files = ask(Task::Entries(Path::new("/proc/self/fd").into())).unwrap();
+        let directory = Path::new("/proc/self/fd");
+        let files = ask(Task::Entries { directory: directory.into(), after: Path::new("").into() }).unwrap();
         let files: Vec<Name> = serde_json::from_value(files).unwrap();
-        let shadow = files.iter().map(|file| ask(Task::LinkTarget((&**file).into())));
+        let shadow = files.iter().map(|file| ask(Task::LinkTarget(directory.join(&**file).as_path().into())));
         let leads =
             shadow.flatten().map(|it| std::path::PathBuf::from(serde_json::from_value::<Name>(it).unwrap()));
         let leads: Vec<_> = leads.collect();

@@ -39,7 +39,13 @@ pub(super) use binlog::Span;
 pub use helper::serve;
 pub(super) use inherited::Inherited;
 pub(super) use whose::Whose;
-use work::{Name, Task};
+pub(super) use work::sync_file_system;
+use work::{ENTRIES_PER_PAGE, Name, Task};
+
+/// Maximum number of entries of a directory. It bounds the memory that a helper's replies can take.
+const ENTRIES_MAX: usize = 500_000;
+/// The kernel's limit for the length of one name.
+const NAME_MAX: usize = 255;
 
 /// Whose files they are.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -59,6 +65,8 @@ pub(super) struct FileSystem {
     pub(super) device: u64,
     /// The bytes that are left for users.
     pub(super) free: u64,
+    /// Set also for a bind mount, which may have the device of its parent.
+    pub(super) is_mount_point: bool,
 }
 
 /// Who does the work.
@@ -137,7 +145,8 @@ impl Owner {
             }
             Task::Exists(_)
             | Task::Size(_)
-            | Task::Entries(_)
+            | Task::Mode(_)
+            | Task::Entries { .. }
             | Task::LinkTarget(_)
             | Task::RealPath(_)
             | Task::FileSystem(_)
@@ -146,6 +155,7 @@ impl Owner {
             | Task::Remove { .. }
             | Task::Clear { .. }
             | Task::Sync(_)
+            | Task::SyncFileSystem(_)
             | Task::Probe(_)
             | Task::Signal { .. } => false,
         }
@@ -195,10 +205,26 @@ impl Owner {
         self.ask(&Task::Size(directory.into())).unwrap_or_default()
     }
 
-    /// What is in a directory, by name. Nothing if it cannot be read.
+    pub(super) fn mode(&self, path: &Path) -> io::Result<u32> {
+        self.ask(&Task::Mode(path.into()))
+    }
+
+    /// Returns all entries of a directory, sorted. One that is missing or forbidden has none.
     pub(super) fn entries(&self, directory: &Path) -> io::Result<Vec<PathBuf>> {
-        let entries = self.ask::<Vec<Name>>(&Task::Entries(directory.into()))?;
-        children(directory, entries.into_iter().map(PathBuf::from).collect())
+        let mut entries: Vec<PathBuf> = Vec::new();
+        while entries.len() <= ENTRIES_MAX {
+            let last = entries.last().and_then(|entry| entry.file_name()).unwrap_or_default();
+            let page: Vec<Name> =
+                self.ask(&Task::Entries { directory: directory.into(), after: Path::new(last).into() })?;
+            entries.extend(children(directory, page.iter().map(|name| directory.join(&**name)).collect())?);
+            if page.len() < ENTRIES_PER_PAGE {
+                return Ok(entries);
+            }
+        }
+        Err(io::Error::other(format!(
+            "{} has more than {ENTRIES_MAX} entries: remove some",
+            directory.display()
+        )))
     }
 
     /// Where a link leads. `None` if there is none.
@@ -212,8 +238,8 @@ impl Owner {
     }
 
     pub(super) fn file_system(&self, path: &Path) -> io::Result<FileSystem> {
-        let (device, free) = self.ask(&Task::FileSystem(path.into()))?;
-        Ok(FileSystem { device, free })
+        let (device, free, is_mount_point) = self.ask(&Task::FileSystem(path.into()))?;
+        Ok(FileSystem { device, free, is_mount_point })
     }
 }
 
@@ -312,6 +338,11 @@ impl Owner {
         self.ask(&Task::Sync(directory.into()))
     }
 
+    /// Has everything on the file system of `path` written to disk.
+    pub(super) fn sync_file_system(&self, path: &Path) -> io::Result<()> {
+        self.ask(&Task::SyncFileSystem(path.into()))
+    }
+
     /// Returns whether a write reaches the disk of a directory. One that is missing or forbidden says nothing about the disk, and passes.
     pub(super) fn takes_writes(&self, directory: &Path) -> bool {
         match self.ask::<()>(&Task::Probe(directory.into())) {
@@ -352,7 +383,9 @@ fn if_there<T>(found: io::Result<T>) -> io::Result<Option<T>> {
 
 /// Checks that a helper has listed only entries of `directory`. Root may rename or remove what it names.
 fn children(directory: &Path, entries: Vec<PathBuf>) -> io::Result<Vec<PathBuf>> {
-    let is_child = |entry: &PathBuf| entry.file_name().is_some() && parent(entry) == directory;
+    let is_child = |entry: &PathBuf| {
+        entry.file_name().is_some_and(|name| name.len() <= NAME_MAX) && parent(entry) == directory
+    };
     if entries.iter().all(is_child) {
         return Ok(entries);
     }
@@ -418,6 +451,15 @@ mod tests {
         for entry in ["/data", "/data/next/..", "/data/next/../../etc/passwd", "/data/next/a/b", "base"] {
             assert!(list(entry).is_err(), "{entry}");
         }
+    }
+
+    #[test]
+    fn a_directory_of_ten_thousand_databases_is_listed_whole() {
+        let directory = tempfile::tempdir().unwrap();
+        let files: Vec<PathBuf> =
+            (0..10_100).map(|number| directory.path().join(format!("{number:05}"))).collect();
+        files.iter().for_each(|file| fs::write(file, "").unwrap());
+        assert!(Owner::me().entries(directory.path()).unwrap() == files);
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! The work on a database's files, with the rights of the process that does it.
 
+use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
 use std::ops::Deref;
@@ -18,7 +19,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::sys::socket::{AddressFamily, SockFlag, SockType, UnixAddr, connect, socket};
 use nix::sys::statvfs::statvfs;
 use nix::unistd::Pid;
-use rustix::fs::{CWD, RenameFlags, renameat_with};
+use rustix::fs::{AtFlags, CWD, RenameFlags, StatxAttributes, StatxFlags, renameat_with, statx};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -26,8 +27,8 @@ use super::binlog::{self, Span};
 
 /// The longest file that is read, in bytes. Settings have a few thousand.
 const TEXT_MAX: u64 = 1 << 20;
-/// How many names of a directory are read.
-const ENTRIES_MAX: usize = 10_000;
+/// Number of names in one page of a listing. That many of the longest fit into a message.
+pub(super) const ENTRIES_PER_PAGE: usize = 5000;
 /// How long a removal works before it reports. Large data take minutes.
 const TURN: Duration = Duration::from_secs(1);
 
@@ -43,7 +44,12 @@ pub(super) enum Task {
     },
     Length(Name),
     Size(Name),
-    Entries(Name),
+    Mode(Name),
+    /// Lists one page of the names that sort behind `after`.
+    Entries {
+        directory: Name,
+        after: Name,
+    },
     LinkTarget(Name),
     RealPath(Name),
     FileSystem(Name),
@@ -95,6 +101,7 @@ pub(super) enum Task {
         other: Name,
     },
     Sync(Name),
+    SyncFileSystem(Name),
     /// Writes a byte to a new file in a directory, and waits until it is on the disk.
     Probe(Name),
     Signal {
@@ -167,7 +174,12 @@ pub(super) fn work(task: &Task) -> Result<Value, Failure> {
             fs::metadata(&**file).map(|found| said(found.len())).map_err(failed(file, "read"))
         }
         Task::Size(directory) => Ok(said(size(directory))),
-        Task::Entries(directory) => Ok(said(entries(directory))),
+        Task::Mode(file) => {
+            fs::metadata(&**file).map(|found| said(found.mode())).map_err(failed(file, "read"))
+        }
+        Task::Entries { directory, after } => {
+            entries(directory, after).map(said).map_err(failed(directory, "read"))
+        }
         Task::LinkTarget(link) => fs::read_link(&**link).map(path).map_err(failed(link, "read")),
         Task::RealPath(name) => fs::canonicalize(&**name).map(path).map_err(failed(name, "read")),
         Task::FileSystem(path) => file_system(path).map(said).map_err(failed(path, "read")),
@@ -201,6 +213,7 @@ pub(super) fn work(task: &Task) -> Result<Value, Failure> {
             let synced = File::open(&**directory).and_then(|it| it.sync_all());
             synced.map(said).map_err(failed(directory, "written to"))
         }
+        Task::SyncFileSystem(path) => sync_file_system(path).map(said).map_err(failed(path, "written to")),
         Task::Probe(directory) => probe(directory).map(said).map_err(failed(directory, "written to")),
         Task::Signal { process, signal } => {
             send_signal(*process, *signal).map(said).map_err(|error| Failure {
@@ -250,11 +263,27 @@ fn read_part(path: &Path, from: u64, at_most: u64) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-fn entries(directory: &Path) -> Vec<Name> {
-    let entries = fs::read_dir(directory).into_iter().flatten().flatten().take(ENTRIES_MAX);
-    let mut paths: Vec<PathBuf> = entries.map(|entry| entry.path()).collect();
-    paths.sort();
-    paths.into_iter().map(|path| Name(path.into())).collect()
+fn entries(directory: &Path, after: &Path) -> io::Result<Vec<Name>> {
+    use io::ErrorKind::{NotADirectory, NotFound, PermissionDenied};
+    let entries = match fs::read_dir(directory) {
+        Err(error) if matches!(error.kind(), NotFound | NotADirectory | PermissionDenied) => {
+            return Ok(Vec::new());
+        }
+        entries => entries?,
+    };
+    let mut page = BTreeSet::new();
+    for entry in entries {
+        page.extend(Some(entry?.file_name()).filter(|name| name.as_os_str() > after.as_os_str()));
+        if page.len() > ENTRIES_PER_PAGE {
+            page.pop_last();
+        }
+    }
+    Ok(page.into_iter().map(Name).collect())
+}
+
+/// Flushes the file system of `path`, with the rights of this process.
+pub(in crate::databases) fn sync_file_system(path: &Path) -> io::Result<()> {
+    Ok(rustix::fs::syncfs(File::open(path)?)?)
 }
 
 fn size(directory: &Path) -> u64 {
@@ -267,11 +296,14 @@ fn size(directory: &Path) -> u64 {
     entries.map(size).sum()
 }
 
-/// The device, and the bytes that are left for users.
-fn file_system(path: &Path) -> io::Result<(u64, u64)> {
+/// Returns the device, the bytes that are left for users, and whether the path is a mount point.
+fn file_system(path: &Path) -> io::Result<(u64, u64, bool)> {
     let device = fs::metadata(path)?.dev();
     let found = statvfs(path)?;
-    Ok((device, found.blocks_available() * found.fragment_size()))
+    let status = statx(CWD, path, AtFlags::empty(), StatxFlags::empty());
+    let is_mount_point =
+        status.is_ok_and(|status| status.stx_attributes.contains(StatxAttributes::MOUNT_ROOT));
+    Ok((device, found.blocks_available() * found.fragment_size(), is_mount_point))
 }
 
 fn append(path: &Path, text: &str) -> io::Result<()> {
@@ -308,7 +340,8 @@ fn copy(names: &[String], from: &Path, to: &Path) -> Result<(), Failure> {
         // What cannot be read is left out.
         let Ok(mut before) = files::open(&from.join(name)) else { continue };
         let mut write = || {
-            let mut file = open(File::options().create(true).truncate(true), &file)?;
+            let mode = before.metadata()?.mode() & 0o777 | 0o200;
+            let mut file = open(File::options().create(true).truncate(true).mode(mode), &file)?;
             io::copy(&mut before, &mut file)?;
             file.sync_all()
         };

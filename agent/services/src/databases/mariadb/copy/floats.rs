@@ -2,9 +2,9 @@
 //!
 //! These values are newer than the dump, which does no harm: a row that has changed since then is in the primary's log as a whole, which the copy applies next.
 
-use super::inspection::TABLES_LIMIT;
-use super::wire::{Row, Session, WireError};
-use super::words::{literal, name};
+use super::super::schema::{LIST_TIMEOUT, table};
+use super::super::wire::{Row, Session, WireError};
+use super::super::words::{literal, name};
 
 /// The columns that a correction needs: those of the key, those that are rounded, and those that would take the time of the correction. A table that
 /// keeps the history of its rows would note it as a change.
@@ -16,15 +16,16 @@ const COLUMNS: &str = "SELECT TABLE_SCHEMA AS base, TABLE_NAME AS tab, COLUMN_NA
      AND (TABLE_SCHEMA, TABLE_NAME) IN (SELECT TABLE_SCHEMA, TABLE_NAME FROM information_schema.TABLES WHERE TABLE_TYPE = 'BASE TABLE') \
      AND TABLE_SCHEMA <> 'mysql' ORDER BY BINARY TABLE_SCHEMA, BINARY TABLE_NAME";
 
-/// Questions for the primary. Its answers are the statements that correct the copy.
-pub(super) async fn questions(session: &mut Session) -> Result<String, WireError> {
-    let columns = session.rows_within(TABLES_LIMIT, COLUMNS).await?;
+/// Returns queries for the primary, whose rows are the statements that correct the copy.
+pub(super) async fn queries(session: &mut Session) -> Result<String, WireError> {
+    let columns = session.rows_within(LIST_TIMEOUT, COLUMNS).await?;
     let tables = columns.chunk_by(|one, other| table(one) == table(other));
-    Ok(tables.filter_map(question).collect())
+    Ok(tables.filter_map(query).collect())
 }
 
-fn table(column: &Row) -> String {
-    format!("{}.{}", name(column.text("base")), name(column.text("tab")))
+/// Returns the condition under which a dump changes the value of a column.
+pub(super) fn is_rounded(column: &str) -> String {
+    format!("CAST(CONCAT({column}) AS FLOAT) <> {column}")
 }
 
 /// Returns an expression that writes the value of a key column as a literal. It has only digits of the row: a quoted value would be
@@ -43,7 +44,7 @@ fn key_literal(row: &Row, column: &str) -> String {
 }
 
 /// `None` if the table has no key by which a row could be found.
-fn question(columns: &[Row]) -> Option<String> {
+fn query(columns: &[Row]) -> Option<String> {
     let table = table(columns.first()?);
     let (mut key, mut changes, mut differences) = (Vec::new(), Vec::new(), Vec::new());
     for row in columns {
@@ -54,7 +55,7 @@ fn question(columns: &[Row]) -> Option<String> {
         } else if row.is_on("rounded") {
             // As a `DOUBLE` it is written with all its digits.
             changes.push(format!("{is}, IFNULL({column} + 0e0, 'NULL')"));
-            differences.push(format!("CAST(CONCAT({column}) AS FLOAT) <> {column}"));
+            differences.push(is_rounded(&column));
         } else {
             changes.push(literal(&format!("{column} = {column}")));
         }

@@ -1,0 +1,72 @@
+//! What the sessions of a primary are doing.
+
+use super::wire::{ANSWER_LIMIT, Session, WireError};
+use super::words;
+
+/// Counts the sessions that matter by kind and user. The column `INFO` would make MariaDB write a temporary table to disk.
+const SESSIONS: &str = "SELECT CASE WHEN COMMAND LIKE 'Binlog Dump%' THEN 'feed' WHEN COMMAND NOT IN ('Query', 'Execute') THEN '' \
+     WHEN STATE IN ('Commit', 'Writing to binlog', 'waiting for handler commit') THEN 'commit' \
+     WHEN STATE = 'Waiting for backup lock' THEN 'blocked' WHEN TIME >= 2 THEN 'long' WHEN STATE = 'User sleep' THEN 'sleep' END AS kind, \
+     USER AS account, MAX(ID) AS newest, COUNT(*) AS count FROM information_schema.PROCESSLIST GROUP BY kind, account HAVING kind <> ''";
+/// Finds a running statement whose rollback would keep a switchover waiting.
+const LONG_WRITE: &str = "SELECT ID AS id FROM information_schema.INNODB_TRX JOIN information_schema.PROCESSLIST ON ID = trx_mysql_thread_id \
+     WHERE COMMAND IN ('Query', 'Execute') AND TIME >= 2 AND trx_rows_modified >= 1000 LIMIT 1";
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Activity {
+    /// The newest session of the other node's server, if that confirms what it gets.
+    pub(super) own: Option<u64>,
+    /// How many other programs confirm what they get.
+    pub(super) others: u64,
+    /// How many commits no replica has confirmed. If it grows, a replica may lack them.
+    pub(super) alone: u64,
+    /// Of clients and replicas together.
+    pub(super) connections: u64,
+    /// Set if a commit waits for the replica's confirmation, and if one is being written.
+    pub(super) awaits_replica: bool,
+    pub(super) is_committing: bool,
+    /// How many commits have stopped waiting for the replica.
+    pub(super) completed: u64,
+    /// The session with which the other node requests a physical copy.
+    pub(super) copy_request: Option<u64>,
+    /// Set if a client waits for the locks of `BACKUP STAGE`.
+    pub(super) is_blocked_by_backup: bool,
+    /// A session that has been changing many rows for seconds.
+    pub(super) long_write: Option<u64>,
+}
+
+impl Activity {
+    /// `peer` and `local` are the accounts of the other node and of this one.
+    pub(super) async fn query(session: &mut Session, peer: &str, local: &str) -> Result<Self, WireError> {
+        let prefix = format!("Rpl_semi_sync_{}_", words::of(session.dialect).source);
+        let status = format!(
+            "SHOW GLOBAL STATUS WHERE Variable_name LIKE '{prefix}%' OR Variable_name = 'Threads_connected'"
+        );
+        let [sessions, counters] = session.pipeline(ANSWER_LIMIT, [SESSIONS, &status]).await?;
+        let (sessions, counters) = (sessions?, counters?);
+        let of_kind = |kind: &'static str| sessions.iter().filter(move |row| row.text("kind") == kind);
+        let of_peer =
+            |kind, column| of_kind(kind).find(|row| row.text("account") == peer)?.number::<u64>(column);
+        let counter = |name: &str| {
+            let row = counters.iter().find(|row| row.text("Variable_name") == name);
+            row.and_then(|row| row.number::<u64>("Value")).unwrap_or_default()
+        };
+        let confirming = counter(&format!("{prefix}clients"));
+        let long_write = match of_kind("long").next() {
+            Some(_) => session.row(LONG_WRITE).await?.number("id"),
+            None => None,
+        };
+        Ok(Self {
+            own: of_peer("feed", "newest").filter(|_| confirming > 0),
+            others: confirming.saturating_sub(of_peer("feed", "count").unwrap_or_default()),
+            alone: counter(&format!("{prefix}no_tx")),
+            connections: counter("Threads_connected"),
+            awaits_replica: counter(&format!("{prefix}wait_sessions")) > 0,
+            is_committing: of_kind("commit").next().is_some(),
+            completed: counter(&format!("{prefix}yes_tx")).wrapping_add(counter(&format!("{prefix}no_tx"))),
+            copy_request: of_peer("sleep", "newest"),
+            is_blocked_by_backup: of_kind("blocked").any(|row| row.text("account") != local),
+            long_write,
+        })
+    }
+}

@@ -1,0 +1,123 @@
+//! The progress of the running copy, and what earlier ones have shown.
+
+use std::cell::Cell;
+use std::time::Duration;
+
+use agent_config::value::show_duration;
+use tokio::time::{Instant, sleep};
+
+use crate::databases::engine::EngineError;
+
+/// Time without progress after which a transfer is restarted. It grows by a tenth of the transfer's age, since more work would be lost,
+/// and doubles with each stall, so that a server which is merely slow gets through.
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+const DOUBLINGS_MAX: u32 = 6;
+const POLL: Duration = Duration::from_secs(1);
+/// Number of failed physical copies after which a dump is tried once.
+const BACKUPS_MAX: u32 = 3;
+
+#[derive(Debug, Default)]
+pub(in crate::databases::mariadb) struct Attempts {
+    pub(super) done: Cell<u64>,
+    pub(super) total: Cell<u64>,
+    stalls: Cell<u32>,
+    backups: Cell<u32>,
+}
+
+impl Attempts {
+    /// Returns the copied and the total bytes. The total grows with what clients write meanwhile.
+    pub(in crate::databases::mariadb) fn progress(&self) -> (u64, u64) {
+        (self.done.get(), self.total.get().max(self.done.get()))
+    }
+
+    pub(super) fn begin(&self, total: u64) {
+        self.done.set(0);
+        self.total.set(total);
+    }
+
+    pub(super) fn backup_began(&self) {
+        self.done.set(0);
+        self.backups.update(|count| count + 1);
+    }
+
+    /// Returns true once after each series of failed physical copies.
+    pub(super) fn take_dump_turn(&self) -> bool {
+        let is_due = self.backups.get() >= BACKUPS_MAX;
+        if is_due {
+            self.backups.set(0);
+        }
+        is_due
+    }
+
+    pub(super) fn succeeded(&self) {
+        self.stalls.set(0);
+        self.backups.set(0);
+    }
+
+    /// Runs a transfer for as long as the bytes that `measure` returns keep changing.
+    pub(super) async fn watch<T>(
+        &self,
+        transfer: impl Future<Output = Result<T, EngineError>>,
+        measure: impl AsyncFnMut() -> u64,
+    ) -> Result<T, EngineError> {
+        tokio::select! {
+            biased;
+            result = transfer => result.inspect(|_| self.total.set(self.done.get())),
+            waited = self.stalled(measure) => {
+                self.stalls.update(|count| count + 1);
+                let waited = show_duration(Duration::from_secs(waited.as_secs()));
+                Err(EngineError::Other(format!("it has stalled for {waited}, and is restarted")))
+            }
+        }
+    }
+
+    async fn stalled(&self, mut measure: impl AsyncFnMut() -> u64) -> Duration {
+        let began_at = Instant::now();
+        let (mut known, mut changed_at) = (0, began_at);
+        loop {
+            let asked_at = Instant::now();
+            let done = measure().await;
+            self.done.set(done);
+            if done != known {
+                known = done;
+                changed_at = Instant::now();
+            }
+            let timeout =
+                (STALL_TIMEOUT + (changed_at - began_at) / 10) * (1 << self.stalls.get().min(DOUBLINGS_MAX));
+            if changed_at.elapsed() >= timeout {
+                return timeout;
+            }
+            // Measuring many files competes with the copy.
+            sleep((asked_at.elapsed() * 10).clamp(POLL, STALL_TIMEOUT)).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_transfer_is_ended_only_once_it_stalls_and_later_each_time() {
+        let attempts = Attempts::default();
+        for (moves_for, ends_after) in [(1000, 1160), (0, 120), (0, 240)] {
+            let began_at = Instant::now();
+            let result = attempts
+                .watch::<()>(std::future::pending(), async || began_at.elapsed().as_secs().min(moves_for))
+                .await;
+            assert!(result.is_err());
+            assert_eq!(began_at.elapsed().as_secs(), ends_after);
+            assert_eq!(attempts.progress(), (moves_for, moves_for));
+        }
+    }
+
+    #[test]
+    fn failing_backups_take_turns_with_a_dump() {
+        let attempts = Attempts::default();
+        let turns = [(); 6].map(|()| {
+            attempts.backup_began();
+            attempts.take_dump_turn()
+        });
+        assert_eq!(turns, [false, false, true, false, false, true]);
+    }
+}

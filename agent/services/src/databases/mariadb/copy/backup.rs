@@ -1,0 +1,185 @@
+//! Receives a physical copy of a MariaDB.
+//!
+//! This node listens, and requests the copy with a session that sleeps on the primary. The executor there finds that session in the
+//! process list, and connects. So the request ends with its node, and a primary of 0.3.0 ignores it.
+
+use std::io;
+use std::path::Path;
+use std::time::Duration;
+
+use thiserror::Error;
+use tracing::info;
+
+use super::super::gtid::Position;
+use super::super::instance::Instance;
+use super::super::login::Login;
+use super::super::schema::LIST_TIMEOUT;
+use super::super::server::Server;
+use super::super::words::literal;
+use super::attempts::Attempts;
+use super::directory;
+use super::scratch::Scratch;
+use super::tools::{self, path_option};
+use crate::databases::engine::EngineError;
+use crate::databases::host::Task;
+use crate::databases::transfer::{Direction, Event, Route, Transfer};
+use crate::tools::words::reason;
+
+/// Time in which a donor connects. It polls its server once a second.
+pub(super) const DONOR_TIMEOUT: Duration = Duration::from_secs(6);
+const REQUEST: &str = "DO SLEEP(0.9) /* xbeat requests a physical copy */";
+const RECONNECT_INTERVAL: Duration = Duration::from_secs(1);
+const OPTIONS: &str = "backup-my.cnf";
+/// What the names of `mariadb-backup`'s own files begin with, before and since 11.1.
+const PREFIXES: [&str; 2] = ["xtrabackup", "mariadb_backup"];
+
+/// Why there is no physical copy, with the remedy.
+#[derive(Debug, Error)]
+pub(super) enum Unavailable {
+    #[error("Install the package mariadb-backup on both nodes")]
+    NotInstalled,
+    #[error(
+        "Install mariadb-backup and xbeat 0.4 or later on both nodes, and open TCP port {port} between them"
+    )]
+    NoDonor { port: u16 },
+    #[error("For a copy by mariadb-backup, upgrade the agent with `xbeat restart`")]
+    OldAgent,
+    #[error("A copy by mariadb-backup cannot begin: {0}")]
+    NoListener(String),
+    #[error("mariadb-backup has failed repeatedly: see the logs of both executors")]
+    Failing,
+}
+
+pub(super) struct Receiver {
+    pub(super) port: u16,
+    transfer: Transfer,
+    request: Task<()>,
+}
+
+impl Receiver {
+    /// Opens the port, and requests a copy.
+    pub(super) async fn listen(
+        server: &Server,
+        source: &Login,
+        route: Option<Route>,
+        attempts: &Attempts,
+    ) -> Result<Self, Unavailable> {
+        if !server.instance.has_backup_tools().await {
+            return Err(Unavailable::NotInstalled);
+        }
+        if attempts.take_dump_turn() {
+            return Err(Unavailable::Failing);
+        }
+        let route = route.ok_or(Unavailable::OldAgent)?;
+        let port = route.port;
+        let transfer =
+            start_helper(server, route).await.map_err(|error| Unavailable::NoListener(error.to_string()))?;
+        Ok(Self { port, transfer, request: Task::spawn(request(source.clone())) })
+    }
+
+    pub(super) async fn connected(&mut self) -> Result<(), EngineError> {
+        match self.transfer.next_event().await {
+            Some(Event::Connected) => Ok(()),
+            Some(Event::Listening | Event::Moved(_)) | None => {
+                Err(EngineError::Other("its receiver has ended".to_owned()))
+            }
+        }
+    }
+
+    pub(super) async fn receive(
+        self,
+        server: &Server,
+        source: &Login,
+        attempts: &Attempts,
+    ) -> Result<(), EngineError> {
+        let Self { mut transfer, request, .. } = self;
+        drop(request);
+        info!("{} receives the stream of mariadb-backup", server.instance.directory.display());
+        attempts.backup_began();
+        let copy = directory::create(server).await?;
+        let stream = async {
+            transfer.proceed().await?;
+            while let Some(Event::Moved(bytes)) = transfer.next_event().await {
+                attempts.done.set(bytes);
+            }
+            tools::expect_success(server, "the stream of mariadb-backup", &transfer.ended().await?)
+        };
+        attempts.watch(stream, async || attempts.done.get()).await?;
+
+        // That file has the primary's page size and encryption settings.
+        let options = path_option("defaults-file", &copy.join(OPTIONS));
+        let prepare = [&options, "--prepare", "--use-memory=256M", &path_option("target-dir", &copy)];
+        tools::run(server, tools::tool("mariadb-backup", &prepare)).await?;
+        let prepared = copy.clone();
+        let binlog_info = server.blocking(move |instance| tidy(&instance, &prepared)).await?;
+        let position = position(source, &binlog_info).await?;
+        // This also proves that the copy starts, before it replaces anything.
+        Scratch::start(server, &copy, &copy, &[]).await?.finish_at(position).await
+    }
+}
+
+async fn start_helper(server: &Server, route: Route) -> Result<Transfer, EngineError> {
+    let directory = server.blocking(|instance| instance.data().copy()).await?;
+    let program = vec!["mbstream".to_owned(), "--extract".to_owned(), path_option("directory", &directory)];
+    let (user, cgroup) = (&server.instance.owner.name, tools::transfer_cgroup(server));
+    let mut transfer =
+        Transfer::start(route, Direction::Receive { directory }, program, user, &cgroup).await?;
+    if transfer.next_event().await.is_none() {
+        return Err(EngineError::Other(format!(
+            "{}: set another `copy_port`",
+            reason(&transfer.ended().await?)
+        )));
+    }
+    Ok(transfer)
+}
+
+async fn request(source: Login) {
+    loop {
+        if let Ok(mut session) = source.connect().await {
+            while session.run(REQUEST).await.is_ok() {}
+        }
+        tokio::time::sleep(RECONNECT_INTERVAL).await;
+    }
+}
+
+/// Turns a prepared backup into a data directory. Returns its `binlog_info`.
+fn tidy(instance: &Instance, copy: &Path) -> io::Result<String> {
+    let owner = &instance.owner;
+    let mut binlog_info = String::new();
+    for prefix in PREFIXES {
+        binlog_info += &owner.text(&copy.join(format!("{prefix}_binlog_info")))?.unwrap_or_default();
+        for name in ["binlog_info", "binlog_pos_innodb", "checkpoints", "info"] {
+            owner.remove(&copy.join(format!("{prefix}_{name}")))?;
+        }
+    }
+    owner.remove(&copy.join(OPTIONS))?;
+    // A table with `DATA DIRECTORY` arrives in its database's directory, with a link that would lead to this node's old file.
+    for database in owner.entries(copy)? {
+        for link in
+            owner.entries(&database)?.iter().filter(|file| file.extension().is_some_and(|end| end == "isl"))
+        {
+            owner.remove(link)?;
+        }
+    }
+    Ok(binlog_info)
+}
+
+/// Returns the last transaction in a backup. `binlog_info` has the file, the offset and `gtid_current_pos`.
+///
+/// That variable ignores transactions with another `server_id`, as from `mariadb-binlog`. The binary log lacks those from before it began.
+async fn position(source: &Login, binlog_info: &str) -> Result<Option<Position>, EngineError> {
+    let mut fields = binlog_info.trim().split('\t');
+    let (Some(file), Some(Ok(offset))) = (fields.next(), fields.next().map(str::parse::<u64>)) else {
+        return Err(EngineError::Other("the backup has no position in the binary log".to_owned()));
+    };
+    let mut session = source.connect().await?;
+    let logged = session
+        .rows_within(
+            LIST_TIMEOUT,
+            &format!("SELECT BINLOG_GTID_POS({}, {offset}) AS position", literal(file)),
+        )
+        .await?;
+    session.close().await;
+    let positions: Vec<&str> = fields.chain(logged.iter().map(|row| row.text("position"))).collect();
+    Ok(Position::last(&positions.join(",")))
+}

@@ -1,0 +1,80 @@
+//! Copies a MySQL with `CLONE`. Only a server can request that, so an empty one runs meanwhile.
+
+use std::path::Path;
+use std::time::Duration;
+
+use super::super::login::Login;
+use super::super::schema;
+use super::super::server::Server;
+use super::super::words::literal;
+use super::attempts::Attempts;
+use super::scratch::{self, Scratch};
+use super::{directory, tools};
+use crate::databases::engine::EngineError;
+
+const PROGRESS: &str =
+    "SELECT SUM(DATA) AS done, SUM(ESTIMATE) AS total FROM performance_schema.clone_progress";
+
+pub(super) async fn run(server: &Server, source: &Login, attempts: &Attempts) -> Result<(), EngineError> {
+    if let Some(table) = schema::non_transactional(&mut source.connect().await?).await?.first() {
+        return Err(EngineError::NeedsOperator(format!(
+            "tables outside InnoDB, such as {table}, would be empty in it: `xbeat check` on the primary shows how to convert them"
+        )));
+    }
+    let copy = directory::create(server).await?;
+    let [seed, cloned] = ["seed", "cloned"].map(|name| copy.join(format!("{}{name}", scratch::PREFIX)));
+    let mut initialize = scratch::command(server.instance.dialect, &copy, &seed);
+    initialize.arg("--initialize-insecure");
+    tools::run(server, initialize).await?;
+
+    let scratch = Scratch::start(
+        server,
+        &copy,
+        &seed,
+        &["--plugin-load-add=mysql_clone.so", "--performance-schema=ON"],
+    )
+    .await?;
+    let mut session = scratch.open().await?;
+    let clone = async {
+        for statement in statements(source, &cloned) {
+            session.rows_within(Duration::MAX, &statement).await?;
+        }
+        Ok(())
+    };
+    let measure = async || {
+        let (done, total) = progress(&scratch).await.unwrap_or_else(|| attempts.progress());
+        attempts.total.set(total);
+        done
+    };
+    attempts.watch(clone, measure).await?;
+    drop(scratch);
+    server
+        .blocking(move |instance| {
+            let entries = instance.owner.entries(&cloned)?;
+            entries.iter().try_for_each(|entry| {
+                instance.owner.rename(entry, &copy.join(entry.file_name().unwrap_or_default()))
+            })
+        })
+        .await
+}
+
+async fn progress(scratch: &Scratch<'_>) -> Option<(u64, u64)> {
+    let row = scratch.open().await.ok()?.row(PROGRESS).await.ok()?;
+    row.number("done").zip(row.number("total"))
+}
+
+fn statements(Login { host, port, user, password, tls, .. }: &Login, target: &Path) -> [String; 2] {
+    let mut settings = format!("SET GLOBAL clone_valid_donor_list = {}", literal(&format!("{host}:{port}")));
+    let [user, host, password, target] = [user, host, password, &*target.to_string_lossy()].map(literal);
+    let mut clone = format!(
+        "CLONE INSTANCE FROM {user}@{host}:{port} IDENTIFIED BY {password} DATA DIRECTORY = {target}"
+    );
+    if let Some(tls) = tls {
+        let [ca, cert, key] = [&tls.ca, &tls.cert, &tls.key].map(|file| literal(file));
+        settings += &format!(
+            ", GLOBAL clone_ssl_ca = {ca}, GLOBAL clone_ssl_cert = {cert}, GLOBAL clone_ssl_key = {key}"
+        );
+        clone += " REQUIRE SSL";
+    }
+    [settings, clone]
+}

@@ -1,0 +1,144 @@
+//! The directory of a copy, from its creation until it replaces the data.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use agent_core::replication::PersistentState;
+use tracing::warn;
+
+use super::super::files;
+use super::super::instance::Instance;
+use super::super::server::Server;
+use super::super::settings::Settings;
+use super::{scratch, tools};
+use crate::databases::engine::EngineError;
+use crate::databases::state_file;
+use crate::tools::words::amount;
+
+/// Room for the logs and tables that each server has.
+const OVERHEAD_BYTES: u64 = 200 << 20;
+
+/// Removes what earlier copies have left. Fails unless there is room for `bytes` then.
+pub(super) async fn make_room(server: &Server, bytes: u64) -> Result<(), EngineError> {
+    discard(server).await?;
+    let (parent, free) = server
+        .blocking(|instance| {
+            instance.owner.make_parent(&instance.directory)?;
+            let parent = instance.data().copy()?.parent().unwrap_or(Path::new("/")).to_owned();
+            let free = instance.owner.file_system(&parent)?.free;
+            Ok((parent, free))
+        })
+        .await?;
+    let needed = bytes.saturating_add(OVERHEAD_BYTES);
+    if free < needed {
+        let (needed, parent, free) = (amount(needed), parent.display(), amount(free));
+        return Err(EngineError::NeedsOperator(format!(
+            "a copy needs {needed}, and {parent} has {free} free: make room"
+        )));
+    }
+    Ok(())
+}
+
+/// Returns an empty directory for a copy.
+pub(super) async fn create(server: &Server) -> Result<PathBuf, EngineError> {
+    discard(server).await?;
+    server
+        .blocking(|instance| {
+            let copy = instance.data().copy()?;
+            instance.owner.make_directory(&copy).map(|()| copy)
+        })
+        .await
+}
+
+/// Removes unfinished copies and replaced data.
+pub(super) async fn discard(server: &Server) -> Result<(), EngineError> {
+    end_tools(server).await?;
+    server
+        .blocking(|instance| instance.data().remains().iter().try_for_each(|old| instance.owner.remove(old)))
+        .await
+}
+
+async fn end_tools(server: &Server) -> io::Result<()> {
+    let cgroup = tools::cgroup(server);
+    cgroup.kill();
+    cgroup.emptied().await
+}
+
+pub(super) async fn size(server: &Server, directory: &Path) -> u64 {
+    let directory = directory.to_owned();
+    server.blocking(move |instance| Ok(instance.owner.size(&directory))).await.unwrap_or_default()
+}
+
+/// Exchanges the files of the temporary server for those of this node, and makes the copy durable.
+pub(super) async fn complete(server: &Server) -> Result<(), EngineError> {
+    end_tools(server).await?;
+    server
+        .blocking(|instance| {
+            let (owner, copy) = (&instance.owner, instance.data().copy()?);
+            for entry in owner.entries(&copy)?.iter().filter(|entry| name(entry).starts_with(scratch::PREFIX))
+            {
+                owner.remove(entry)?;
+            }
+            let old = owner.entries(&instance.directory)?;
+            let own: Vec<&str> =
+                old.iter().map(|entry| name(entry)).filter(|name| is_of_node(name)).collect();
+            owner.copy(&own, &instance.directory, &copy)?;
+            owner.sync_file_system(&copy)
+        })
+        .await
+}
+
+fn name(entry: &Path) -> &str {
+    entry.file_name().and_then(|name| name.to_str()).unwrap_or_default()
+}
+
+/// Returns whether a file has this node's TLS keys or persisted settings, or tells Debian's package which version has written the data.
+fn is_of_node(name: &str) -> bool {
+    let is_flag = name.starts_with("debian-") && name.ends_with(".flag");
+    is_flag || name.ends_with(".pem") || name == "mysqld-auto.cnf"
+}
+
+/// Replaces the old data by a complete copy, and starts the server.
+pub(in crate::databases::mariadb) async fn install(
+    server: &Server,
+    state: PersistentState,
+) -> Result<(), EngineError> {
+    server.stop().await?;
+    let me = server.me.clone();
+    server
+        .blocking(move |instance| {
+            let copy = instance.data().copy()?;
+            state_file::write(&instance.owner, &copy, &state)?;
+            remove_logs_elsewhere(&instance)?;
+            instance.data().exchange(&copy)?;
+            // Old data under the new ID would look as if the primary had lost their last transactions.
+            Settings::write_for_copy(&instance, &me)
+        })
+        .await?;
+    server.start(Settings::REPLICA).await?;
+    // The old data take room, but do no harm.
+    if let Err(error) = discard(server).await {
+        warn!("old data of {} stay: {error}", server.instance.directory.display());
+    }
+    Ok(())
+}
+
+/// Removes the logs of the old data that are outside of the data directory. A server would take them for those of the copy.
+fn remove_logs_elsewhere(instance: &Instance) -> io::Result<()> {
+    let stems = ["log-bin", "relay-log"].into_iter().filter_map(|option| instance.logs(option));
+    let mut logs = Vec::new();
+    for stem in stems {
+        logs.extend(files::with_stem(instance, &stem, |end| {
+            files::is_number(end) || ["index", "state"].contains(&end)
+        })?);
+    }
+    for index in
+        ["log-bin-index", "relay-log-index"].into_iter().filter_map(|option| instance.options.get(option))
+    {
+        let index = instance.directory.join(index);
+        logs.push(if index.extension().is_some() { index } else { index.with_extension("index") });
+    }
+    logs.iter()
+        .filter(|log| !log.starts_with(&instance.directory))
+        .try_for_each(|log| instance.owner.remove(log))
+}

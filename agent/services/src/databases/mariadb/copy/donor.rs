@@ -1,0 +1,96 @@
+//! Sends a physical copy of a MariaDB primary.
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::time::Duration;
+
+use tokio::time::{sleep, timeout};
+use tracing::{info, warn};
+
+use super::super::server::Server;
+use super::tools::{self, path_option};
+use crate::databases::engine::EngineError;
+use crate::databases::exchange;
+use crate::databases::host::Task;
+use crate::databases::transfer::{Direction, Event, Route, Transfer};
+
+/// Time without progress after which the backup is killed if clients wait for its locks, and if none does. A living receiver gives up
+/// before the second.
+const BLOCKING_TIMEOUT: Duration = Duration::from_secs(5);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
+const TICK: Duration = Duration::from_secs(1);
+/// Backoff before the same request is served again.
+const BACKOFF: Duration = Duration::from_secs(30);
+
+pub(in crate::databases::mariadb) struct Donor {
+    /// The session of the request.
+    request: u64,
+    is_blocking: Rc<Cell<bool>>,
+    task: Task<()>,
+}
+
+impl Donor {
+    pub(in crate::databases::mariadb) fn start(server: Server, route: Route, request: u64) -> Self {
+        let is_blocking = Rc::new(Cell::new(false));
+        let shared = Rc::clone(&is_blocking);
+        let task = Task::spawn(async move {
+            let (name, node) = (server.instance.directory.display(), route.peer.node.clone());
+            match send(&server, route, &shared).await {
+                Ok(()) => info!("{name} has sent a copy to {node}"),
+                Err(error) => warn!("{name} cannot send a physical copy to {node}: {error}"),
+            }
+            sleep(BACKOFF).await;
+        });
+        Self { request, is_blocking, task }
+    }
+
+    /// Returns whether the transfer is over, or the other node has given it up and made a new `request`.
+    pub(in crate::databases::mariadb) fn is_obsolete(&self, request: Option<u64>) -> bool {
+        self.task.is_finished() || request.is_some_and(|request| request != self.request)
+    }
+
+    pub(in crate::databases::mariadb) fn set_blocking(&self, is_blocking: bool) {
+        self.is_blocking.set(is_blocking);
+    }
+}
+
+async fn send(server: &Server, route: Route, is_blocking: &Cell<bool>) -> Result<(), EngineError> {
+    let instance = &server.instance;
+    if !instance.has_backup_tools().await {
+        return Err(EngineError::NeedsOperator("install the package mariadb-backup".to_owned()));
+    }
+    // It asks the server for its settings. Option files may have those of the nightly backup, such as a filter or compression.
+    let mut program =
+        ["mariadb-backup", "--no-defaults", "--backup", "--stream=mbstream"].map(str::to_owned).to_vec();
+    program.extend([
+        format!("--user={}", instance.owner.name),
+        path_option("socket", &instance.socket),
+        path_option("datadir", &instance.directory),
+        // The redo log is spooled there, and can outgrow /tmp.
+        path_option("tmpdir", &instance.directory),
+        format!("--databases-exclude={}", exchange::NOT_DATA.join(" ")),
+    ]);
+    let mut transfer = Transfer::start(
+        route,
+        Direction::Send,
+        program,
+        &instance.owner.name,
+        &tools::transfer_cgroup(server),
+    )
+    .await?;
+    let mut idle = Duration::ZERO;
+    while idle < if is_blocking.get() { BLOCKING_TIMEOUT } else { IDLE_TIMEOUT } {
+        match timeout(TICK, transfer.next_event()).await {
+            Ok(None) => return tools::expect_success(server, "mariadb-backup", &transfer.ended().await?),
+            Ok(Some(Event::Connected)) => {
+                info!("{} sends the stream of mariadb-backup", instance.directory.display())
+            }
+            Ok(Some(Event::Listening | Event::Moved(_))) => idle = Duration::ZERO,
+            Err(_) => idle += TICK,
+        }
+    }
+    Err(EngineError::Other(format!(
+        "it has stalled for {} s, and is killed to release its locks",
+        idle.as_secs()
+    )))
+}

@@ -1,0 +1,167 @@
+//! Copies a MariaDB by loading `mariadb-dump` into a temporary server. It needs no more than the server's port.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use super::super::info::ServerInfo;
+use super::super::login::Login;
+use super::super::schema;
+use super::super::server::Server;
+use super::super::version::Version;
+use super::super::wire::{Session, WireError};
+use super::attempts::Attempts;
+use super::dump_limits::{self, Scan, WRITTEN_MEANWHILE};
+use super::proxy::Proxy;
+use super::scratch::Scratch;
+use super::tools::{self, path_option};
+use super::{directory, floats};
+use crate::databases::engine::EngineError;
+use crate::tools::program::input;
+
+/// An interrupted copy is discarded, so nothing need be durable before the end. The primary has accepted its tables already.
+const SERVER_OPTIONS: &[&str] = &[
+    "--innodb-flush-log-at-trx-commit=0",
+    "--skip-innodb-doublewrite",
+    "--innodb-strict-mode=OFF",
+    "--max-allowed-packet=1G",
+];
+const LOADER_OPTIONS: [&str; 2] = [
+    "--binary-mode",
+    "--init-command=SET unique_checks = 0, foreign_key_checks = 0, sql_mode = '', time_zone = '+00:00'",
+];
+const ROWS: &[&str] = &[
+    "--all-databases",
+    "--single-transaction",
+    "--quick",
+    "--master-data=1",
+    "--gtid",
+    "--routines",
+    "--events",
+    "--skip-triggers",
+    "--hex-blob",
+    // The locks would not cover the sequence of a default.
+    "--skip-add-locks",
+];
+const TRIGGERS: &[&str] = &[
+    "--all-databases",
+    "--single-transaction",
+    "--no-data",
+    "--no-create-info",
+    "--no-create-db",
+    "--triggers",
+];
+/// The first series whose dump can have the history of system-versioned tables.
+const WITH_HISTORY: [u32; 2] = [10, 11];
+/// InnoDB gives a table a new ID when it is truncated or rebuilt.
+const NEWEST_TABLE: &str = "SELECT NAME AS name, TABLE_ID AS id FROM information_schema.INNODB_SYS_TABLES ORDER BY TABLE_ID DESC LIMIT 1";
+
+pub(super) async fn run(server: &Server, source: &Login, attempts: &Attempts) -> Result<(), EngineError> {
+    let mut session = source.connect().await?;
+    if !session.rows("XA RECOVER").await?.is_empty() {
+        return Err(EngineError::NeedsOperator(
+            "a dump would lack the prepared transactions that `XA RECOVER` on the primary lists".to_owned(),
+        ));
+    }
+    // The quick check is repeated every few seconds while it fails.
+    refuse(&dump_limits::find(&mut session, Scan::Sample).await?)
+        .map_err(|error| EngineError::NeedsOperator(error.to_string()))?;
+    let copy = directory::create(server).await?;
+    let scratch = start_empty(server, &copy).await?;
+    refuse(&dump_limits::of_other_engines(&mut session, &mut scratch.open().await?).await?)?;
+    let primary = ServerInfo::query(&mut session).await?;
+    let (before, newest) = (fingerprints(&mut session).await?, newest_table(&mut session).await);
+    session.close().await;
+
+    let empty = directory::size(server, &copy).await;
+    let measure = async || directory::size(server, &copy).await.saturating_sub(empty);
+    let loaded = attempts.watch(load(server, source, primary.version, &scratch), measure).await;
+    let mut session = source.connect().await?;
+    if let Err(error) = loaded {
+        let Some((_, name)) = newest_table(&mut session).await.filter(|table| Some(table) > newest.as_ref())
+        else {
+            return Err(error);
+        };
+        return Err(error.map_text(|text| format!("{text}, while {name} was created, truncated or rebuilt")));
+    }
+    let written = fingerprints(&mut session)
+        .await?
+        .into_iter()
+        .filter(|(table, after)| before.get(table) != Some(after));
+    refuse(&written.map(|(table, _)| format!("{table} ({WRITTEN_MEANWHILE})")).collect::<Vec<_>>())?;
+    refuse(&dump_limits::find(&mut session, Scan::Full).await?)?;
+    session.close().await;
+
+    // A dump has no position if the primary's binary log is empty, as after a restore.
+    let dumped = ServerInfo::query(&mut scratch.open().await?).await?.last;
+    scratch.finish_at(dumped.or(primary.last)).await
+}
+
+fn refuse(tables: &[String]) -> Result<(), EngineError> {
+    match tables {
+        [] => Ok(()),
+        [table] => Err(EngineError::Other(format!("a dump cannot copy {table}"))),
+        [table, more @ ..] => {
+            Err(EngineError::Other(format!("a dump cannot copy {table} and {} more", more.len())))
+        }
+    }
+}
+
+async fn start_empty<'a>(server: &'a Server, copy: &Path) -> Result<Scratch<'a>, EngineError> {
+    let mut install = tools::tool(
+        "mariadb-install-db",
+        &["--skip-log-bin", "--skip-test-db", "--innodb-buffer-pool-size=256M"],
+    );
+    install.args(SERVER_OPTIONS).arg(path_option("datadir", copy));
+    install.args([
+        "--auth-root-authentication-method=socket",
+        &format!("--auth-root-socket-user={}", server.instance.owner.name),
+    ]);
+    tools::run(server, install).await?;
+    Scratch::start(server, copy, copy, SERVER_OPTIONS).await
+}
+
+async fn load(
+    server: &Server,
+    source: &Login,
+    version: Version,
+    scratch: &Scratch<'_>,
+) -> Result<(), EngineError> {
+    let proxy = Proxy::start(source.clone(), version, server.instance.owner.user)?;
+    let mut rows = proxy.client("mariadb-dump", ROWS);
+    rows.args((version.series() >= WITH_HISTORY).then_some("--dump-history"));
+    let mut corrections =
+        proxy.client("mariadb", &["--binary-mode", "--raw", "--quick", "--skip-column-names"]);
+    corrections.stdin(input(&floats::queries(&mut source.connect().await?).await?)?);
+    // Triggers come last, so that no correction fires one.
+    for producer in [rows, corrections, proxy.client("mariadb-dump", TRIGGERS)] {
+        let mut loader = tools::client("mariadb", &path_option("socket", &scratch.socket));
+        loader.args(LOADER_OPTIONS);
+        tools::pipe(server, producer, loader).await?;
+    }
+    Ok(())
+}
+
+/// Returns a text for each table outside the dump's snapshot that changes with any write to it.
+async fn fingerprints(session: &mut Session) -> Result<BTreeMap<String, String>, WireError> {
+    let query = format!(
+        "SELECT TABLE_SCHEMA AS base, TABLE_NAME AS tab, IF(ENGINE = 'MyISAM', UPDATE_TIME, NULL) AS updated FROM information_schema.TABLES WHERE {} AND {}",
+        schema::OF_USERS,
+        schema::NON_TRANSACTIONAL
+    );
+    let mut fingerprints = BTreeMap::new();
+    for row in session.rows_within(schema::LIST_TIMEOUT, &query).await? {
+        let table = schema::table(&row);
+        let checksum = session
+            .rows_within(dump_limits::SCAN_TIMEOUT, &format!("CHECKSUM TABLE {table}"))
+            .await?
+            .pop()
+            .unwrap_or_default();
+        fingerprints.insert(table, format!("{} {}", row.text("updated"), checksum.text("Checksum")));
+    }
+    Ok(fingerprints)
+}
+
+async fn newest_table(session: &mut Session) -> Option<(u64, String)> {
+    let row = session.row(NEWEST_TABLE).await.ok()?;
+    Some((row.number("id")?, row.text("name").replace('/', ".")))
+}

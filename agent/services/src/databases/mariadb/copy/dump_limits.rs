@@ -1,0 +1,94 @@
+//! Finds the tables that a logical dump would not copy exactly. Each is returned as its name with the reason.
+
+use std::time::Duration;
+
+use super::super::schema::{self, LIST_TIMEOUT, OF_USERS};
+use super::super::wire::{Session, WireError};
+use super::super::words::{literal, name};
+use super::floats;
+
+/// Timeout for reading one whole table.
+pub(super) const SCAN_TIMEOUT: Duration = Duration::from_secs(600);
+/// A dump's snapshot covers only InnoDB.
+pub(in crate::databases::mariadb) const WRITTEN_MEANWHILE: &str = "not InnoDB, if written meanwhile";
+const PLUGIN: &str = "its engine is a plugin";
+/// A view of `information_schema`, the condition on its rows, and the reason.
+const BY_DEFINITION: [(&str, &str, &str); 4] = [
+    ("TABLES", "ENGINE IN (SELECT name FROM mysql.plugin)", PLUGIN),
+    (
+        "TABLES",
+        "TABLE_TYPE = 'VIEW' AND (TABLE_SCHEMA, TABLE_NAME) NOT IN (SELECT TABLE_SCHEMA, TABLE_NAME FROM information_schema.COLUMNS)",
+        "an invalid view",
+    ),
+    ("COLUMNS", "GENERATION_EXPRESSION = 'ROW START' AND DATA_TYPE = 'bigint'", "versioned by transaction"),
+    (
+        "COLUMNS",
+        "BINARY REGEXP_SUBSTR(COLUMN_DEFAULT, '(?<=nextval[(]`)[^`]*') > BINARY TABLE_SCHEMA",
+        "its default is a sequence that is dumped later",
+    ),
+];
+/// The `FLOAT` columns that [`floats`] cannot correct: in a key, in a table without one, or with a history.
+const UNCORRECTED: &str = "DATA_TYPE = 'float' AND IS_GENERATED = 'NEVER' \
+     AND (TABLE_SCHEMA, TABLE_NAME) NOT IN (SELECT TABLE_SCHEMA, TABLE_NAME FROM information_schema.TABLES WHERE TABLE_TYPE = 'VIEW') \
+     HAVING of_key OR versioned OR (base, tab) NOT IN (SELECT TABLE_SCHEMA, TABLE_NAME FROM information_schema.COLUMNS WHERE COLUMN_KEY = 'PRI')";
+const SAMPLE_ROWS: u32 = 10_000;
+
+/// How many rows of a table are searched for values that a dump rounds.
+#[derive(Clone, Copy)]
+pub(in crate::databases::mariadb) enum Scan {
+    Sample,
+    Full,
+}
+
+pub(in crate::databases::mariadb) async fn find(
+    session: &mut Session,
+    scan: Scan,
+) -> Result<Vec<String>, WireError> {
+    let mut found = Vec::new();
+    for (view, condition, reason) in BY_DEFINITION {
+        found.extend(
+            schema::tables(session, view, condition).await?.iter().map(|table| format!("{table} ({reason})")),
+        );
+    }
+    found.extend(with_rounded_floats(session, scan).await?);
+    Ok(found)
+}
+
+async fn with_rounded_floats(session: &mut Session, scan: Scan) -> Result<Vec<String>, WireError> {
+    let columns = format!(
+        "SELECT TABLE_SCHEMA AS base, TABLE_NAME AS tab, COLUMN_NAME AS name, COLUMN_KEY = 'PRI' AS of_key, (TABLE_SCHEMA, TABLE_NAME) IN \
+         (SELECT TABLE_SCHEMA, TABLE_NAME FROM information_schema.TABLES WHERE TABLE_TYPE = 'SYSTEM VERSIONED') AS versioned \
+         FROM information_schema.COLUMNS WHERE {OF_USERS} AND {UNCORRECTED}"
+    );
+    let limit = match scan {
+        Scan::Sample => format!("LIMIT {SAMPLE_ROWS}"),
+        Scan::Full => String::new(),
+    };
+    let mut found = Vec::new();
+    for column in session.rows_within(LIST_TIMEOUT, &columns).await? {
+        let (table, name) = (schema::table(&column), name(column.text("name")));
+        let history = if column.is_on("versioned") { "FOR SYSTEM_TIME ALL" } else { "" };
+        let query = format!(
+            "SELECT 1 FROM (SELECT {name} FROM {table} {history} {limit}) AS t WHERE {} LIMIT 1",
+            floats::is_rounded(&name)
+        );
+        if !session.rows_within(SCAN_TIMEOUT, &query).await?.is_empty() {
+            found.push(format!("{table} (it rounds the FLOAT {name})"));
+        }
+    }
+    Ok(found)
+}
+
+/// Returns the tables of the primary whose engine `target` lacks. It would take another one without an error.
+pub(super) async fn of_other_engines(
+    primary: &mut Session,
+    target: &mut Session,
+) -> Result<Vec<String>, WireError> {
+    let engines = target
+        .rows("SELECT ENGINE AS name FROM information_schema.ENGINES WHERE SUPPORT IN ('YES', 'DEFAULT')")
+        .await?;
+    let engines: Vec<String> = engines.iter().map(|row| literal(row.text("name"))).collect();
+    let tables =
+        schema::tables(primary, "TABLES", &format!("ENGINE NOT IN ({})", engines.join(", "))).await?;
+    Ok(tables.iter().map(|table| format!("{table} ({PLUGIN})")).collect())
+}

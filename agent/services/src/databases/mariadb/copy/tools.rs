@@ -1,0 +1,92 @@
+//! Runs the server's programs as its user. Their messages may quote rows, so they go only to the log.
+
+use std::io;
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use agent_kernel::cgroup::Cgroup;
+use tracing::warn;
+
+use super::super::error_code::ErrorCode;
+use super::super::server::Server;
+use crate::databases::engine::EngineError;
+use crate::tools::program::{Ended, Hear, Running, as_user, command};
+
+/// Number of lines that are logged of a program that has failed, and the characters of each.
+const LINES_MAX: usize = 12;
+const LINE_MAX: usize = 500;
+
+/// Returns the cgroup of the programs that work in the directory of a copy.
+pub(super) fn cgroup(server: &Server) -> Cgroup {
+    server.host.tools_cgroup().below("copy")
+}
+
+pub(super) fn transfer_cgroup(server: &Server) -> Cgroup {
+    server.host.tools_cgroup().below("transfer")
+}
+
+/// Begins a command whose standard output is discarded.
+pub(super) fn tool(program: &str, arguments: &[&str]) -> Command {
+    let mut command = command(program, arguments.iter().copied());
+    command.stdout(Stdio::null());
+    command
+}
+
+/// Begins the command of a client program for a local socket, which `socket_option` names.
+pub(super) fn client(program: &str, socket_option: &str) -> Command {
+    tool(
+        program,
+        &[
+            "--no-defaults",
+            socket_option,
+            "--skip-ssl",
+            "--max-allowed-packet=1G",
+            "--default-character-set=utf8mb4",
+        ],
+    )
+}
+
+pub(super) fn path_option(name: &str, path: &Path) -> String {
+    format!("--{name}={}", path.display())
+}
+
+pub(super) async fn run(server: &Server, mut command: Command) -> Result<(), EngineError> {
+    let program = command.get_program().to_string_lossy().into_owned();
+    cgroup(server).hold(&mut command);
+    let command = as_user(command, Some(server.instance.owner.name.clone())).await?;
+    let running = Running::start_hearing(Hear::Errors, command).await;
+    let running = running.map_err(|error| {
+        EngineError::NeedsOperator(format!("{program} does not run ({error}): install its package"))
+    })?;
+    expect_success(server, &program, &running.ended().await?)
+}
+
+/// Runs `producer | consumer`. Both must succeed.
+pub(super) async fn pipe(
+    server: &Server,
+    mut producer: Command,
+    mut consumer: Command,
+) -> Result<(), EngineError> {
+    let (reader, writer) = io::pipe()?;
+    producer.stdout(writer);
+    consumer.stdin(reader);
+    let (produced, consumed) = tokio::join!(run(server, producer), run(server, consumer));
+    // The producer fails, too, once nothing reads its output.
+    consumed.and(produced)
+}
+
+pub(super) fn expect_success(server: &Server, program: &str, ended: &Ended) -> Result<(), EngineError> {
+    if ended.code == Some(0) {
+        return Ok(());
+    }
+    let lines: Vec<&str> = ended.output.lines().filter(|line| !line.trim().is_empty()).collect();
+    for line in lines.iter().skip(lines.len().saturating_sub(LINES_MAX)) {
+        warn!("{program}: {line:.LINE_MAX$}");
+    }
+    let code =
+        ErrorCode::in_output(&ended.output).map_or_else(|| "an error".to_owned(), |code| code.to_string());
+    Err(EngineError::Other(format!(
+        "{program} ended with {code} (see `journalctl -u xbeat-executor` on {})",
+        server.me
+    )))
+}

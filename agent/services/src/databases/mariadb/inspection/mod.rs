@@ -1,0 +1,187 @@
+//! Finds what would lose rows, or stop the replica. `xbeat check` does that once, and the executor again and again.
+
+mod account;
+mod options;
+mod tables;
+mod variables;
+
+use std::cell::RefCell;
+use std::io;
+use std::rc::Rc;
+use std::time::Duration;
+
+use agent_api::problem::{Problem, Severity};
+use agent_config::services::{Dialect, Mariadb};
+use nix::unistd::Pid;
+use tokio::task::LocalSet;
+use tokio::time::sleep;
+use tracing::{info, warn};
+
+use self::variables::Variables;
+use super::files::Files;
+use super::instance::Instance;
+use super::login;
+use super::wire::{ANSWER_LIMIT, WireError};
+use crate::databases::engine::EngineError;
+use crate::databases::host::Task;
+use crate::tools::blocking;
+
+const VARIABLES_INTERVAL: Duration = Duration::from_secs(2);
+const ACCOUNT_INTERVAL: Duration = Duration::from_secs(10);
+/// Interval for the option files and the tables, and the same while an operator may be fixing what was found.
+const TABLES_INTERVAL: Duration = Duration::from_secs(600);
+const RECHECK_INTERVAL: Duration = Duration::from_secs(30);
+/// A server that has just changed its role has other work.
+const DELAY: Duration = Duration::from_secs(1);
+
+/// Inspects the server of this machine, for `xbeat check`.
+pub fn examine(database: &Mariadb) -> io::Result<Vec<Problem>> {
+    let inspect = async {
+        let instance = Instance::find(database).await?;
+        let mut found =
+            Findings { account: account::check(database, &instance).await, ..Findings::default() };
+        found.tables = check_files_and_tables(database).await?;
+        if let Ok((_, mut session)) = login::open(&instance).await {
+            found.variables = Variables::query(&mut session, ANSWER_LIMIT)
+                .await
+                .map(|variables| variables.check(&instance))
+                .unwrap_or_default();
+            session.close().await;
+            // Such a server is replaced by a copy, which starts with the option files.
+            if read_files(&instance).await.is_some_and(|files| files.is_new) {
+                found.variables.clear();
+            }
+        }
+        Ok::<_, EngineError>(found.all())
+    };
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    LocalSet::new().block_on(&runtime, inspect).map_err(io::Error::other)
+}
+
+#[derive(Default)]
+struct Findings {
+    variables: Vec<Problem>,
+    account: Vec<Problem>,
+    tables: Vec<Problem>,
+}
+
+impl Findings {
+    fn all(&self) -> Vec<Problem> {
+        let variables = self.variables.iter().filter(|problem| !self.tables.contains(problem));
+        variables.chain(&self.account).chain(&self.tables).cloned().collect()
+    }
+}
+
+/// The server's process, and whether it is read-only.
+type Run = (Option<Pid>, bool);
+
+#[derive(Default)]
+pub(super) struct Examination {
+    found: Rc<RefCell<Findings>>,
+    /// What is being inspected in the background, since the servers may take long to answer.
+    running: Option<(Mariadb, Run, Task<()>)>,
+}
+
+impl Examination {
+    pub(super) fn problems(&self) -> Vec<Problem> {
+        self.found.borrow().all()
+    }
+
+    /// Starts over if the server or its configuration has changed.
+    pub(super) fn renew(&mut self, database: &Mariadb, instance: &Instance, run: Run) {
+        if self.running.as_ref().is_some_and(|(known, known_run, _)| known == database && *known_run == run) {
+            return;
+        }
+        let (settings, instance, found) = (database.clone(), instance.clone(), Rc::clone(&self.found));
+        let task = Task::spawn(async move {
+            sleep(DELAY).await;
+            tokio::join!(
+                watch_variables(&instance, &found),
+                watch_account(&settings, &instance, &found),
+                watch_tables(&settings, &found)
+            );
+        });
+        self.running = Some((database.clone(), run, task));
+    }
+}
+
+async fn watch_variables(instance: &Instance, found: &RefCell<Findings>) {
+    loop {
+        // The observations report a server that does not answer.
+        if let Ok(problems) = correct_variables(instance).await {
+            found.borrow_mut().variables = problems;
+        }
+        sleep(VARIABLES_INTERVAL).await;
+    }
+}
+
+/// Returns the problems that are left to the operator.
+async fn correct_variables(instance: &Instance) -> Result<Vec<Problem>, WireError> {
+    let (_, mut session) = login::open(instance).await?;
+    // After a timeout the session would stay in the server, and the next one would join it.
+    let variables = Variables::query(&mut session, Duration::MAX).await?;
+    for (name, value) in variables.corrections(instance) {
+        match session.run(&format!("SET GLOBAL {name} = {value}")).await {
+            Ok(()) => {
+                info!("{} gets {name} = {value}, as docs/mariadb.md explains", instance.directory.display())
+            }
+            Err(error) => warn!("{} refuses {name} = {value}: {error}", instance.directory.display()),
+        }
+    }
+    session.close().await;
+    Ok(variables.check(instance))
+}
+
+async fn watch_account(database: &Mariadb, instance: &Instance, found: &RefCell<Findings>) {
+    loop {
+        let problems = account::check(database, instance).await;
+        found.borrow_mut().account = problems;
+        sleep(ACCOUNT_INTERVAL).await;
+    }
+}
+
+async fn watch_tables(database: &Mariadb, found: &RefCell<Findings>) {
+    loop {
+        match check_files_and_tables(database).await {
+            Ok(problems) => found.borrow_mut().tables = problems,
+            Err(error) => warn!("the tables of {} cannot be checked: {error}", database.directory.display()),
+        }
+        let is_well = found.borrow().tables.iter().all(|problem| problem.severity == Severity::Info);
+        sleep(if is_well { TABLES_INTERVAL } else { RECHECK_INTERVAL }).await;
+    }
+}
+
+async fn check_files_and_tables(database: &Mariadb) -> Result<Vec<Problem>, EngineError> {
+    let instance = Instance::find(database).await?;
+    let mut problems = options::check_files(&instance);
+    problems.extend(instance.version().await?.check(instance.dialect));
+    match login::open(&instance).await {
+        Ok((_, mut session)) => {
+            problems.extend(tables::check(&mut session, &instance).await?);
+            session.close().await;
+        }
+        // Of a server that is in the group, or will be replaced, `status` says what is in the way.
+        Err(error)
+            if error.is_refusal()
+                && read_files(&instance)
+                    .await
+                    .is_some_and(|files| files.state.is_none() && !files.is_new) =>
+        {
+            problems.push(instance.access_denied(&error));
+        }
+        Err(_) => {}
+    }
+    if instance.dialect == Dialect::Mariadb
+        && !instance.has_backup_tools().await
+        && let Some(mut primary) = account::open_primary(database, &instance).await
+    {
+        problems.extend(tables::check_dump(&mut primary).await?);
+        primary.close().await;
+    }
+    Ok(problems)
+}
+
+async fn read_files(instance: &Instance) -> Option<Files> {
+    let instance = instance.clone();
+    blocking::run(move || Files::read(&instance)).await.ok()
+}

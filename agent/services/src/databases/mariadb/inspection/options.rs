@@ -1,0 +1,143 @@
+//! Options that break a pair, in the files and in the running server.
+
+use std::net::IpAddr;
+
+use agent_api::problem::{Details, Problem};
+use agent_config::services::Dialect;
+
+use super::super::instance::Instance;
+use super::super::options::is_same;
+use super::super::words;
+
+/// An option, its only harmless value, and what any other does.
+const REQUIRED: [(&str, &str, &str); 8] = [
+    ("skip-networking", "OFF", "lets no other node connect"),
+    ("wsrep-on", "OFF", "has Galera replicate, too"),
+    ("binlog-format", "ROW", "is not ROW, which can give the replica other rows"),
+    ("binlog-row-image", "FULL", "logs partial rows, and a copy by dump relies on whole ones"),
+    ("binlog-storage-engine", "", "keeps the binary log where xbeat cannot use it"),
+    ("gtid-domain-id", "0", "numbers transactions so that nobody knows which copy is newer"),
+    ("slave-exec-mode", "STRICT", "hides that the replica has other rows"),
+    ("replica-exec-mode", "STRICT", "hides that the replica has other rows"),
+];
+const FILTERED: &str = "keeps rows from the replica, which lacks them until it gets a new copy";
+pub(super) const FILTERS: [&str; 11] = [
+    "binlog-do-db",
+    "binlog-ignore-db",
+    "replicate-do-db",
+    "replicate-ignore-db",
+    "replicate-do-table",
+    "replicate-ignore-table",
+    "replicate-wild-do-table",
+    "replicate-wild-ignore-table",
+    "replicate-rewrite-db",
+    "slave-skip-errors",
+    "replica-skip-errors",
+];
+
+/// Returns the problems of the options that `value` knows.
+pub(super) fn harmful<'a>(instance: &Instance, value: impl Fn(&str) -> Option<&'a str>) -> Vec<Problem> {
+    let rules = REQUIRED.into_iter().chain(FILTERS.map(|option| (option, "OFF", FILTERED)));
+    let broken = rules.filter(|(option, harmless, _)| {
+        // Only MariaDB's dump depends on whole rows.
+        let applies = instance.dialect == Dialect::Mariadb || *option != "binlog-row-image";
+        applies && value(option).is_some_and(|value| !is_same(value, harmless))
+    });
+    broken.map(|(option, _, harm)| problem(instance, option, harm)).collect()
+}
+
+fn problem(instance: &Instance, option: &str, harm: &str) -> Problem {
+    Details::MysqlOptionHarmful {
+        option: option.replace('-', "_"),
+        harm: harm.to_owned(),
+        unit: instance.service().to_owned(),
+    }
+    .into()
+}
+
+/// Checks the options with which the server would start.
+pub(super) fn check_files(instance: &Instance) -> Vec<Problem> {
+    let options = &instance.options;
+    let is_set_by_xbeat = |option: &str| instance.dialect == Dialect::Mariadb && option == "binlog-format";
+    let mut problems = harmful(instance, |option| options.get(option).filter(|_| !is_set_by_xbeat(option)));
+    problems.extend(
+        instance
+            .other_directory()
+            .map(|option| problem(instance, option, "puts a part of the data where no copy can replace it")),
+    );
+    problems.extend(check_address(instance));
+    if !options.overruled.is_empty() {
+        let options = options.overruled.iter().map(|option| option.replace('-', "_")).collect();
+        problems.push(
+            Details::MysqlOptionsOverridden { file: instance.settings.display().to_string(), options }.into(),
+        );
+    }
+    problems
+}
+
+/// Whether the other node and the clients get in. A server that names its addresses lacks that of the group whenever it starts as a replica.
+fn check_address(instance: &Instance) -> Option<Problem> {
+    let listens = instance.options.get("bind-address").filter(|it| !it.is_empty())?;
+    let is_any =
+        |address: &str| address == "*" || address.parse::<IpAddr>().is_ok_and(|it| it.is_unspecified());
+    if listens.split(',').any(is_any) {
+        return None;
+    }
+    let details = Details::MysqlBindAddress {
+        addresses: listens.to_owned(),
+        section: words::of(instance.dialect).server.to_owned(),
+        file: instance.settings.with_file_name("xbeat-pair.cnf").display().to_string(),
+        unit: instance.service().to_owned(),
+    };
+    Some(details.into())
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use agent_api::problem::Code;
+
+    use super::super::super::options::ServerOptions;
+    use super::*;
+    use crate::databases::owner::Owner;
+
+    /// `listed`: the options of the users, which the server reads after xbeat's.
+    pub(in super::super) fn instance(listed: &str) -> Instance {
+        Instance {
+            dialect: Dialect::Mariadb,
+            is_synchronous: true,
+            directory: "/var/lib/mysql".into(),
+            socket: "/run/mysqld/mysqld.sock".into(),
+            port: 3306,
+            unit: "mariadb.service".to_owned(),
+            owner: Owner::me(),
+            settings: "/etc/mysql/mariadb.conf.d/zz-xbeat.cnf".into(),
+            login: "/etc/mysql/xbeat.cnf".into(),
+            options: ServerOptions::of(
+                &format!("--read_only=1\n--sync_binlog=1\n{listed}"),
+                "[mariadbd]\nread_only = 1\nsync_binlog = 1\n",
+            ),
+        }
+    }
+
+    #[test]
+    fn options_that_break_a_pair_are_reported() {
+        for (listed, expected) in [
+            ("--bind-address=*", None),
+            ("--skip-networking=0", None),
+            ("--skip-networking", Some(Code::MysqlOptionHarmful)),
+            ("--binlog-do-db=shop", Some(Code::MysqlOptionHarmful)),
+            ("--sync_binlog=0", Some(Code::MysqlOptionsOverridden)),
+            ("--bind-address=127.0.0.1", Some(Code::MysqlBindAddress)),
+        ] {
+            let found: Vec<Code> = check_files(&instance(listed)).iter().map(Problem::code).collect();
+            assert_eq!(found, Vec::from_iter(expected), "{listed}");
+        }
+    }
+
+    #[test]
+    fn a_refusal_names_the_account_that_xbeat_needs() {
+        let problem = instance("").access_denied(&"error 1045");
+        assert_eq!(problem.code(), Code::MysqlAccessDenied);
+        assert!(problem.remedy().contains("@localhost IDENTIFIED VIA unix_socket"), "{problem}");
+    }
+}

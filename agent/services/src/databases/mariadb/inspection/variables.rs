@@ -1,0 +1,142 @@
+//! The variables of a running server: those that would lose rows, and those that xbeat sets because it could not work otherwise.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use agent_api::problem::{Details, Problem};
+use agent_config::services::Dialect;
+
+use super::super::instance::Instance;
+use super::super::wire::{Session, WireError};
+use super::super::{settings, words};
+use super::options::{self, FILTERS};
+
+const VARIABLES: &str = "SHOW GLOBAL VARIABLES WHERE Variable_name REGEXP \
+     '^(binlog_|sync_|thread_|slave_|replica|log_(slave|replica)_updates|gtid_domain_id|max_connections|skip_networking|wsrep_on)'";
+/// From MariaDB 11.4 on, a server to which no replica is connected never purges its logs by default.
+const PURGE: &str = "slave_connections_needed_for_purge";
+/// Time in which a thread pool must get through a statement of each connection, in milliseconds.
+const DRAIN_MS: u64 = 1000;
+/// Bounds of `thread_pool_stall_limit`, in milliseconds.
+const STALL_LIMIT_MIN: u64 = 2;
+const STALL_LIMIT_MAX: u64 = 50;
+
+/// The values by the names of their options, with dashes.
+pub(super) struct Variables(BTreeMap<String, String>);
+
+impl Variables {
+    /// This waits for the lock of the binary log, and so for as long as commits wait. It must not use the session that releases them.
+    pub(super) async fn query(session: &mut Session, timeout: Duration) -> Result<Self, WireError> {
+        let source = match session.dialect {
+            Dialect::Mariadb => "SHOW MASTER STATUS",
+            Dialect::Mysql => "SHOW BINARY LOG STATUS",
+        };
+        let replica = format!("SHOW {} STATUS", words::of(session.dialect).replica);
+        let [variables, source, replica] = session.pipeline(timeout, [VARIABLES, source, &replica]).await?;
+        let mut values: BTreeMap<_, _> = variables?
+            .iter()
+            .map(|row| (row.text("Variable_name").replace('_', "-"), row.text("Value").to_owned()))
+            .collect();
+        // Most filters are no variables.
+        for row in source?.iter().chain(&replica?) {
+            let filters =
+                FILTERS.map(|option| (option.to_owned(), row.text(&option.replace('-', "_")).to_owned()));
+            values.extend(filters.into_iter().filter(|(_, value)| !value.is_empty()));
+        }
+        Ok(Self(values))
+    }
+
+    fn get(&self, name: &str) -> Option<&str> {
+        self.0.get(&name.replace('_', "-")).map(String::as_str).filter(|value| !value.is_empty())
+    }
+
+    fn number(&self, name: &str) -> Option<u64> {
+        self.get(name)?.parse().ok()
+    }
+
+    pub(super) fn check(&self, instance: &Instance) -> Vec<Problem> {
+        let mut problems = options::harmful(instance, |option| self.get(option));
+        let option = format!("log_{}_updates", words::of(instance.dialect).replica);
+        if self.get(&option) == Some("OFF") {
+            problems.push(Details::MysqlRestartPending { option }.into());
+        }
+        problems
+    }
+
+    /// Returns the variables that must be set, with their values.
+    pub(super) fn corrections(&self, instance: &Instance) -> Vec<(&'static str, u64)> {
+        let mut corrections = self.pool_corrections().unwrap_or_default();
+        let relaxed = settings::durable_relay_log(instance)
+            .filter(|name| self.number(name).is_some_and(|period| period != 1));
+        corrections.extend(relaxed.map(|name| (name, 1)));
+        if self.number(PURGE) > Some(0) && settings::is_unset(instance, PURGE) {
+            corrections.push((PURGE, 0));
+        }
+        corrections
+    }
+
+    /// A commit that waits for the replica keeps its thread, and does not tell MariaDB's pool. The statement that would release it queues
+    /// behind all other clients, and each group adds a thread only at every second `thread_pool_stall_limit` (`check_stall`).
+    fn pool_corrections(&self) -> Option<Vec<(&'static str, u64)>> {
+        self.get("thread_handling").filter(|handling| *handling == "pool-of-threads")?;
+        let (connections, groups) = (self.number("max_connections")?, self.number("thread_pool_size")?);
+        let stall_limit = (DRAIN_MS / 2)
+            .saturating_mul(groups)
+            .checked_div(connections)?
+            .clamp(STALL_LIMIT_MIN, STALL_LIMIT_MAX);
+        // Each group has a listener, and one connection is reserved for administrators.
+        let threads = connections.saturating_add(groups).saturating_add(1).min(1 << 16);
+        let mut corrections = Vec::new();
+        if self.number("thread_pool_stall_limit")? > stall_limit {
+            corrections.push(("thread_pool_stall_limit", stall_limit));
+        }
+        if self.number("thread_pool_max_threads")? < threads {
+            corrections.push(("thread_pool_max_threads", threads));
+        }
+        Some(corrections)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use agent_api::problem::Code;
+
+    use super::super::options::tests::instance;
+    use super::*;
+
+    fn variables(text: &str) -> Variables {
+        let pairs = text.split(' ').filter_map(|pair| pair.split_once('='));
+        Variables(pairs.map(|(name, value)| (name.replace('_', "-"), value.to_owned())).collect())
+    }
+
+    #[test]
+    fn variables_that_lose_rows_are_reported() {
+        for (text, expected) in [
+            ("binlog_format=ROW replicate_do_db= slave_skip_errors=OFF wsrep_on=OFF", None),
+            ("binlog_format=MIXED", Some(Code::MysqlOptionHarmful)),
+            ("slave_exec_mode=IDEMPOTENT", Some(Code::MysqlOptionHarmful)),
+            ("binlog_storage_engine=innodb", Some(Code::MysqlOptionHarmful)),
+            ("log_slave_updates=OFF", Some(Code::MysqlRestartPending)),
+        ] {
+            assert_eq!(variables(text).check(&instance("")).first().map(Problem::code), expected, "{text}");
+        }
+    }
+
+    #[test]
+    fn only_what_xbeat_depends_on_is_corrected() {
+        let pool =
+            "max_connections=151 thread_pool_size=4 thread_pool_stall_limit=500 thread_pool_max_threads=20";
+        let in_use = format!("{pool} thread_handling=pool-of-threads");
+        for (text, options, expected) in [
+            (pool, "", &[][..]),
+            ("sync_relay_log=10000", "", &[("sync_relay_log", 1)]),
+            ("sync_relay_log=10000", "--sync_relay_log=10000", &[]),
+            (&in_use, "", &[("thread_pool_stall_limit", 13), ("thread_pool_max_threads", 156)]),
+            (&format!("{in_use} thread_pool_stall_limit=10 thread_pool_max_threads=156"), "", &[]),
+            (&format!("{PURGE}=1"), "", &[(PURGE, 0)]),
+            (&format!("{PURGE}=1"), &format!("--{PURGE}=1"), &[]),
+        ] {
+            assert_eq!(variables(text).corrections(&instance(options)), expected, "{text}");
+        }
+    }
+}

@@ -1,0 +1,64 @@
+//! Has a former primary roll back the commits that were still waiting for its replica.
+//!
+//! InnoDB has only prepared those, so crash recovery rolls them back once they are cut off the binary log. MariaDB cuts the log itself
+//! when it starts as a replica; for MySQL, xbeat does. Nothing that was committed is ever undone: the next comparison finds it, and the
+//! node gets a copy.
+
+use tracing::info;
+
+use super::gtid_set::GtidSet;
+use super::history::GtidHistory;
+use super::info::ServerInfo;
+use super::login::Login;
+use super::server::Server;
+use super::settings::Settings;
+use super::{files, schema};
+use crate::databases::engine::EngineError;
+
+pub(super) async fn rewind(server: &Server, source: &Login) -> Result<(), EngineError> {
+    server.stop().await?;
+    let mut session = source.connect().await?;
+    let primary = ServerInfo::query(&mut session).await?;
+    if primary.only_reads {
+        return Err(EngineError::Other("the other node's server is no longer the primary".to_owned()));
+    }
+    let has_led =
+        server.blocking(|instance| Settings::read(&instance)).await?.is_some_and(|settings| settings.leads);
+    match &primary.history {
+        _ if !has_led => {}
+        GtidHistory::Mysql { set, .. } => cut_log(server, set).await?,
+        // A row reaches such a table before it reaches the log, so no position shows it.
+        GtidHistory::Mariadb { .. } => {
+            if let Some(table) = schema::non_transactional(&mut session).await?.first() {
+                return Err(EngineError::Corrupt(format!(
+                    "it needs a copy, because writes to {table} cannot be rolled back"
+                )));
+            }
+        }
+    }
+    session.close().await;
+    match server.start(Settings::REPLICA).await {
+        // MariaDB refuses to cut off a statement such as `CREATE TABLE`, and does not start.
+        Err(error) if matches!(primary.history, GtidHistory::Mariadb { .. }) => {
+            info!("{} keeps what is in its log: {error}", server.instance.directory.display());
+            server.start(Settings { leads: true, waits: false }).await?;
+            server.write(Settings::REPLICA).await
+        }
+        started => started,
+    }
+}
+
+async fn cut_log(server: &Server, primary: &GtidSet) -> Result<(), EngineError> {
+    let kept = primary.spans();
+    let cut = server.blocking(move |instance| {
+        files::newest_log(&instance)?.map_or(Ok(0), |log| instance.owner.cut_log(&log, kept))
+    });
+    let count = cut.await?;
+    if count > 0 {
+        info!(
+            "{} has cut off its log the transactions that only it had: {count}",
+            server.instance.directory.display()
+        );
+    }
+    Ok(())
+}

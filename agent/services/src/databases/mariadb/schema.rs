@@ -1,0 +1,38 @@
+//! Lists the users' tables.
+
+use std::time::Duration;
+
+use super::wire::{Row, Session, WireError};
+use super::words::name;
+
+/// Timeout for a query of `information_schema`, which opens every table.
+pub(super) const LIST_TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const OF_USERS: &str =
+    "TABLE_SCHEMA NOT IN ('mysql', 'information_schema', 'performance_schema', 'sys')";
+/// The engines that keep rows on disk, and have no transactions.
+pub(super) const NON_TRANSACTIONAL: &str = "ENGINE IN ('MyISAM', 'Aria', 'CSV', 'ARCHIVE')";
+
+/// Returns the quoted names of the tables for which a row of `information_schema.{view}` meets `condition`.
+pub(super) async fn tables(
+    session: &mut Session,
+    view: &str,
+    condition: &str,
+) -> Result<Vec<String>, WireError> {
+    let query = format!(
+        "SELECT TABLE_SCHEMA AS base, TABLE_NAME AS tab FROM information_schema.{view} WHERE {OF_USERS} AND {condition}"
+    );
+    let mut tables: Vec<String> =
+        session.rows_within(LIST_TIMEOUT, &query).await?.iter().map(table).collect();
+    tables.sort();
+    tables.dedup();
+    Ok(tables)
+}
+
+pub(super) async fn non_transactional(session: &mut Session) -> Result<Vec<String>, WireError> {
+    tables(session, "TABLES", NON_TRANSACTIONAL).await
+}
+
+/// Returns the quoted name from the columns `base` and `tab`.
+pub(super) fn table(row: &Row) -> String {
+    format!("{}.{}", name(row.text("base")), name(row.text("tab")))
+}

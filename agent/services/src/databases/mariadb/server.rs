@@ -1,0 +1,85 @@
+//! Starts a server in its role, and stops it.
+
+use std::io;
+use std::rc::Rc;
+use std::time::Duration;
+
+use agent_config::services::Dialect;
+
+use super::instance::Instance;
+use super::login;
+use super::settings::Settings;
+use crate::databases::engine::EngineError;
+use crate::databases::host::Host;
+use crate::sequence::{Action, Outcome};
+use crate::tools::blocking;
+
+/// Timeout for a shutdown. A server that hangs in its start ignores SIGTERM, and its unit would wait for 15 minutes.
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
+const START_POLL: Duration = Duration::from_millis(100);
+
+/// A server, and all that is needed to run it.
+#[derive(Clone)]
+pub(super) struct Server {
+    pub(super) instance: Instance,
+    /// The name of this node.
+    pub(super) me: String,
+    pub(super) host: Rc<Host>,
+}
+
+impl Server {
+    pub(super) async fn write(&self, settings: Settings) -> Result<(), EngineError> {
+        let (instance, me) = (self.instance.clone(), self.me.clone());
+        Ok(self.host.writes.run(move || settings.write(&instance, &me)).await?)
+    }
+
+    /// Like [`Self::write`], with the id of the running server.
+    pub(super) async fn write_with_id(&self, settings: Settings, server_id: u32) -> Result<(), EngineError> {
+        let instance = self.instance.clone();
+        Ok(self.host.writes.run(move || settings.write_with_id(&instance, server_id)).await?)
+    }
+
+    /// Starts the server in a role. Returns once it answers.
+    pub(super) async fn start(&self, settings: Settings) -> Result<(), EngineError> {
+        self.write(settings).await?;
+        if self.instance.dialect == Dialect::Mysql {
+            // MySQL scans all subdirectories for tablespaces, and does not start if it finds one twice.
+            self.blocking(|instance| instance.data().remove_nested()).await?;
+        }
+        let mut outcome = self.host.start(&self.instance.unit).await;
+        // Not every unit waits until its server is ready.
+        while outcome == Outcome::Done {
+            match login::open(&self.instance).await {
+                Err(error) if !error.is_refusal() => tokio::time::sleep(START_POLL).await,
+                Ok(_) | Err(_) => return Ok(()),
+            }
+            outcome = self.host.inspect(&self.instance.unit).await.map_or(Outcome::Done, |(exit, _)| exit);
+        }
+        Err(EngineError::Other(outcome.reason(Action::Start)))
+    }
+
+    /// Stops the server. Nobody else may start it, until it is started in the right role.
+    pub(super) async fn stop(&self) -> Result<(), EngineError> {
+        let unit = &self.instance.unit;
+        let outcome = match tokio::time::timeout(STOP_TIMEOUT, self.host.stop(unit)).await {
+            Ok(outcome) => outcome,
+            Err(_) => {
+                self.host.kill(unit).await;
+                self.host.stop(unit).await
+            }
+        };
+        if matches!(outcome, Outcome::Done | Outcome::NotRunning) {
+            Ok(())
+        } else {
+            Err(EngineError::Other(outcome.reason(Action::Stop)))
+        }
+    }
+
+    pub(super) async fn blocking<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(Instance) -> io::Result<T> + Send + 'static,
+    ) -> Result<T, EngineError> {
+        let instance = self.instance.clone();
+        Ok(blocking::run(move || work(instance)).await?)
+    }
+}

@@ -1,0 +1,231 @@
+//! The process at each end of a transfer.
+//!
+//! The sender closes the TLS session only if its program has succeeded. So the receiver tells a complete stream from any other.
+
+use std::io;
+use std::net::{IpAddr, Ipv4Addr};
+use std::os::fd::AsFd as _;
+use std::path::Path;
+use std::process::Stdio;
+use std::time::Duration;
+
+use agent_core::Instant;
+use agent_kernel::{clock, files};
+use nix::sys::prctl::set_dumpable;
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufReader};
+use tokio::net::{TcpListener, TcpStream, UnixStream};
+use tokio::process::{Child, Command};
+use tokio::task::{JoinSet, spawn_blocking};
+use tokio::time::timeout;
+use tokio_rustls::TlsAcceptor;
+use tokio_rustls::server::TlsStream;
+
+use super::messages::{self, Direction, Event, Order, PROCEED};
+use crate::databases::owner::sync_file_system;
+
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
+/// Maximum number of concurrent handshakes. Further connections wait in the listen queue.
+const HANDSHAKES_MAX: usize = 64;
+const BUFFER_BYTES: usize = 256 * 1024;
+/// The receiver flushes its disk after this much. One long flush would stall the sender, which may hold locks on the primary.
+const FLUSH_BYTES: u64 = 32 << 20;
+/// Minimum interval between two [`Event::Moved`].
+const REPORT_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Carries out one transfer for the executor. Standard input is a non-blocking socket to it.
+pub fn serve() -> io::Result<()> {
+    // No other process of the same user may read the key.
+    set_dumpable(false)?;
+    // `mariadb-backup` keeps every tablespace open.
+    files::raise_limit()?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    runtime.block_on(async {
+        let socket = std::os::unix::net::UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
+        socket.local_addr().map_err(|_| io::Error::other("only the executor starts this command"))?;
+        run(UnixStream::from_std(socket)?).await
+    })
+}
+
+async fn run(control: UnixStream) -> io::Result<()> {
+    let mut helper = Helper { control: BufReader::new(control), moved: 0, reported_at: Instant::ZERO };
+    let order: Order = messages::receive(&mut helper.control).await?;
+    match &order.direction {
+        Direction::Send => helper.send(&order).await,
+        Direction::Receive { directory } => helper.receive(&order, directory).await,
+    }
+}
+
+struct Helper {
+    control: BufReader<UnixStream>,
+    moved: u64,
+    reported_at: Instant,
+}
+
+impl Helper {
+    async fn send(&mut self, order: &Order) -> io::Result<()> {
+        let connector = order.credentials.connector().map_err(io::Error::other)?;
+        let connect = async {
+            let stream = TcpStream::connect((order.host.as_str(), order.port)).await?;
+            connector.connect(IpAddr::V4(Ipv4Addr::UNSPECIFIED).into(), stream).await
+        };
+        let stream =
+            timeout(HANDSHAKE_TIMEOUT, connect).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
+        let stream = stream.map_err(|error| {
+            io::Error::other(format!("cannot connect to port {} of {}: {error}", order.port, order.host))
+        })?;
+        let (mut from_peer, mut to_peer) = tokio::io::split(stream);
+        from_peer.read_u8().await?;
+        self.report(Event::Connected).await?;
+
+        let mut child = spawn(&order.program, Stdio::null(), Stdio::piped())?;
+        let output = child.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?;
+        tokio::select! {
+            moved = self.pump(output, &mut to_peer) => moved?,
+            _ = from_peer.read_u8() => return Err(io::Error::other("the receiver has closed the connection")),
+        };
+        expect_success(child).await?;
+        to_peer.shutdown().await
+    }
+
+    async fn receive(&mut self, order: &Order, directory: &Path) -> io::Result<()> {
+        let listener = TcpListener::bind((order.host.as_str(), order.port)).await;
+        let listener = listener.map_err(|error| {
+            io::Error::other(format!("cannot listen on port {} of {}: {error}", order.port, order.host))
+        })?;
+        self.report(Event::Listening).await?;
+        let mut stream = tokio::select! {
+            stream = accept(listener, order.credentials.acceptor().map_err(io::Error::other)?) => stream?,
+            _ = self.control.read_u8() => return Err(io::Error::other("the executor has ended")),
+        };
+        self.report(Event::Connected).await?;
+        self.control.read_u8().await?;
+        stream.write_u8(PROCEED).await?;
+        stream.flush().await?;
+
+        let mut child = spawn(&order.program, Stdio::piped(), Stdio::null())?;
+        let mut input = child.stdin.take().ok_or(io::ErrorKind::BrokenPipe)?;
+        loop {
+            let directory = directory.to_owned();
+            let flush = spawn_blocking(move || sync_file_system(&directory));
+            let moved =
+                self.pump((&mut stream).take(FLUSH_BYTES), &mut input).await.map_err(explain_truncation)?;
+            flush.await??;
+            if moved < FLUSH_BYTES {
+                drop(input);
+                return expect_success(child).await;
+            }
+        }
+    }
+
+    /// Copies to the end of `from`, and returns the number of bytes.
+    async fn pump(
+        &mut self,
+        mut from: impl AsyncRead + Unpin,
+        mut to: impl AsyncWrite + Unpin,
+    ) -> io::Result<u64> {
+        let (before, mut buffer) = (self.moved, Vec::with_capacity(BUFFER_BYTES));
+        while from.read_buf(&mut buffer).await? > 0 {
+            to.write_all(&buffer).await?;
+            self.moved += buffer.len() as u64;
+            buffer.clear();
+            if clock::now() >= self.reported_at.after(REPORT_INTERVAL) {
+                self.reported_at = clock::now();
+                // A busy executor must not hold the stream up.
+                let _ = self.control.get_ref().try_write(&messages::encode(&Event::Moved(self.moved))?);
+            }
+        }
+        Ok(self.moved - before)
+    }
+
+    async fn report(&mut self, event: Event) -> io::Result<()> {
+        self.control.write_all(&messages::encode(&event)?).await
+    }
+}
+
+/// Returns the first connection that authenticates itself, and closes the port.
+async fn accept(listener: TcpListener, acceptor: TlsAcceptor) -> io::Result<TlsStream<TcpStream>> {
+    let mut handshakes = JoinSet::new();
+    loop {
+        tokio::select! {
+            accepted = listener.accept(), if handshakes.len() < HANDSHAKES_MAX => {
+                handshakes.spawn(timeout(HANDSHAKE_TIMEOUT, acceptor.accept(accepted?.0)));
+            }
+            Some(handshake) = handshakes.join_next() => {
+                if let Ok(Ok(stream)) = handshake? {
+                    return Ok(stream);
+                }
+            }
+        }
+    }
+}
+
+fn explain_truncation(error: io::Error) -> io::Error {
+    if error.kind() == io::ErrorKind::UnexpectedEof {
+        io::Error::other("the sender has failed: its node has logged why")
+    } else {
+        error
+    }
+}
+
+fn spawn(program: &[String], input: Stdio, output: Stdio) -> io::Result<Child> {
+    let (name, arguments) = program.split_first().ok_or(io::ErrorKind::InvalidInput)?;
+    Command::new(name).args(arguments).stdin(input).stdout(output).kill_on_drop(true).spawn()
+}
+
+async fn expect_success(mut child: Child) -> io::Result<()> {
+    let status = child.wait().await?;
+    if status.success() {
+        Ok(())
+    } else {
+        Err(io::Error::other(format!("the program has ended with {status}")))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::credentials::tests::credentials;
+    use super::*;
+
+    /// A loopback address of its own keeps the port from other tests.
+    const HOST: &str = "127.44.44.1";
+
+    async fn start(
+        direction: Direction,
+        port: u16,
+        nodes: [&str; 2],
+        script: &str,
+    ) -> (BufReader<UnixStream>, tokio::task::JoinHandle<io::Result<()>>) {
+        let (mut control, theirs) = UnixStream::pair().unwrap();
+        let (credentials, program) =
+            (credentials(&[1], "db", nodes[0], nodes[1]), ["sh", "-c", script].map(str::to_owned).into());
+        let order = Order { direction, host: HOST.to_owned(), port, credentials, program };
+        control.write_all(&messages::encode(&order).unwrap()).await.unwrap();
+        (BufReader::new(control), tokio::spawn(run(theirs)))
+    }
+
+    #[tokio::test]
+    async fn the_receiver_succeeds_only_with_the_whole_output_of_a_sender_that_has() {
+        let count = "test $(wc -c) = 40000000";
+        for (send, receive, expected) in [
+            ("head -c 40000000 /dev/zero", count, true),
+            ("echo half; exit 1", "cat", false),
+            ("echo all", count, false),
+        ] {
+            let port = TcpListener::bind((HOST, 0)).await.unwrap().local_addr().unwrap().port();
+            let (mut control, receiver) =
+                start(Direction::Receive { directory: "/proc".into() }, port, ["beta", "alpha"], receive)
+                    .await;
+            assert_eq!(messages::receive::<Event>(&mut control).await.unwrap(), Event::Listening);
+
+            let _idle = TcpStream::connect((HOST, port)).await.unwrap();
+            let (_control, stranger) = start(Direction::Send, port, ["gamma", "beta"], "true").await;
+            assert!(stranger.await.unwrap().is_err());
+
+            let _sender = start(Direction::Send, port, ["alpha", "beta"], send).await;
+            assert_eq!(messages::receive::<Event>(&mut control).await.unwrap(), Event::Connected);
+            assert!(TcpStream::connect((HOST, port)).await.is_err(), "the port is still open");
+            control.write_u8(PROCEED).await.unwrap();
+            assert_eq!(receiver.await.unwrap().is_ok(), expected, "{send} | {receive}");
+        }
+    }
+}

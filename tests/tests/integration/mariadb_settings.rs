@@ -1,0 +1,166 @@
+//! Settings of MariaDB and MySQL that change while the servers run, and servers that have no thread or connection left.
+
+use agent_tests::lab::TIMEOUT;
+use agent_tests::lab::mariadb::{Cluster, Server};
+use agent_tests::privileged;
+use anyhow::{Context as _, Result, ensure};
+
+const MAIN_PID: &str = "systemctl show -P MainPID mariadb";
+
+/// Runs a scenario on a pair whose servers have these options.
+fn run(server: Server, options: &str, scenario: fn(&mut Cluster) -> Result<()>) -> Result<()> {
+    if privileged::skip() {
+        return Ok(());
+    }
+    let mut cluster = Cluster::prepared(server)?;
+    if !options.is_empty() {
+        cluster.add_options(options)?;
+    }
+    cluster.join()?;
+    cluster.wait_whole(Some(0))?;
+    scenario(&mut cluster)
+}
+
+fn wait_for_sessions(cluster: &Cluster, node: usize, condition: &str, count: u32) -> Result<()> {
+    cluster.wait_answer(
+        node,
+        &format!("SELECT COUNT(*) >= {count} FROM information_schema.PROCESSLIST WHERE {condition}"),
+        "1",
+    )
+}
+
+fn change_while_running(cluster: &mut Cluster) -> Result<()> {
+    cluster.query(0, "ALTER USER xbeat IDENTIFIED BY 'new-Password-7'")?;
+    cluster.wait_for_problem(2, "mysql_login_unusable")?;
+    (0..2).try_for_each(|node| {
+        cluster.ask(node, "sed -i 's/^password.*/password = new-Password-7/' /etc/mysql/xbeat.cnf").map(drop)
+    })?;
+    cluster.ask(1, &format!("systemctl restart {}", cluster.server.word()))?;
+    cluster.expect_nothing_lost(&cluster.writers()?)?;
+    cluster.wait_told(2, "all is well")?;
+
+    cluster.query(0, "SET GLOBAL binlog_format = STATEMENT")?;
+    cluster.wait_told(2, "`binlog_format` is not ROW")?;
+    let filter = match cluster.server {
+        Server::Mariadb | Server::Mariadb11 => "SET GLOBAL replicate_ignore_db = 'shop'",
+        Server::Mysql(_) => "CHANGE REPLICATION FILTER REPLICATE_IGNORE_DB = (shop)",
+    };
+    // xbeat may start the replica again between the statements.
+    cluster.wait_answer(1, &format!("STOP REPLICA; {filter}; SELECT 1"), "1")?;
+    cluster.wait_told(2, "`replicate_ignore_db` keeps rows")?;
+    ensure!(cluster.check(1)?.contains("`replicate_ignore_db` keeps rows"), "{}", cluster.check(1)?);
+    Ok(())
+}
+
+#[test]
+fn a_new_password_a_filter_and_a_row_format_are_noticed_without_a_restart() -> Result<()> {
+    run(Server::Mariadb, "", change_while_running)
+}
+
+/// The manual of 0.3.0 did not have the setting.
+#[test]
+fn the_first_primary_logs_what_it_replicates_and_purges_it() -> Result<()> {
+    run(Server::Mariadb, "log_slave_updates = OFF\nbinlog_expire_logs_seconds = 2", |cluster| {
+        ensure!(cluster.check(0)?.contains("without `log_slave_updates`"), "{}", cluster.check(0)?);
+        cluster.ask(1, "xbeat takeover db; mysql -e 'INSERT INTO shop.written VALUES (1)'")?;
+        cluster.wait_answer(0, "SELECT @@gtid_binlog_pos", &cluster.query(1, "SELECT @@gtid_binlog_pos")?)?;
+        let logs = || cluster.query(0, "FLUSH LOCAL BINARY LOGS; SHOW BINARY LOGS");
+        let before = logs()?;
+        let newest = before.split_whitespace().nth_back(1).context("no log")?;
+        cluster.wait("the replica's logs to expire", || Ok(!logs()?.contains(newest)))
+    })
+}
+
+#[test]
+fn commits_that_fill_the_thread_pool_are_released_when_the_replica_dies() -> Result<()> {
+    run(
+        Server::Mariadb,
+        "thread_handling = pool-of-threads\nthread_pool_size = 4\nthread_pool_max_threads = 20",
+        |cluster| {
+            let (pid, writers) = (cluster.ask(0, MAIN_PID)?, cluster.writers()?);
+            cluster.query(0, "CREATE TABLE shop.crowd (id SERIAL)")?;
+            let crowd = "mariadb-slap -u shop -h 127.0.0.1 --skip-ssl --create-schema=shop -c 100 --number-of-queries=99999999 -q 'INSERT INTO crowd SELECT SLEEP(0.3)'";
+            cluster.ask(0, &format!("systemd-run {crowd}"))?;
+            wait_for_sessions(cluster, 0, "USER = 'shop'", 100)?;
+            cluster.wait_whole(Some(0))?;
+            writers.speed_up()?;
+            let fault_ns = cluster.machines.cut_power(1)?;
+            writers.wait_written(TIMEOUT).with_context(|| cluster.describe())?;
+            println!("no commit for {:?}", writers.pause(fault_ns));
+            ensure!(cluster.ask(0, MAIN_PID)? == pid, "the primary was restarted: {}", cluster.describe());
+            Ok(())
+        },
+    )
+}
+
+#[test]
+fn a_primary_without_a_free_connection_is_switched_over() -> Result<()> {
+    run(Server::Mariadb, "max_connections = 10", |cluster| {
+        let crowd = "for _ in 0 1 2 3 4 5 6 7 8 9; do until mysql -u shop -e 'DO SLEEP(600)'; do sleep 0.3; done & done 2>/dev/null; wait";
+        cluster.machines.get(0)?.ask(&["systemd-run", "--unit", "crowd", "sh", "-c", crowd])?;
+        cluster.wait_for_problem(0, "mysql_connections_exhausted")?;
+        // Root takes the one that is reserved for administrators, as a monitoring agent would.
+        cluster.ask(0, "systemd-run --unit agent sh -c \"until mysql -nNe 'SELECT 1; DO SLEEP(600)' >/run/agent; do sleep 0.3; done\"")?;
+        cluster.wait("the last connection", || Ok(cluster.ask(0, "test -s /run/agent").is_ok()))?;
+        cluster.ask(1, "xbeat takeover db").with_context(|| cluster.describe())?;
+        cluster.ask(0, "systemctl stop crowd agent")?;
+        cluster.wait_whole(Some(1)).map(drop)
+    })
+}
+
+#[test]
+fn a_switchover_waits_for_a_long_statement_while_clients_are_served() -> Result<()> {
+    run(Server::Mariadb, "", |cluster| {
+        let writers = cluster.writers()?;
+        cluster.query(
+            0,
+            "CREATE TABLE shop.stock (PRIMARY KEY (id)) SELECT seq AS id, 0 AS sold FROM shop.seq_1_to_20000",
+        )?;
+        cluster.repeat("lock", "DO GET_LOCK('last', 0), SLEEP(600)")?;
+        cluster.wait_answer(0, "SELECT IS_FREE_LOCK('last')", "0")?;
+        cluster.query_behind(
+            0,
+            "long",
+            "UPDATE shop.stock SET sold = IF(id < 20000, 1, GET_LOCK('last', 600))",
+        )?;
+        wait_for_sessions(cluster, 0, "STATE = 'User lock' AND TIME >= 5", 1)?;
+        cluster.ask(1, "systemd-run xbeat takeover db")?;
+        cluster.wait_told(0, "must wait for the long statement")?;
+        writers.wait_written(TIMEOUT)?;
+        cluster.query(0, "SET @holder = IS_USED_LOCK('last'); KILL @holder")?;
+        cluster.wait_whole(Some(1))?;
+        cluster.wait_answer(1, "SELECT SUM(sold) FROM shop.stock", "20000")
+    })
+}
+
+/// With parallel appliers the server may ignore the limit: its reader then waits for events, and sets `ignore_log_space_limit`.
+#[test]
+fn a_replica_whose_relay_log_is_full_is_dropped() -> Result<()> {
+    run(Server::Mariadb, "relay_log_space_limit = 1M\nslave_parallel_threads = 0", |cluster| {
+        cluster.query(0, "CREATE TABLE shop.files (content BLOB)")?;
+        cluster.expect_same_tables()?;
+        cluster.query_behind(1, "report", "LOCK TABLES shop.files READ; DO SLEEP(600)")?;
+        wait_for_sessions(cluster, 1, "STATE = 'User sleep'", 1)?;
+        cluster.query_behind(
+            0,
+            "load",
+            &"INSERT INTO shop.files VALUES (REPEAT('a', 50000));".repeat(300),
+        )?;
+        wait_for_sessions(cluster, 1, "STATE LIKE '%relay log space%'", 1)?;
+        cluster.wait_answer(0, "SELECT COUNT(*) FROM shop.files", "300")?;
+        cluster.wait_for("beta to leave the sync set", 0, |group| group["reserved"] == "alpha")
+    })
+}
+
+/// MySQL has an image of its own, and a later tier.
+mod mysql {
+    use super::*;
+
+    #[test]
+    fn a_new_password_a_filter_and_a_row_format_are_noticed_without_a_restart() -> Result<()> {
+        run(Server::Mysql("8.4"), "", |cluster| {
+            cluster.wait_for_problem(1, "mysql_certificate_unnamed")?;
+            change_while_running(cluster)
+        })
+    }
+}
