@@ -130,3 +130,21 @@ fn a_write_on_the_replica_does_not_stand_in_for_one_of_the_primary() -> Result<(
     cluster.wait_whole(Some(0))?;
     cluster.wait_answer(1, "SELECT * FROM shop.written", "1\n2")
 }
+
+/// A new primary takes writes before it has forgotten its source, and may crash while it deletes its relay log.
+#[test]
+fn a_primary_that_crashes_just_after_its_promotion_stays_the_primary() -> Result<()> {
+    if privileged::skip() {
+        return Ok(());
+    }
+    let mut cluster = Cluster::start(Server::Mariadb, true)?;
+    cluster.machines.cut_power(0)?;
+    cluster.wait_holder(1)?;
+    cluster.wait_answer(1, "SHOW REPLICA STATUS", "")?;
+    cluster.ask(1, "systemctl kill -s STOP xbeat-executor")?;
+    cluster.query(1, "INSERT INTO shop.written VALUES (1); CHANGE MASTER TO MASTER_HOST = '10.77.0.1'")?;
+    cluster.ask(1, "systemctl kill -s KILL mariadb; rm /var/lib/mysql/*relay-bin.0*; systemctl kill -s CONT xbeat-executor")?;
+    cluster.wait_answer(1, "SELECT @@read_only", "0")?;
+    cluster.boot(0)?;
+    cluster.wait_answer(0, "SELECT * FROM shop.written", "1")
+}

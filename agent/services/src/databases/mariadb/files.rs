@@ -23,6 +23,8 @@ const ROOM_MIN: u64 = 16 << 20;
 pub(super) struct Files {
     pub(super) state: Option<PersistentState>,
     pub(super) settings: Option<Settings>,
+    /// Set if the role is in an option file of 0.3.0, which may have come from the other node.
+    pub(super) is_role_shared: bool,
     pub(super) has_data: bool,
     /// Whether there are no databases but those that each server has. Such data count as none: a node that is new to the group must not take it
     /// from the one with the data.
@@ -41,7 +43,8 @@ impl Files {
             .disks()
             .into_iter()
             .find(|disk| has_data && owner.file_system(disk).is_ok_and(|found| found.free < ROOM_MIN));
-        Ok(Self { state, settings: Settings::read(instance)?, has_data, is_new, full })
+        let (settings, is_role_shared) = Settings::read(instance)?;
+        Ok(Self { state, settings, is_role_shared, has_data, is_new, full })
     }
 
     /// Whether the server was primary when it was last told what to be.

@@ -216,10 +216,11 @@ fn replica_state(run: String, info: &ServerInfo) -> ReplicaState {
 }
 
 impl Snapshot {
-    /// A primary is read-only after each start. An option file of 0.3.0 may have come from the other node, so what the server says counts first.
+    /// A primary is read-only after each start, and still knows its old source if it has crashed just after its promotion.
     pub(super) fn is_primary(&self, info: &ServerInfo) -> bool {
-        !info.only_reads
-            || self.files.has_led() && info.receiving() == Receiving::Stopped && !self.has_followed(info)
+        let is_doubtful = self.files.is_role_shared && self.has_followed(info);
+        let has_led = self.files.has_led() && !is_doubtful;
+        !info.only_reads || has_led && info.receiving() == Receiving::Stopped
     }
 
     /// Returns whether the other node is configured as the server's source, connected or not.

@@ -116,14 +116,18 @@ impl MariadbEngine {
         Ok(Progress::Done)
     }
 
-    pub(super) async fn freeze(&mut self, snapshot: &Snapshot) -> VerbResult {
-        // A read-only server that still knows a source would be taken for a replica.
+    /// A replica that knows a source is taken to have nothing that this source lacks. The task may find no free connection.
+    async fn finish_settling(&mut self, snapshot: &Snapshot) -> Result<(), EngineError> {
         if snapshot.info.as_ref().is_some_and(|info| snapshot.has_followed(info)) {
-            // The task may find no free connection.
             self.settling = None;
             let idle_events = self.idle_events();
             statements::settle(self.session()?, &idle_events).await?;
         }
+        Ok(())
+    }
+
+    pub(super) async fn freeze(&mut self, snapshot: &Snapshot) -> VerbResult {
+        self.finish_settling(snapshot).await?;
         if let Some(peer) = &self.peer {
             peer.set_interval(Duration::ZERO);
         }
@@ -134,6 +138,7 @@ impl MariadbEngine {
     /// A frozen server becomes a replica in place. Any other is killed: a shutdown would complete the commits that wait for the replica.
     pub(super) async fn step_down(&mut self, snapshot: &Snapshot) -> VerbResult {
         if snapshot.info.as_ref().is_some_and(|info| info.only_reads) {
+            self.finish_settling(snapshot).await?;
             self.server(snapshot).write(Settings::REPLICA).await?;
             return Ok(Progress::Done);
         }

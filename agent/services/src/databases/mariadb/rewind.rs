@@ -22,8 +22,7 @@ pub(super) async fn rewind(server: &Server, source: &Login) -> Result<(), Engine
     if primary.only_reads {
         return Err(EngineError::Other("the other node's server is no longer the primary".to_owned()));
     }
-    let has_led =
-        server.blocking(|instance| Settings::read(&instance)).await?.is_some_and(|settings| settings.leads);
+    let has_led = server.blocking(|instance| files::Files::read(&instance)).await?.has_led();
     match &primary.history {
         _ if !has_led => {}
         GtidHistory::Mysql { set, .. } => cut_log(server, set).await?,

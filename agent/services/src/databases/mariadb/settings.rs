@@ -105,10 +105,11 @@ impl Settings {
         Self { leads: true, waits: !state.standbys.is_empty() }
     }
 
-    /// `None` if xbeat has never looked after the server.
-    pub(super) fn read(instance: &Instance) -> io::Result<Option<Self>> {
-        let text = read_both(instance)?;
-        Ok(server_id(&text).map(|_| Self::parse(&text, instance.dialect)))
+    /// Returns `None` if xbeat has never managed the server, and whether the file in `/etc` still has facts about a node.
+    pub(super) fn read(instance: &Instance) -> io::Result<(Option<Self>, bool)> {
+        let texts = read_both(instance)?;
+        let both = texts.concat();
+        Ok((server_id(&both).map(|_| Self::parse(&both, instance.dialect)), server_id(&texts[1]).is_some()))
     }
 
     /// If the two files disagree, as after a downgrade, the server counts as primary: that discards nothing.
@@ -122,7 +123,7 @@ impl Settings {
     /// Transactions name their server by its number, so a server keeps that for as long as it has its data. The first primary has that of its users.
     pub(super) fn write(self, instance: &Instance, me: &str) -> io::Result<()> {
         let of_users = instance.options.get("server-id").unwrap_or("1").parse().ok().filter(|_| self.leads);
-        let id = server_id(&read_both(instance)?).or(of_users);
+        let id = server_id(&read_both(instance)?.concat()).or(of_users);
         self.write_with_id(instance, id.unwrap_or_else(|| number_of(me)))
     }
 
@@ -172,9 +173,9 @@ fn shared_text(instance: &Instance) -> String {
 }
 
 /// Returns the text of both files, that of this node first.
-fn read_both(instance: &Instance) -> io::Result<String> {
+fn read_both(instance: &Instance) -> io::Result<[String; 2]> {
     let own = instance.owner.text(Path::new(NODE_SETTINGS))?.unwrap_or_default();
-    Ok(own + &instance.owner.text(&instance.settings)?.unwrap_or_default())
+    Ok([own, instance.owner.text(&instance.settings)?.unwrap_or_default()])
 }
 
 /// Returns the `server_id` of this node, once it is in a file that cannot have come from the other.
