@@ -35,6 +35,12 @@ pub fn keep_limit(command: &mut Command) {
     unsafe { command.pre_exec(move || Ok(setrlimit(Resource::RLIMIT_NOFILE, soft, hard)?)) };
 }
 
+/// Returns the limit to which a program can raise its own after [`keep_limit`].
+pub fn hard_limit_of_programs() -> io::Result<rlim_t> {
+    let (_, hard) = BEFORE.get().copied().map_or_else(|| getrlimit(Resource::RLIMIT_NOFILE), Ok)?;
+    Ok(hard)
+}
+
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]

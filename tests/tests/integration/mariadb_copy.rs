@@ -215,9 +215,10 @@ mod large {
     #[test]
     fn more_tables_than_the_default_limit_of_open_files_are_copied_into_a_bind_mount() -> Result<()> {
         run(|cluster| {
-            cluster.ask(0, "seq -f 'CREATE TABLE t%g (id INT);' 1200 | mysql shop")?;
+            cluster.ask(0, "seq -f 'CREATE TABLE t%g (id INT);' 1200 | mysql shop; mkdir -m 700 /var/lib/mysql/lost+found")?;
             cluster.ask(1, "mount --bind /var/lib/mysql /var/lib/mysql")?;
             copy(cluster)?;
+            assert_eq!(cluster.query(1, "SHOW DATABASES LIKE 'lost%'")?, "");
             cluster.expect_same_tables()
         })
     }

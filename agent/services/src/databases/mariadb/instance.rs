@@ -74,6 +74,10 @@ impl Instance {
                 "the server's data are in {other}: write directory = \"{other}\""
             )));
         }
+        let (reader, state_file) = (owner.clone(), state_file::path(&database.directory));
+        if blocking::run(move || reader.exists(&state_file.join("."))).await? {
+            return Err(EngineError::NeedsOperator("the database `xbeat` has the name of xbeat's state file: move its tables to another, and drop it".to_owned()));
+        }
         let usual = SOCKETS.into_iter().find(|it| system::exists(Path::new(it))).unwrap_or(SOCKETS[0]);
         Ok(Self {
             dialect,

@@ -168,6 +168,10 @@ fn shared_text(instance: &Instance) -> String {
     // A MySQL that makes a new database loads no plugins, and would refuse their settings without `loose`.
     lines.extend(safe(dialect).map(|(name, value)| format!("loose-{name} = {}", value.trim_matches('\''))));
     lines.extend(following(instance).map(|(name, value)| format!("{name} = {value}")));
+    if instance.is_synchronous && is_unset(instance, "binlog_row_event_max_size") {
+        // The replica flushes after each event, and the default is 8 kB.
+        lines.push("binlog_row_event_max_size = 256K".to_owned());
+    }
     lines.extend(options.get("log-bin").is_none().then(|| format!("log_bin = {BINARY_LOG}")));
     format!("{HEADING}{}\n!include {NODE_SETTINGS}\n", lines.join("\n"))
 }

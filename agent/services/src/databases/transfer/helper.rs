@@ -10,7 +10,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use agent_core::Instant;
-use agent_kernel::{clock, files};
+use agent_kernel::clock;
 use nix::sys::prctl::set_dumpable;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufReader};
 use tokio::net::{TcpListener, TcpStream, UnixStream};
@@ -36,8 +36,6 @@ const REPORT_INTERVAL: Duration = Duration::from_millis(100);
 pub fn serve() -> io::Result<()> {
     // No other process of the same user may read the key.
     set_dumpable(false)?;
-    // `mariadb-backup` keeps every tablespace open.
-    files::raise_limit()?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
         let socket = std::os::unix::net::UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);

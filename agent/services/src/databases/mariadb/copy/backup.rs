@@ -108,7 +108,13 @@ impl Receiver {
 
         // That file has the primary's page size and encryption settings.
         let options = path_option("defaults-file", &copy.join(OPTIONS));
-        let prepare = [&options, "--prepare", "--use-memory=256M", &path_option("target-dir", &copy)];
+        let prepare = [
+            &options,
+            "--prepare",
+            "--use-memory=256M",
+            &tools::open_files_option()?,
+            &path_option("target-dir", &copy),
+        ];
         tools::run(server, tools::tool("mariadb-backup", &prepare)).await?;
         let prepared = copy.clone();
         let binlog_info = server.blocking(move |instance| tidy(&instance, &prepared)).await?;
@@ -153,6 +159,11 @@ fn tidy(instance: &Instance, copy: &Path) -> io::Result<String> {
         }
     }
     owner.remove(&copy.join(OPTIONS))?;
+    // The backup makes an empty database of the primary's `lost+found`.
+    let lost_and_found = copy.join("lost@002bfound");
+    if owner.entries(&lost_and_found)?.iter().all(|file| file.ends_with("db.opt")) {
+        owner.remove(&lost_and_found)?;
+    }
     // A table with `DATA DIRECTORY` arrives in its database's directory, with a link that would lead to this node's old file.
     for database in owner.entries(copy)? {
         for link in

@@ -63,6 +63,7 @@ async fn send(server: &Server, route: Route, is_blocking: &Cell<bool>) -> Result
     let mut program =
         ["mariadb-backup", "--no-defaults", "--backup", "--stream=mbstream"].map(str::to_owned).to_vec();
     program.extend([
+        tools::open_files_option()?,
         format!("--user={}", instance.owner.name),
         path_option("socket", &instance.socket),
         path_option("datadir", &instance.directory),

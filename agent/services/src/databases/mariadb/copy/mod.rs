@@ -90,7 +90,7 @@ pub(super) async fn make(
 async fn precheck(server: &Server, source: &Login) -> Result<u64, EngineError> {
     if let Some(option) = server.instance.other_directory() {
         return Err(EngineError::NeedsOperator(format!(
-            "no copy is made, since `{option}` puts a part of the data elsewhere: remove that setting"
+            "no copy is made, since `{option}` puts a part of the data elsewhere: see `xbeat check`"
         )));
     }
     let mut session = source.connect().await?;

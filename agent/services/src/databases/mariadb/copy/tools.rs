@@ -5,6 +5,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use agent_kernel::cgroup::Cgroup;
+use agent_kernel::files::hard_limit_of_programs;
 use tracing::warn;
 
 use super::super::error_code::ErrorCode;
@@ -44,6 +45,11 @@ pub(super) fn client(program: &str, socket_option: &str) -> Command {
             "--default-character-set=utf8mb4",
         ],
     )
+}
+
+/// `mariadb-backup` keeps every tablespace open. It ignores a number above its hard limit.
+pub(super) fn open_files_option() -> io::Result<String> {
+    Ok(format!("--open-files-limit={}", hard_limit_of_programs()?))
 }
 
 pub(super) fn path_option(name: &str, path: &Path) -> String {

@@ -63,7 +63,7 @@ pub(super) fn check_files(instance: &Instance) -> Vec<Problem> {
     problems.extend(
         instance
             .other_directory()
-            .map(|option| problem(instance, option, "puts a part of the data where no copy can replace it")),
+            .map(|option| problem(instance, option, "puts a part of the data where no copy can replace it. First stop the server, and move those files into the data directory")),
     );
     problems.extend(check_address(instance));
     if !options.overruled.is_empty() {
