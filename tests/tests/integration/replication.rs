@@ -299,6 +299,21 @@ mod mariadb {
     }
 
     #[test]
+    fn a_replica_flushes_each_event_except_while_it_catches_up() -> Result<()> {
+        run(MARIADB, |pair, clients| {
+            pair.machines.block_replication(pair.kind.port())?;
+            pair.admin(ALPHA, &pair.kind.ballast(0, 20, 0))?;
+            pair.machines.partition(&[Partition::SlowReplication(pair.kind.port())])?;
+            pair.wait("fewer flushes", || Ok(pair.admin(BETA, "SELECT @@sync_relay_log")? != "1"))?;
+            pair.machines.rejoin()?;
+            clients.wait_for_commit(pair)?;
+            pair.wait_whole(TIMEOUT)?;
+            assert_eq!(pair.admin(BETA, "SELECT @@sync_relay_log")?, "1");
+            Ok(())
+        })
+    }
+
+    #[test]
     fn a_stopped_server_is_continued() -> Result<()> {
         run(MARIADB, stop_primary)
     }

@@ -524,6 +524,11 @@ problems! {
         info("<{group} on {node}: >the server runs without `{option}`, which it needs as a replica.")
         .remedy("xbeat restarts it when it becomes one.").shared();
 
+    /// By default a replica confirms a commit before that is on its disk.
+    MysqlRelayLogUnsynced = "mysql_relay_log_unsynced" {} =>
+        info("<{group} on {node}: >a power loss of both nodes can lose the last acknowledged rows.")
+        .remedy("`sync_relay_log = 1` prevents that, at the cost of about five disk flushes for each commit.").shared();
+
     /// Without `mariadb-backup` a replica is made by a logical dump, which cannot copy every table exactly.
     MysqlBackupMissing = "mysql_backup_missing" { tables: Vec<String> } =>
         warning("<{group} on {node}: >mariadb-backup is not installed, and a dump cannot copy {tables}.")

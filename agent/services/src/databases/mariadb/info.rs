@@ -16,8 +16,8 @@ use super::version::Version;
 use super::wire::{ANSWER_LIMIT, Row, Session, WireError};
 use super::words::{self, DialectWords};
 
-const OF_BOTH: &str =
-    "@@version AS version, @@GLOBAL.server_id AS id, @@read_only AS closed, @@max_connections AS connections";
+const OF_BOTH: &str = "@@version AS version, @@GLOBAL.server_id AS id, @@read_only AS closed, @@max_connections AS connections, \
+     @@sync_relay_log AS relay_sync";
 const OF_MARIADB: &str = "@@log_bin AND @@gtid_strict_mode AS logs, @@log_slave_updates AS relogs, @@GLOBAL.server_id AS server, @@gtid_binlog_pos AS position, \
      @@gtid_binlog_state AS written, @@gtid_slave_pos AS received";
 /// A transaction is *owned* while its commit waits, and *executed* afterwards. In this order none is missed.
@@ -38,6 +38,7 @@ pub(super) struct ServerInfo {
     /// Whether clients can only read.
     pub(super) only_reads: bool,
     pub(super) max_connections: u64,
+    pub(super) sync_relay_log: u64,
     /// Whether the server was started with what it needs so that others can follow it.
     pub(super) can_lead: bool,
     /// Whether the binary log also gets the transactions that the server applies as a replica.
@@ -196,6 +197,7 @@ impl ServerInfo {
             server_id: row.number("id").ok_or(WireError::Odd)?,
             only_reads: row.is_on("closed"),
             max_connections: row.number("connections").unwrap_or(u64::MAX),
+            sync_relay_log: row.number("relay_sync").unwrap_or_default(),
             can_lead: row.is_on("logs") && commits.is_some(),
             has_domains: has_domains(row.text("position")) || has_domains(row.text("received")),
             position,

@@ -271,6 +271,8 @@ impl Snapshot {
             let is_late = replica.follows.as_ref().is_some_and(|follows| follows.behind > LAG_MAX);
             replica.unapplied() > if is_late { 0 } else { FEW }
         });
+        let is_catching_up = replica.is_some_and(|replica| replica.sync_relay_log == settings::CATCHING_UP);
+        let is_awaited = info.waits && info.is_safe && !is_catching_up;
         let name = self.context.peers.first().cloned().unwrap_or_default();
         let base =
             Connection { name, is_streaming: true, sent: Some(info.position), ..Connection::default() };
@@ -291,7 +293,7 @@ impl Snapshot {
         PrimaryState {
             is_read_only: info.only_reads,
             position: info.position,
-            standbys: self.context.peers.iter().filter(|_| info.waits && info.is_safe).cloned().collect(),
+            standbys: self.context.peers.iter().filter(|_| is_awaited).cloned().collect(),
             reads_settings: true,
             connections: replica.into_iter().chain(other).collect(),
             readiness: if is_behind || self.activity.long_write.is_some() {

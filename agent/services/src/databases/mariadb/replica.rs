@@ -13,7 +13,7 @@ use super::gtid::Position;
 use super::history::GtidHistory;
 use super::info::{Follows, Receiving, ServerInfo};
 use super::relay_log::{self, RelayLogError};
-use super::settings::Settings;
+use super::settings::{CATCHING_UP, Settings};
 use super::{MariadbEngine, Snapshot, statements};
 use crate::databases::engine::{EngineError, VerbResult};
 use crate::databases::host::Task;
@@ -153,7 +153,7 @@ impl MariadbEngine {
         if info.gets_data() && !state.is_ahead && !must_secure {
             self.replica.connected_at = None;
             self.write_options(snapshot, Settings::REPLICA).await?;
-            return Ok(Progress::Done);
+            return self.adjust_flushing(snapshot, info).await;
         }
         self.server(snapshot).write(Settings::REPLICA).await?;
         let unapplied = self.apply_or_discard_rest(snapshot, info).await?;
@@ -178,6 +178,28 @@ impl MariadbEngine {
         }
         self.connect(snapshot, info, &unapplied).await?;
         Ok(if must_secure { Progress::Pending } else { Progress::Done })
+    }
+
+    /// A replica that flushes each event would never reach a primary that commits in groups, and does not wait for it.
+    async fn adjust_flushing(&mut self, snapshot: &Snapshot, info: &ServerInfo) -> VerbResult {
+        let alone = snapshot.peer.info().filter(|primary| !primary.waits && snapshot.instance.is_synchronous);
+        match (info.sync_relay_log, alone) {
+            (1, Some(primary)) if primary.position > info.position => {
+                self.session()?.run(&format!("SET GLOBAL sync_relay_log = {CATCHING_UP}")).await?;
+            }
+            (CATCHING_UP, Some(_)) => {}
+            (CATCHING_UP, None) => {
+                // The next event flushes only the newest file.
+                let logs =
+                    snapshot.instance.logs("relay-log").and_then(|stem| Some(stem.parent()?.to_owned()));
+                self.server(snapshot)
+                    .blocking(|instance| instance.owner.sync_file_system(&logs.unwrap_or(instance.directory)))
+                    .await?;
+                self.session()?.run("SET GLOBAL sync_relay_log = 1").await?;
+            }
+            _ => return Ok(Progress::Done),
+        }
+        Ok(Progress::Pending)
     }
 
     /// Returns whether the receiver was set up with less than the login and the primary's certificate now allow.

@@ -43,6 +43,8 @@ loose-rpl_semi_sync_replica_enabled = ON
 ";
 /// The name of binary logs, unless users give them another one.
 pub(super) const BINARY_LOG: &str = "binlog";
+/// Replaces a `sync_relay_log` of 1 while a replica fetches its backlog. The value also tells the primary that it is not in sync yet.
+pub(super) const CATCHING_UP: u64 = 9973;
 /// What MySQL needs so that commits wait, and for copies.
 const PLUGINS: [&str; 3] = ["semisync_source.so", "semisync_replica.so", "mysql_clone.so"];
 
@@ -67,22 +69,17 @@ pub(super) fn safe(dialect: Dialect) -> impl Iterator<Item = (&'static str, &'st
 
 /// How a server follows, unless users say otherwise. A replica with one thread is soon behind, and one that was cut off should notice that soon.
 pub(super) fn following(instance: &Instance) -> impl Iterator<Item = (&'static str, u32)> {
-    let defaults = match instance.dialect {
-        Dialect::Mariadb => [("slave_parallel_threads", 16), ("slave_net_timeout", 5)],
-        Dialect::Mysql => [("replica_parallel_workers", 16), ("replica_net_timeout", 5)],
+    let defaults: &[_] = match instance.dialect {
+        // Without its two info files a server would not find its relay log after a power loss. With GTIDs they are seldom written.
+        Dialect::Mariadb => &[
+            ("slave_parallel_threads", 16),
+            ("slave_net_timeout", 5),
+            ("sync_master_info", 1),
+            ("sync_relay_log_info", 1),
+        ],
+        Dialect::Mysql => &[("replica_parallel_workers", 16), ("replica_net_timeout", 5)],
     };
-    let defaults = defaults.into_iter().filter(|(name, _)| is_unset(instance, name));
-    defaults.chain(durable_relay_log(instance).map(|name| (name, 1)))
-}
-
-/// Returns the variables that must be 1, so that a replica confirms only what would survive its loss of power. With GTIDs, MariaDB
-/// writes its two info files only at a new source or a new log; without them it would not find the relay log.
-pub(super) fn durable_relay_log(instance: &Instance) -> impl Iterator<Item = &'static str> {
-    let names: &[_] = match instance.dialect {
-        Dialect::Mariadb => &["sync_relay_log", "sync_relay_log_info", "sync_master_info"],
-        Dialect::Mysql => &["sync_relay_log"],
-    };
-    names.iter().copied().filter(|name| instance.is_synchronous && is_unset(instance, name))
+    defaults.iter().copied().filter(|(name, _)| is_unset(instance, name))
 }
 
 pub(super) fn is_unset(instance: &Instance, variable: &str) -> bool {
@@ -168,10 +165,6 @@ fn shared_text(instance: &Instance) -> String {
     // A MySQL that makes a new database loads no plugins, and would refuse their settings without `loose`.
     lines.extend(safe(dialect).map(|(name, value)| format!("loose-{name} = {}", value.trim_matches('\''))));
     lines.extend(following(instance).map(|(name, value)| format!("{name} = {value}")));
-    if instance.is_synchronous && is_unset(instance, "binlog_row_event_max_size") {
-        // The replica flushes after each event, and the default is 8 kB.
-        lines.push("binlog_row_event_max_size = 256K".to_owned());
-    }
     lines.extend(options.get("log-bin").is_none().then(|| format!("log_bin = {BINARY_LOG}")));
     format!("{HEADING}{}\n!include {NODE_SETTINGS}\n", lines.join("\n"))
 }

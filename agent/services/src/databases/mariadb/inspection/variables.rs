@@ -12,7 +12,7 @@ use super::super::{settings, words};
 use super::options::{self, FILTERS};
 
 const VARIABLES: &str = "SHOW GLOBAL VARIABLES WHERE Variable_name REGEXP \
-     '^(binlog_|sync_|thread_|slave_|replica|log_(slave|replica)_updates|gtid_domain_id|max_connections|skip_networking|wsrep_on)'";
+     '^(binlog_|sync_relay_log|thread_|slave_|replica|log_(slave|replica)_updates|gtid_domain_id|max_connections|skip_networking|wsrep_on)'";
 /// From MariaDB 11.4 on, a server to which no replica is connected never purges its logs by default.
 const PURGE: &str = "slave_connections_needed_for_purge";
 /// Time in which a thread pool must get through a statement of each connection, in milliseconds.
@@ -60,15 +60,17 @@ impl Variables {
         if self.get(&option) == Some("OFF") {
             problems.push(Details::MysqlRestartPending { option }.into());
         }
+        let is_unsynced =
+            self.number("sync_relay_log").is_some_and(|period| ![1, settings::CATCHING_UP].contains(&period));
+        if is_unsynced && instance.is_synchronous {
+            problems.push(Details::MysqlRelayLogUnsynced {}.into());
+        }
         problems
     }
 
     /// Returns the variables that must be set, with their values.
     pub(super) fn corrections(&self, instance: &Instance) -> Vec<(&'static str, u64)> {
         let mut corrections = self.pool_corrections().unwrap_or_default();
-        let relaxed = settings::durable_relay_log(instance)
-            .filter(|name| self.number(name).is_some_and(|period| period != 1));
-        corrections.extend(relaxed.map(|name| (name, 1)));
         if self.number(PURGE) > Some(0) && settings::is_unset(instance, PURGE) {
             corrections.push((PURGE, 0));
         }
@@ -116,6 +118,8 @@ mod tests {
             ("binlog_format=MIXED", Some(Code::MysqlOptionHarmful)),
             ("slave_exec_mode=IDEMPOTENT", Some(Code::MysqlOptionHarmful)),
             ("binlog_storage_engine=innodb", Some(Code::MysqlOptionHarmful)),
+            ("sync_relay_log=1", None),
+            ("sync_relay_log=10000", Some(Code::MysqlRelayLogUnsynced)),
             ("log_slave_updates=OFF", Some(Code::MysqlRestartPending)),
         ] {
             assert_eq!(variables(text).check(&instance("")).first().map(Problem::code), expected, "{text}");
@@ -129,8 +133,6 @@ mod tests {
         let in_use = format!("{pool} thread_handling=pool-of-threads");
         for (text, options, expected) in [
             (pool, "", &[][..]),
-            ("sync_relay_log=10000", "", &[("sync_relay_log", 1)]),
-            ("sync_relay_log=10000", "--sync_relay_log=10000", &[]),
             (&in_use, "", &[("thread_pool_stall_limit", 13), ("thread_pool_max_threads", 156)]),
             (&format!("{in_use} thread_pool_stall_limit=10 thread_pool_max_threads=156"), "", &[]),
             (&format!("{PURGE}=1"), "", &[(PURGE, 0)]),
