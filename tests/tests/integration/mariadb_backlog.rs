@@ -7,8 +7,8 @@ use anyhow::{Result, ensure};
 const TABLE: &str = "CREATE TABLE shop.files (number INT PRIMARY KEY, content LONGBLOB)";
 const CONTENTS: &str = "SELECT COUNT(*), SUM(CRC32(content)) FROM shop.files";
 const ENCRYPT: &str = "\
-echo \"1;$(printf '%064d' 7)\" >/etc/mysql/keys
-printf '[mariadbd]\\nplugin_load_add = file_key_management\\nfile_key_management_filename = /etc/mysql/keys\\nencrypt_binlog = ON\\ninnodb_encrypt_log = ON\\n' \\
+echo \"1;$(printf '%064d' 7)\" >/var/lib/mysql/keys
+printf '[mariadbd]\\nplugin_load_add = file_key_management\\nfile_key_management_filename = /var/lib/mysql/keys\\nencrypt_binlog = ON\\ninnodb_encrypt_log = ON\\n' \\
     >/etc/mysql/mariadb.conf.d/y.cnf";
 
 /// Has alpha commit `statements` while a lock keeps beta from applying them. Returns what the table has then.

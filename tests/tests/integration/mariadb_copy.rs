@@ -102,6 +102,7 @@ fn tables_that_a_dump_would_change_are_named_until_the_package_is_installed() ->
 #[test]
 fn behind_a_closed_port_a_dump_is_refused_only_while_it_cannot_be_exact() -> Result<()> {
     run(|cluster| {
+        cluster.add_options("sql_safe_updates = ON")?;
         let columns: Vec<String> =
             (0..40).map(|index| format!("c{index} VARCHAR(255) CHARSET latin1")).collect();
         let wide = format!("SET innodb_strict_mode = 0; CREATE TABLE shop.wide ({})", columns.join(", "));

@@ -189,17 +189,21 @@ impl MariadbEngine {
             }
             (CATCHING_UP, Some(_)) => {}
             (CATCHING_UP, None) => {
-                // The next event flushes only the newest file.
-                let logs =
-                    snapshot.instance.logs("relay-log").and_then(|stem| Some(stem.parent()?.to_owned()));
-                self.server(snapshot)
-                    .blocking(|instance| instance.owner.sync_file_system(&logs.unwrap_or(instance.directory)))
-                    .await?;
+                // The server flushes only its newest file, and only at the next event.
+                self.flush_relay_logs(snapshot).await?;
                 self.session()?.run("SET GLOBAL sync_relay_log = 1").await?;
+                self.flush_relay_logs(snapshot).await?;
             }
             _ => return Ok(Progress::Done),
         }
         Ok(Progress::Pending)
+    }
+
+    async fn flush_relay_logs(&self, snapshot: &Snapshot) -> Result<(), EngineError> {
+        let logs = snapshot.instance.logs("relay-log").and_then(|stem| Some(stem.parent()?.to_owned()));
+        self.server(snapshot)
+            .blocking(|instance| instance.owner.sync_file_system(&logs.unwrap_or(instance.directory)))
+            .await
     }
 
     /// Returns whether the receiver was set up with less than the login and the primary's certificate now allow.

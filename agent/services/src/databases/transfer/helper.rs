@@ -12,6 +12,7 @@ use std::time::Duration;
 use agent_core::Instant;
 use agent_kernel::clock;
 use nix::sys::prctl::set_dumpable;
+use rustix::net::sockopt;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufReader};
 use tokio::net::{TcpListener, TcpStream, UnixStream};
 use tokio::process::{Child, Command};
@@ -26,6 +27,8 @@ use crate::databases::owner::sync_file_system;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum number of concurrent handshakes. Further connections wait in the listen queue.
 const HANDSHAKES_MAX: usize = 64;
+/// Interval of TCP keepalives, by which the receiver notices a sender that has rebooted.
+const KEEPALIVE: Duration = Duration::from_secs(6);
 const BUFFER_BYTES: usize = 256 * 1024;
 /// The receiver flushes its disk after this much. One long flush would stall the sender, which may hold locks on the primary.
 const FLUSH_BYTES: u64 = 32 << 20;
@@ -95,6 +98,10 @@ impl Helper {
             stream = accept(listener, order.credentials.acceptor().map_err(io::Error::other)?) => stream?,
             _ = self.control.read_u8() => return Err(io::Error::other("the executor has ended")),
         };
+        let (socket, _) = stream.get_ref();
+        sockopt::set_socket_keepalive(socket, true)?;
+        sockopt::set_tcp_keepidle(socket, KEEPALIVE)?;
+        sockopt::set_tcp_keepintvl(socket, KEEPALIVE)?;
         self.report(Event::Connected).await?;
         self.control.read_u8().await?;
         stream.write_u8(PROCEED).await?;

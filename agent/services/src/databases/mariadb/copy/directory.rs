@@ -17,6 +17,16 @@ use crate::tools::words::amount;
 
 /// Room for the logs and tables that each server has.
 const OVERHEAD_BYTES: u64 = 200 << 20;
+/// The options for files without which a server does not start, and which no copy brings.
+const FILE_OPTIONS: [&str; 7] = [
+    "file-key-management-filename",
+    "file-key-management-filekey",
+    "init-file",
+    "ssl-ca",
+    "ssl-cert",
+    "ssl-crl",
+    "ssl-key",
+];
 
 /// Removes what earlier copies have left. Fails unless there is room for `bytes` then.
 pub(super) async fn make_room(server: &Server, bytes: u64) -> Result<(), EngineError> {
@@ -83,9 +93,21 @@ pub(super) async fn complete(server: &Server) -> Result<(), EngineError> {
             let own: Vec<&str> =
                 old.iter().map(|entry| name(entry)).filter(|name| is_of_node(name)).collect();
             owner.copy(&own, &instance.directory, &copy)?;
+            for file in named_files(&instance) {
+                owner.make_parent(&copy.join(file))?;
+                owner.copy(&[file], &instance.directory, &copy)?;
+            }
             owner.sync_file_system(&copy)
         })
         .await
+}
+
+/// Returns the files in the data directory that this node's options name, relative to it.
+fn named_files(instance: &Instance) -> impl Iterator<Item = &str> {
+    let paths = FILE_OPTIONS.iter().filter_map(|option| instance.options.get(option));
+    paths.filter_map(|path| {
+        Path::new(path.trim_start_matches("FILE:")).strip_prefix(&instance.directory).ok()?.to_str()
+    })
 }
 
 fn name(entry: &Path) -> &str {

@@ -23,6 +23,9 @@ const SERVER_OPTIONS: &[&str] = &[
     "--innodb-flush-log-at-trx-commit=0",
     "--skip-innodb-doublewrite",
     "--innodb-strict-mode=OFF",
+    "--sql-safe-updates=OFF",
+    "--autocommit=ON",
+    "--sql-mode=",
     "--max-allowed-packet=1G",
 ];
 const LOADER_OPTIONS: [&str; 2] = [

@@ -94,7 +94,13 @@ async fn precheck(server: &Server, source: &Login) -> Result<u64, EngineError> {
         )));
     }
     let mut session = source.connect().await?;
-    let (there, here) = (ServerInfo::query(&mut session).await?.version, server.instance.version().await?);
+    let primary = ServerInfo::query(&mut session).await?;
+    if primary.has_domains {
+        return Err(EngineError::NeedsOperator(
+            "no copy is made while the primary has more than one GTID domain".to_owned(),
+        ));
+    }
+    let (there, here) = (primary.version, server.instance.version().await?);
     if there.series() != here.series() {
         return Err(EngineError::NeedsOperator(format!(
             "the primary runs version {there}, and {} has {here}: install the same there",

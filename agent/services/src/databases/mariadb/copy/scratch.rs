@@ -78,12 +78,12 @@ impl<'a> Scratch<'a> {
         data: &Path,
         options: &[&str],
     ) -> Result<Self, EngineError> {
-        let (mut command, runner) = (command(server.instance.dialect, copy, data), server.clone());
+        let (mut command, owned) = (command(server.instance.dialect, copy, data), server.clone());
         command.args(options);
         let scratch = Self {
             server,
             socket: socket(copy),
-            process: Task::spawn(async move { tools::run(&runner, command).await }),
+            process: Task::spawn(async move { tools::run(&owned, command).await }),
         };
         while !scratch.process.is_finished() {
             match scratch.open().await {
