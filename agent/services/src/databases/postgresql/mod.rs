@@ -92,6 +92,8 @@ pub(super) struct PostgresqlEngine {
     ignored: Option<configure::Ignored>,
     /// Since when the running server has answered no query.
     silent_since: Option<Instant>,
+    /// When the server was last ordered to promote.
+    promoted_at: Instant,
     reach: reach::Reach,
     advice: Option<Advice>,
     slots: Slots,
@@ -136,6 +138,7 @@ impl Engine for PostgresqlEngine {
             loaded_at: String::new(),
             ignored: None,
             silent_since: None,
+            promoted_at: Instant::ZERO,
             reach: reach::Reach::default(),
             advice: None,
             slots: Slots::default(),

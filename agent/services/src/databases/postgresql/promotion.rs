@@ -1,6 +1,9 @@
 //! The verbs that promote a replica.
 
+use std::time::Duration;
+
 use agent_core::replication::Progress;
+use agent_kernel::clock;
 use tracing::info;
 
 use super::server::Stop;
@@ -8,6 +11,8 @@ use super::{PostgresqlEngine, Snapshot, listening, restore};
 use crate::databases::engine::VerbResult;
 use crate::tools::blocking;
 
+/// Minimum interval between two orders to promote. With each repetition, every process of the server parses its configuration.
+const REPEAT_INTERVAL: Duration = Duration::from_millis(25);
 /// Ends the sessions that hold up the replay. Clients need the new primary more.
 const END_READERS: &str = "SELECT pg_terminate_backend(reader.pid) FROM pg_stat_activity reader, pg_stat_activity startup \
      WHERE startup.backend_type = 'startup' AND reader.backend_type = 'client backend' AND reader.pid <> pg_backend_pid() \
@@ -46,6 +51,11 @@ impl PostgresqlEngine {
         // Nothing compares the settings again before the server is primary.
         self.ignored = None;
         let Some(postmaster) = &snapshot.files.postmaster else { return Ok(Progress::Pending) };
+        let now = clock::now();
+        if now < self.promoted_at.after(REPEAT_INTERVAL) {
+            return Ok(Progress::Pending);
+        }
+        self.promoted_at = now;
         if snapshot.server.promote(postmaster).await? {
             return Ok(Progress::Pending);
         }
