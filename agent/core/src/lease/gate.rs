@@ -39,6 +39,7 @@ impl Gate {
     }
 
     /// Tells the kernel that this node holds `group` until `held_until`, if that has changed. [`Instant::ZERO`]: this node does not hold it.
+    #[inline]
     pub(super) fn write(
         &mut self,
         group: GroupId,
