@@ -82,7 +82,7 @@ fn a_physical_copy_under_writes_has_every_kind_of_table() -> Result<()> {
 #[test]
 fn tables_that_a_dump_would_change_are_named_until_the_package_is_installed() -> Result<()> {
     run(|cluster| {
-        cluster.set_backup_installed(1, false)?;
+        (0..2).try_for_each(|node| cluster.set_backup_installed(node, false))?;
         UNDUMPABLE.iter().try_for_each(|(_, sql)| cluster.query(0, &format!("USE shop; {sql}")).map(drop))?;
         cluster.join()?;
         cluster.wait_told(2, "a dump cannot copy `shop`.`sink`")?;
@@ -93,7 +93,8 @@ fn tables_that_a_dump_would_change_are_named_until_the_package_is_installed() ->
             "{check}"
         );
 
-        cluster.set_backup_installed(1, true)?;
+        cluster.wait_for_problem(2, "mysql_backup_missing")?;
+        (0..2).try_for_each(|node| cluster.set_backup_installed(node, true))?;
         cluster.wait_whole(Some(0))?;
         cluster.expect_same_tables()
     })

@@ -474,7 +474,11 @@ pub(crate) static SUITES: &[Suite] = &[
             &["integration::mariadb_copy", "integration::mariadb_settings", "integration::mariadb_tls"],
         ),
         needs: DATABASES,
-        guards: &["agent/services/src/databases/mariadb/", "agent/services/src/databases/transfer/"],
+        guards: &[
+            "agent/services/src/databases/mariadb/copy/",
+            "agent/services/src/databases/mariadb/inspection/",
+            "agent/services/src/databases/transfer/",
+        ],
         seconds: 280,
     },
     Suite {

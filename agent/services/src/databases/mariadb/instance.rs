@@ -193,3 +193,25 @@ async fn ask(owner: &Owner, program: &str, arguments: &[&str]) -> Result<String,
     })?;
     Ok(String::from_utf8_lossy(&said.stdout).into_owned())
 }
+
+#[cfg(test)]
+impl Instance {
+    /// `listed`: the options of the users, which the server reads after xbeat's.
+    pub(super) fn with_options(listed: &str) -> Self {
+        Self {
+            dialect: Dialect::Mariadb,
+            is_synchronous: true,
+            directory: "/var/lib/mysql".into(),
+            socket: "/run/mysqld/mysqld.sock".into(),
+            port: 3306,
+            unit: "mariadb.service".to_owned(),
+            owner: Owner::me(),
+            settings: "/etc/mysql/mariadb.conf.d/zz-xbeat.cnf".into(),
+            login: "/etc/mysql/xbeat.cnf".into(),
+            options: ServerOptions::of(
+                &format!("--read_only=1\n--sync_binlog=1\n{listed}"),
+                "[mariadbd]\nread_only = 1\nsync_binlog = 1\n",
+            ),
+        }
+    }
+}

@@ -124,7 +124,6 @@ mod tests {
 
     use agent_api::problem::Code;
 
-    use super::super::options::tests::instance;
     use super::*;
 
     #[tokio::test]
@@ -140,7 +139,7 @@ mod tests {
             fs::write(file.path(), text).unwrap();
             fs::set_permissions(file.path(), fs::Permissions::from_mode(mode)).unwrap();
             let (_, problems) =
-                check_file(&Instance { login: file.path().into(), ..instance(options) }).await;
+                check_file(&Instance { login: file.path().into(), ..Instance::with_options(options) }).await;
             assert_eq!(problems.iter().map(Problem::code).collect::<Vec<_>>(), Vec::from_iter(expected));
         }
     }

@@ -93,31 +93,10 @@ fn check_address(instance: &Instance) -> Option<Problem> {
 }
 
 #[cfg(test)]
-pub(super) mod tests {
+mod tests {
     use agent_api::problem::Code;
 
-    use super::super::super::options::ServerOptions;
     use super::*;
-    use crate::databases::owner::Owner;
-
-    /// `listed`: the options of the users, which the server reads after xbeat's.
-    pub(in super::super) fn instance(listed: &str) -> Instance {
-        Instance {
-            dialect: Dialect::Mariadb,
-            is_synchronous: true,
-            directory: "/var/lib/mysql".into(),
-            socket: "/run/mysqld/mysqld.sock".into(),
-            port: 3306,
-            unit: "mariadb.service".to_owned(),
-            owner: Owner::me(),
-            settings: "/etc/mysql/mariadb.conf.d/zz-xbeat.cnf".into(),
-            login: "/etc/mysql/xbeat.cnf".into(),
-            options: ServerOptions::of(
-                &format!("--read_only=1\n--sync_binlog=1\n{listed}"),
-                "[mariadbd]\nread_only = 1\nsync_binlog = 1\n",
-            ),
-        }
-    }
 
     #[test]
     fn options_that_break_a_pair_are_reported() {
@@ -129,14 +108,15 @@ pub(super) mod tests {
             ("--sync_binlog=0", Some(Code::MysqlOptionsOverridden)),
             ("--bind-address=127.0.0.1", Some(Code::MysqlBindAddress)),
         ] {
-            let found: Vec<Code> = check_files(&instance(listed)).iter().map(Problem::code).collect();
+            let found: Vec<Code> =
+                check_files(&Instance::with_options(listed)).iter().map(Problem::code).collect();
             assert_eq!(found, Vec::from_iter(expected), "{listed}");
         }
     }
 
     #[test]
     fn a_refusal_names_the_account_that_xbeat_needs() {
-        let problem = instance("").access_denied(&"error 1045");
+        let problem = Instance::with_options("").access_denied(&"error 1045");
         assert_eq!(problem.code(), Code::MysqlAccessDenied);
         assert!(problem.remedy().contains("@localhost IDENTIFIED VIA unix_socket"), "{problem}");
     }

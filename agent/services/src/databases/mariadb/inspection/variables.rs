@@ -103,7 +103,6 @@ impl Variables {
 mod tests {
     use agent_api::problem::Code;
 
-    use super::super::options::tests::instance;
     use super::*;
 
     fn variables(text: &str) -> Variables {
@@ -122,7 +121,11 @@ mod tests {
             ("sync_relay_log=10000", Some(Code::MysqlRelayLogUnsynced)),
             ("log_slave_updates=OFF", Some(Code::MysqlRestartPending)),
         ] {
-            assert_eq!(variables(text).check(&instance("")).first().map(Problem::code), expected, "{text}");
+            assert_eq!(
+                variables(text).check(&Instance::with_options("")).first().map(Problem::code),
+                expected,
+                "{text}"
+            );
         }
     }
 
@@ -138,7 +141,7 @@ mod tests {
             (&format!("{PURGE}=1"), "", &[(PURGE, 0)]),
             (&format!("{PURGE}=1"), &format!("--{PURGE}=1"), &[]),
         ] {
-            assert_eq!(variables(text).corrections(&instance(options)), expected, "{text}");
+            assert_eq!(variables(text).corrections(&Instance::with_options(options)), expected, "{text}");
         }
     }
 }
