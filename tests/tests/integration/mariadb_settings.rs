@@ -32,10 +32,11 @@ fn wait_for_sessions(cluster: &Cluster, node: usize, condition: &str, count: u32
 fn change_while_running(cluster: &mut Cluster) -> Result<()> {
     cluster.query(0, "ALTER USER xbeat IDENTIFIED BY 'new-Password-7'")?;
     cluster.wait_for_problem(2, "mysql_login_unusable")?;
+    cluster.ask(1, &format!("systemctl restart {}", cluster.server.word()))?;
+    cluster.wait_told(2, "it does not follow (error 1045")?;
     (0..2).try_for_each(|node| {
         cluster.ask(node, "sed -i 's/^password.*/password = new-Password-7/' /etc/mysql/xbeat.cnf").map(drop)
     })?;
-    cluster.ask(1, &format!("systemctl restart {}", cluster.server.word()))?;
     cluster.expect_nothing_lost(&cluster.writers()?)?;
     cluster.wait_told(2, "all is well")?;
 

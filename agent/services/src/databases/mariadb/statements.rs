@@ -15,8 +15,9 @@ use super::words::{self, DialectWords, literal};
 use super::{events, settings};
 use crate::databases::host::Task;
 
-/// MariaDB's thread that receives.
-const RECEIVERS: &str = "SELECT ID AS id FROM information_schema.PROCESSLIST WHERE COMMAND = 'Slave_IO'";
+/// Finds MariaDB's receiver. Its command is `Slave_IO` only once it has logged in and registered (`handle_slave_io` in slave.cc).
+const RECEIVERS: &str = "SELECT ID AS id FROM information_schema.PROCESSLIST \
+     WHERE COMMAND = 'Slave_IO' OR USER = 'system user' AND COMMAND = 'Connect' AND STATE LIKE '%master%'";
 /// Everybody who could write, or hold a lock.
 const CLIENTS: &str = "SELECT ID AS id FROM information_schema.PROCESSLIST WHERE COMMAND NOT LIKE 'Binlog Dump%' AND COMMAND NOT LIKE 'Slave%' \
      AND COMMAND <> 'Daemon' AND USER NOT IN ('system user', 'event_scheduler')";
