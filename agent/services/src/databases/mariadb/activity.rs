@@ -1,6 +1,6 @@
-//! What the sessions of a primary are doing.
+//! Queries the sessions and the semi-synchronous counters of a primary.
 
-use super::wire::{ANSWER_LIMIT, Session, WireError};
+use super::wire::{ANSWER_LIMIT, Row, Session, WireError};
 use super::words;
 
 /// Counts the sessions that matter by kind and user. The column `INFO` would make MariaDB write a temporary table to disk.
@@ -47,11 +47,8 @@ impl Activity {
         let of_kind = |kind: &'static str| sessions.iter().filter(move |row| row.text("kind") == kind);
         let of_peer =
             |kind, column| of_kind(kind).find(|row| row.text("account") == peer)?.number::<u64>(column);
-        let counter = |name: &str| {
-            let row = counters.iter().find(|row| row.text("Variable_name") == name);
-            row.and_then(|row| row.number::<u64>("Value")).unwrap_or_default()
-        };
-        let confirming = counter(&format!("{prefix}clients"));
+        let semi_sync = |name| counter(&counters, &format!("{prefix}{name}"));
+        let confirming = semi_sync("clients");
         let long_write = match of_kind("long").next() {
             Some(_) => session.row(LONG_WRITE).await?.number("id"),
             None => None,
@@ -59,14 +56,19 @@ impl Activity {
         Ok(Self {
             own: of_peer("feed", "newest").filter(|_| confirming > 0),
             others: confirming.saturating_sub(of_peer("feed", "count").unwrap_or_default()),
-            alone: counter(&format!("{prefix}no_tx")),
-            connections: counter("Threads_connected"),
-            awaits_replica: counter(&format!("{prefix}wait_sessions")) > 0,
+            alone: semi_sync("no_tx"),
+            connections: counter(&counters, "Threads_connected"),
+            awaits_replica: semi_sync("wait_sessions") > 0,
             is_committing: of_kind("commit").next().is_some(),
-            completed: counter(&format!("{prefix}yes_tx")).wrapping_add(counter(&format!("{prefix}no_tx"))),
+            completed: semi_sync("yes_tx").wrapping_add(semi_sync("no_tx")),
             copy_request: of_peer("sleep", "newest"),
             is_blocked_by_backup: of_kind("blocked").any(|row| row.text("account") != local),
             long_write,
         })
     }
+}
+
+fn counter(status: &[Row], name: &str) -> u64 {
+    let row = status.iter().find(|row| row.text("Variable_name") == name);
+    row.and_then(|row| row.number("Value")).unwrap_or_default()
 }

@@ -69,15 +69,7 @@ impl Instance {
         let (reader, file) = (owner.clone(), settings.clone());
         let own = blocking::run(move || own_options(&reader, &file)).await?;
         let options = ServerOptions::of(&listed, &own);
-        if let Some(other) = options.get("datadir").filter(|it| Path::new(it) != database.directory) {
-            return Err(EngineError::NeedsOperator(format!(
-                "the server's data are in {other}: write directory = \"{other}\""
-            )));
-        }
-        let (reader, state_file) = (owner.clone(), state_file::path(&database.directory));
-        if blocking::run(move || reader.exists(&state_file.join("."))).await? {
-            return Err(EngineError::NeedsOperator("the database `xbeat` has the name of xbeat's state file: move its tables to another, and drop it".to_owned()));
-        }
+        check_directory(database, &options, &owner).await?;
         let usual = SOCKETS.into_iter().find(|it| system::exists(Path::new(it))).unwrap_or(SOCKETS[0]);
         Ok(Self {
             dialect,
@@ -162,6 +154,24 @@ impl Instance {
     pub(super) fn how_to_put_aside(&self) -> String {
         format!("`systemctl stop {}`, then `{}`", self.service(), put_aside(&self.directory))
     }
+}
+
+/// Fails if the configured directory is not the server's, or has no room for the state file.
+async fn check_directory(
+    database: &Mariadb,
+    options: &ServerOptions,
+    owner: &Owner,
+) -> Result<(), EngineError> {
+    if let Some(other) = options.get("datadir").filter(|path| Path::new(path) != database.directory) {
+        return Err(EngineError::NeedsOperator(format!(
+            "the server's data are in {other}: write directory = \"{other}\""
+        )));
+    }
+    let (reader, state_file) = (owner.clone(), state_file::path(&database.directory));
+    if blocking::run(move || reader.exists(&state_file.join("."))).await? {
+        return Err(EngineError::NeedsOperator("the database `xbeat` has the name of xbeat's state file: move its tables to another, and drop it".to_owned()));
+    }
+    Ok(())
 }
 
 /// Returns the text of xbeat's option file, with the file that it includes.

@@ -265,14 +265,7 @@ impl Snapshot {
         (is_fed && !has_more).then_some(replica)
     }
 
-    fn primary_state(&self, info: &ServerInfo) -> PrimaryState {
-        let replica = self.follower(info);
-        let is_behind = replica.is_some_and(|replica| {
-            let is_late = replica.follows.as_ref().is_some_and(|follows| follows.behind > LAG_MAX);
-            replica.unapplied() > if is_late { 0 } else { FEW }
-        });
-        let is_catching_up = replica.is_some_and(|replica| replica.sync_relay_log == settings::CATCHING_UP);
-        let is_awaited = info.waits && info.is_safe && !is_catching_up;
+    fn connections(&self, info: &ServerInfo, replica: Option<&ServerInfo>) -> Vec<Connection> {
         let name = self.context.peers.first().cloned().unwrap_or_default();
         let base =
             Connection { name, is_streaming: true, sent: Some(info.position), ..Connection::default() };
@@ -290,12 +283,23 @@ impl Snapshot {
             flushed: Some(info.position),
             ..base
         });
+        replica.into_iter().chain(other).collect()
+    }
+
+    fn primary_state(&self, info: &ServerInfo) -> PrimaryState {
+        let replica = self.follower(info);
+        let is_behind = replica.is_some_and(|replica| {
+            let is_late = replica.follows.as_ref().is_some_and(|follows| follows.behind > LAG_MAX);
+            replica.unapplied() > if is_late { 0 } else { FEW }
+        });
+        let is_catching_up = replica.is_some_and(|replica| replica.sync_relay_log == settings::CATCHING_UP);
+        let is_awaited = info.waits && info.is_safe && !is_catching_up;
         PrimaryState {
             is_read_only: info.only_reads,
             position: info.position,
             standbys: self.context.peers.iter().filter(|_| is_awaited).cloned().collect(),
             reads_settings: true,
-            connections: replica.into_iter().chain(other).collect(),
+            connections: self.connections(info, replica),
             readiness: if is_behind || self.activity.long_write.is_some() {
                 Readiness::Busy
             } else {

@@ -21,10 +21,10 @@ use crate::databases::host::Task;
 /// Minimum interval between two attempts to connect the replica.
 const CONNECT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What is remembered about a replica between observations.
+/// The state of a replica that lasts between observations.
 #[derive(Default)]
 pub(super) struct ReplicaNotes {
-    /// What the server had at some time. The primary is polled at other times, and only a later answer must have all of it.
+    /// The history of the server at some time. The primary is polled at other times, and only a later answer must have all of it.
     mark: Option<(Instant, GtidHistory)>,
     /// When the server was last connected to its primary, if it has not streamed since.
     connected_at: Option<Instant>,
@@ -139,9 +139,7 @@ impl MariadbEngine {
             return Ok(Progress::Done);
         };
         let follows = info.follows.as_ref();
-        if follows.is_some_and(|follows| {
-            !follows.delay.is_zero() && follows.applies && follows.receiving == Receiving::Connected
-        }) {
+        if follows.is_some_and(is_delayed) {
             warn!(
                 "{} applies rows at once again: with a delay it could not take over",
                 snapshot.instance.directory.display()
@@ -150,7 +148,8 @@ impl MariadbEngine {
             return Ok(Progress::Pending);
         }
         let must_secure = may_receive && follows.is_some_and(|follows| self.lacks_tls(snapshot, follows));
-        if info.gets_data() && !state.is_ahead && !must_secure {
+        let must_disconnect = state.is_ahead || must_secure;
+        if info.gets_data() && !must_disconnect {
             self.replica.connected_at = None;
             self.write_options(snapshot, Settings::REPLICA).await?;
             return self.adjust_flushing(snapshot, info).await;
@@ -158,26 +157,35 @@ impl MariadbEngine {
         self.server(snapshot).write(Settings::REPLICA).await?;
         let unapplied = self.apply_or_discard_rest(snapshot, info).await?;
         // By itself the server would reconnect to a primary that has lost transactions, and reuses their numbers.
-        if state.is_ahead || must_secure || follows.is_some_and(|follows| follows.receive_error.is_some()) {
+        if must_disconnect || follows.is_some_and(|follows| follows.receive_error.is_some()) {
             self.stop_receiving(info).await?;
         }
         if !may_receive {
             return Ok(Progress::Done);
         }
-        // The first primary may have run since before xbeat wrote its options.
-        if may_restart
-            && !info.logs_replica_updates
-            && !std::mem::replace(&mut self.replica.was_restarted, true)
-        {
-            info!(
-                "{} is restarted, so that its binary log gets what it replicates",
-                snapshot.instance.directory.display()
-            );
-            self.server(snapshot).stop().await?;
+        if may_restart && self.restart_for_options(snapshot, info).await? {
             return Ok(Progress::Pending);
         }
         self.connect(snapshot, info, &unapplied).await?;
         Ok(if must_secure { Progress::Pending } else { Progress::Done })
+    }
+
+    /// Stops a first primary that has run since before xbeat wrote its options. Returns whether it has.
+    async fn restart_for_options(
+        &mut self,
+        snapshot: &Snapshot,
+        info: &ServerInfo,
+    ) -> Result<bool, EngineError> {
+        if info.logs_replica_updates || self.replica.was_restarted {
+            return Ok(false);
+        }
+        self.replica.was_restarted = true;
+        info!(
+            "{} is restarted, so that its binary log gets what it replicates",
+            snapshot.instance.directory.display()
+        );
+        self.server(snapshot).stop().await?;
+        Ok(true)
     }
 
     /// A replica that flushes each event would never reach a primary that commits in groups, and does not wait for it.
@@ -330,6 +338,10 @@ impl MariadbEngine {
         self.replica.scan = Some((self.process, Scan::Running(task)));
         Unapplied::Applying
     }
+}
+
+fn is_delayed(follows: &Follows) -> bool {
+    !follows.delay.is_zero() && follows.applies && follows.receiving == Receiving::Connected
 }
 
 /// Returns whether the relay log of a MariaDB that receives nothing may have transactions that it would not apply by itself.
