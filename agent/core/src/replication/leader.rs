@@ -6,7 +6,7 @@ use core::time::Duration;
 
 use super::decision::{Action, CHANGING, Decision, Notice, STEADY, URGENT};
 use super::desired::DesiredState;
-use super::observation::{PrimaryState, Readiness};
+use super::observation::{Capabilities, PrimaryState, Readiness};
 use super::replicas::{GRACE, Replicas};
 use super::state::PersistentState;
 use crate::base::Instant;
@@ -49,11 +49,18 @@ enum Writes {
 
 impl Leader {
     /// `is_promoted` is false for a server that may have recovered from a crash.
-    pub(super) fn new(is_promoted: bool, state: &PersistentState, desired: &DesiredState) -> Self {
+    pub(super) fn new(
+        is_promoted: bool,
+        capabilities: Capabilities,
+        state: &PersistentState,
+        desired: &DesiredState,
+    ) -> Self {
         let needs_barrier = !is_promoted && !state.standbys.is_empty();
+        // Dropping a replica is quicker than its reconnect. But where positions are reused, it must compare them before the next write.
+        let has_grace = needs_barrier && capabilities.reuses_positions;
         Self {
             run: None,
-            replicas: Replicas::new(state, desired, needs_barrier),
+            replicas: Replicas::new(state, desired, has_grace),
             barrier: if needs_barrier {
                 Barrier::Due
             } else {

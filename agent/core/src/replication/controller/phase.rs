@@ -130,7 +130,7 @@ impl Controller {
         // Until an agent has named this node, its own server would count as a lost replica.
         if is_ours && desired.cluster.is_some() {
             self.leader
-                .get_or_insert_with(|| Leader::new(is_promoted, &self.state, desired));
+                .get_or_insert_with(|| Leader::new(is_promoted, self.capabilities, &self.state, desired));
         }
     }
 }

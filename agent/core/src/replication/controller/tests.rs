@@ -379,6 +379,20 @@ fn a_recovered_primary_admits_clients_once_its_standby_has_caught_up_or_is_dropp
 }
 
 #[test]
+fn a_recovered_primary_waits_for_a_reconnect_only_if_it_reuses_positions() {
+    for reuses_positions in [true, false] {
+        let capabilities = Capabilities {
+            reuses_positions,
+            ..ON_DISK
+        };
+        let mut node = Node::new(capabilities, SERVE, Server::Unresponsive, Data::Primary);
+        node.lead(primary(105, None), 0);
+        assert_eq!(node.report().sync_set.includes("beta"), reuses_positions);
+        assert_eq!(node.report().service, Service::Starting);
+    }
+}
+
+#[test]
 fn a_switchover_waits_for_the_replica_and_can_be_cancelled() {
     for (confirmed, expected) in [(105, Action::Demote(Shutdown::Orderly)), (101, Action::Wait)] {
         let mut node = Node::serving();
