@@ -172,6 +172,29 @@ fn a_restored_primary_gets_its_replica_before_the_first_write() -> Result<()> {
     })
 }
 
+/// A commit that is killed while it waits for disk space leaves half an event in the log.
+#[test]
+fn a_damaged_binary_log_of_the_primary_costs_one_copy() -> Result<()> {
+    run(|cluster| {
+        cluster.join()?;
+        // The header of an event, and its body.
+        for (round, offset) in [(1, 9), (2, 20)] {
+            cluster.wait_whole(Some(0))?;
+            cluster.ask(1, "systemctl stop xbeat xbeat-executor mariadb")?;
+            let end = cluster
+                .query(0, &format!("SHOW MASTER STATUS; INSERT INTO shop.written VALUES ({round})"))?;
+            let damage =
+                format!("printf XXXX | dd of=/var/lib/mysql/$1 bs=1 seek=$(($2 + {offset})) conv=notrunc");
+            cluster.ask(0, &format!("set -- {end}; {damage}"))?;
+            cluster.ask(1, "systemctl start xbeat")?;
+            cluster.expect_same_tables()?;
+            cluster.wait_whole(Some(0))?;
+            ensure!(cluster.logged(1, PHYSICAL)? == 1 + round, "{}", cluster.describe());
+        }
+        Ok(())
+    })
+}
+
 /// These take minutes, and gigabytes of memory.
 mod large {
     use std::time::Duration;

@@ -236,7 +236,8 @@ impl Pair {
     /// Returns the status and the last `lines` of the log of each node.
     pub fn describe(&self, lines: usize) -> String {
         let script = format!(
-            "timeout 5 xbeat status; journalctl -q -o short-precise -n {lines} -u xbeat -u xbeat-executor"
+            "timeout 5 xbeat status; journalctl -q -o short-precise -n {lines} -u xbeat -u xbeat-executor; \
+             journalctl -q -o short-precise -u mariadb -u mysql | grep -F '[ERROR]' | tail -n 20"
         );
         let mut text = String::new();
         for (node, name) in NODES.iter().enumerate() {

@@ -38,6 +38,7 @@ impl ErrorCode {
             1356 => "a view refers to a table or column that is missing",
             1396 => "a user exists already, or is missing",
             1412 => "a table was altered meanwhile",
+            1595 | 13122 => "an event is damaged, or the relay log cannot be written",
             2002 | 2003 => "cannot connect",
             2006 | 2013 => "the connection was lost",
             2026 => "TLS has failed",

@@ -27,6 +27,8 @@ const OF_MYSQL: &str = "@@log_bin AND @@gtid_mode = 'ON' AS logs, @@log_replica_
 const UNKNOWN_SETTING: u16 = 1193;
 /// The errors of a replica whose primary has no log that continues its own: MariaDB's, and MySQL's.
 const NO_LOG: [u16; 2] = [1236, 13114];
+/// The errors of a receiver that cannot queue an event, because its checksum is wrong or the disk is full: MariaDB's, and MySQL's.
+const NOT_QUEUED: [u16; 2] = [1595, 13122];
 
 #[derive(Clone, Debug)]
 pub(super) struct ServerInfo {
@@ -94,6 +96,11 @@ pub(super) enum Receiving {
 }
 
 impl Follows {
+    /// Returns whether the receiver has logged in, and then failed at the primary's binary log.
+    pub(super) fn has_stream_error(&self) -> bool {
+        self.lacks_log || self.receive_error.is_some_and(|error| NOT_QUEUED.contains(&error.0))
+    }
+
     fn of(row: &Row, DialectWords { source, replica, received, .. }: &DialectWords) -> Self {
         let seconds = |column: &str| Duration::from_secs(row.number(column).unwrap_or_default());
         let error = |column: &str| row.number(column).filter(|code| *code != 0).map(ErrorCode);

@@ -12,6 +12,7 @@ use tracing::{info, warn};
 use super::gtid::Position;
 use super::history::GtidHistory;
 use super::info::{Follows, Receiving, ServerInfo};
+use super::login::Login;
 use super::relay_log::{self, RelayLogError};
 use super::settings::{CATCHING_UP, Settings};
 use super::{MariadbEngine, Snapshot, statements};
@@ -88,11 +89,12 @@ impl ReplicaNotes {
         if replica.history.is_ahead_of(&primary.history) {
             return Some(History::Diverged);
         }
-        let is_broken = replica.follows.as_ref().is_some_and(|follows| {
-            let stumbles_again = follows.apply_error.is_some() && self.stumbled_at == Some(replica.applied);
-            // An error from before the last attempt is about another primary, or one that was starting.
-            stumbles_again || follows.lacks_log && self.connected_at.is_some()
-        });
+        // A first error may be about another primary, or one that was starting.
+        let has_failed = replica
+            .follows
+            .as_ref()
+            .is_some_and(|follows| follows.apply_error.is_some() || follows.has_stream_error());
+        let is_broken = has_failed && self.stumbled_at == Some(replica.applied);
         Some(if is_broken { History::Broken } else { History::Shared })
     }
 
@@ -271,6 +273,12 @@ impl MariadbEngine {
             (Receiving::Stopped, Unapplied::Nothing) => {}
         }
         login.check_password_length()?;
+        let has_stream_error = info.follows.as_ref().is_some_and(Follows::has_stream_error);
+        if has_stream_error && snapshot.files.full.is_none() && self.replica.stumbled_at != Some(info.applied)
+        {
+            self.replica.stumbled_at = Some(info.applied);
+            rotate_source_log(&login).await;
+        }
         self.replica.connected_at = Some(now);
         self.replica.stopped_at = None;
         self.replica.scan = None;
@@ -337,6 +345,26 @@ impl MariadbEngine {
         });
         self.replica.scan = Some((self.process, Scan::Running(task)));
         Unapplied::Applying
+    }
+}
+
+/// A MariaDB keeps writing a binary log that a full disk has damaged. It searches a GTID from the start of the file, so even a new copy
+/// could not follow before the next one.
+async fn rotate_source_log(login: &Login) {
+    if login.dialect != Dialect::Mariadb {
+        return;
+    }
+    let rotated = async {
+        let mut session = login.connect().await?;
+        let result = session.run("FLUSH LOCAL BINARY LOGS").await;
+        session.close().await;
+        result
+    };
+    if let Err(error) = rotated.await {
+        warn!(
+            "cannot rotate the binary log of {} ({error}): if it is damaged, run `FLUSH BINARY LOGS` there",
+            login.host
+        );
     }
 }
 
