@@ -177,6 +177,8 @@ impl Chaos {
         self.watch.follow(&self.pair)?;
         for node in SERVERS {
             self.pair.machines.get(node)?.run(&["xbeat", "cleanup", "db"])?;
+            // The disks are in memory, where deleted files would take 12 GB within an hour.
+            self.pair.sh(node, &format!("fstrim {}", self.pair.kind.volume()))?;
         }
         self.clients.wait_for_commit(&self.pair)?;
         let is_well = clock::wait_every(POLL, "all to be well", QUIET_MAX, || {
