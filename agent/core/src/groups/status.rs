@@ -76,7 +76,8 @@ impl GroupEntry {
             ..
         } = self.reported;
         let serves = if holder == Some(me) {
-            state == GroupState::Serving && self.lease.is_gate_open()
+            // The peers count a holder without a carrier as failed, although its gate stays open.
+            state == GroupState::Serving && self.lease.is_gate_open() && progress != Progress::Failed
         } else {
             progress == Progress::Serving
         };

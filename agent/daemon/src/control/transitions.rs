@@ -16,11 +16,12 @@
 //!
 //! 1. The previous holder. If it was partitioned, it reports the cause once it is reachable again.
 //! 2. The new holder, if an operator ran `xbeat takeover` there, or if the previous holder was fenced.
-//! 3. This node's own observations (`evidence`).
+//! 3. This node's own observations (`evidence`, `bgp`).
 //!
 //! `holders` implements the diagram, `causes` determines causes, `outages` measures downtime, `cascades` merges
 //! repeated failures to start, and `restore` reloads the history from the event log.
 
+mod bgp;
 mod cascades;
 mod causes;
 mod evidence;
@@ -154,7 +155,7 @@ impl TransitionHistory {
             }
             Change::Lease { group, held: false, reason } => {
                 let details = self.evidence.loss_cause(group, reason, at, context);
-                self.report_loss_cause(group, details, context.settings);
+                self.report_loss_cause(group, details, at, context.settings);
             }
             Change::Peer { peer, from: PeerState::Dead, to: PeerState::Up | PeerState::Late, .. } => {
                 self.handle_peer_recovery(peer, at, context.settings);

@@ -2,6 +2,8 @@
 
 use std::vec::Vec;
 
+use agent_common::{GroupId, GroupSet};
+
 use super::handover::restart;
 use super::lab::{HELD, Lab};
 use crate::base::*;
@@ -78,6 +80,22 @@ fn service_restart_is_an_outage() {
     lab.run_for(35, &[1, 2]);
     lab.report(ServicesState::Running);
     assert_eq!(lab.outages(), [(0, 0, 35)]);
+}
+
+#[test]
+fn holder_counts_a_lost_carrier_as_an_outage_if_the_group_stays() {
+    let mut config = test_config(3);
+    config.groups[0].prefer.truncate(1);
+    let mut lab = Lab::holding(&config, &[1, 2]);
+    for groups in [GroupSet::from_iter([GroupId::FIRST]), GroupSet::EMPTY] {
+        lab.node.handle(Event::NoCarrier { groups }, at(lab.now));
+        lab.run_for(500, &[1, 2]);
+    }
+    assert!(
+        matches!(lab.outages()[..], [(0, 0, 400..=500)]),
+        "{:?}",
+        lab.outages()
+    );
 }
 
 /// The executor detects a hung service only after a delay.

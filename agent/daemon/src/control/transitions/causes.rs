@@ -44,6 +44,7 @@ impl TransitionHistory {
         &mut self,
         group: GroupId,
         details: Option<CauseDetails>,
+        at: Instant,
         settings: &Settings,
     ) {
         let name = settings.group_name(group);
@@ -51,9 +52,13 @@ impl TransitionHistory {
         let holder = self.groups.get(name).and_then(|history| history.holder.as_ref());
         let epoch = holder.filter(|holder| holder.node == me).map(|holder| holder.epoch);
         if let (Some(details), Some(epoch)) = (details, epoch) {
-            self.unsent.push_back(details.to_explanation(group, epoch));
+            // After a stall or a partition, the gate may have closed before the sessions timed out.
+            let is_switchover = matches!(details.cause, Cause::Failed | Cause::Standby | Cause::Stopped);
+            let served_until = self.evidence.unannounced_since(name, at, settings).filter(|_| is_switchover);
+            let until_ns = served_until.unwrap_or(Instant::ZERO).0;
+            self.unsent.push_back(Explanation { until_ns, ..details.to_explanation(group, epoch) });
             self.loss_causes.insert(name.to_owned(), details.clone());
-            let report = CauseReport { epoch, details, served_until: None };
+            let report = CauseReport { epoch, details, served_until };
             self.cause_reports.insert((name.to_owned(), me.to_owned()), report);
         }
     }

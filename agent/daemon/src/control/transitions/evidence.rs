@@ -20,6 +20,7 @@ use agent_core::{Change, Instant, LeaseReason, PeerState, Transition};
 use crate::channels::thread_events::{InterfaceView, ThreadEvent};
 use crate::control::events::formatter::describe_add_failure;
 use crate::control::transitions::NodeContext;
+use crate::control::transitions::bgp::SessionHistory;
 
 /// Maximum age of an observation that can explain the end of a lease.
 const RECENT: Duration = Duration::from_secs(5);
@@ -34,6 +35,7 @@ pub(super) struct Evidence {
     last_stall: Option<(Instant, Duration)>,
     /// The interface that most recently lost its carrier.
     lost_carrier: Option<LostCarrier>,
+    sessions: SessionHistory,
     peers: BTreeMap<NodeId, Peer>,
     /// Time of each peer's last agent restart.
     restarts: BTreeMap<NodeId, Instant>,
@@ -105,6 +107,9 @@ impl Evidence {
         }
         if let ThreadEvent::Services { at, event } = event {
             self.handle_service_event(event, *at);
+        }
+        if let ThreadEvent::Bgp { at, router, error, .. } = event {
+            self.sessions.update(router, error.as_deref(), *at, settings);
         }
     }
 
@@ -197,14 +202,33 @@ impl Evidence {
     }
 
     /// Returns why this node, although it held the group, did not serve clients from `began` on.
-    pub(super) fn interruption_cause(&self, group: &str, began: Instant) -> CauseDetails {
-        let has_failed_since = self.failures.get(group).is_some_and(|failure| failure.at >= began);
-        // Earlier failures were counted as separate outages.
-        if has_failed_since {
+    pub(super) fn interruption_cause(
+        &self,
+        group: &str,
+        began: Instant,
+        settings: &Settings,
+    ) -> CauseDetails {
+        // The core counts an outage from one deadtime after a carrier loss, and learns of a failure after
+        // it was logged. Earlier faults were counted as separate outages.
+        let earliest = began.before(2 * settings.timing.deadtime);
+        let is_relevant =
+            |lost: &&LostCarrier| lost.at >= earliest && has_vip_on(group, &lost.interface, settings);
+        if let Some(outage) = self.sessions.outage_at(group, began, settings) {
+            outage.cause()
+        } else if let Some(lost) = self.lost_carrier.as_ref().filter(is_relevant) {
+            interface_cause(&lost.interface, lost.was_set_down)
+        } else if self.failures.get(group).is_some_and(|failure| failure.at >= earliest) {
             CauseDetails { number: 0, ..self.failure_cause(group) }
         } else {
             CauseDetails::new(Cause::Unknown)
         }
+    }
+
+    /// Returns the time since which this node had held the group without a BGP session, if it had none `at`
+    /// that time.
+    pub(super) fn unannounced_since(&self, group: &str, at: Instant, settings: &Settings) -> Option<Instant> {
+        let acquired_at = self.acquired_at.get(group).copied().unwrap_or_default();
+        Some(self.sessions.outage_at(group, at, settings)?.began.max(acquired_at))
     }
 
     /// Records that this node has acquired the group. Returns the user whose `xbeat takeover` caused that, if
@@ -276,11 +300,12 @@ impl Evidence {
             LeaseReason::Connectivity => CauseDetails::new(Cause::Connectivity),
             LeaseReason::Leaving => CauseDetails::new(Cause::Stopped),
             LeaseReason::NotEligible => CauseDetails::new(Cause::Configuration),
-            LeaseReason::NoCarrier => {
-                let detail = unreachable_detail(group, context);
-                let failed = CauseDetails { detail, ..CauseDetails::new(Cause::Failed) };
-                self.carrier_loss_cause(at, context).unwrap_or(failed)
-            }
+            LeaseReason::NoCarrier => match self.sessions.outage_at(name, at, context.settings) {
+                Some(outage) => outage.cause(),
+                None => self
+                    .carrier_loss_cause(at, context)
+                    .unwrap_or_else(|| unreachable_cause(group, context.settings)),
+            },
             LeaseReason::Failed
             | LeaseReason::Unhealthy
             | LeaseReason::FencingFailed
@@ -353,8 +378,7 @@ impl Evidence {
         let before = self.lost_carrier.as_ref().filter(|lost| at.since(lost.at) < CARRIER_RECENT);
         let before = before.map(|lost| (lost.interface.as_str(), lost.was_set_down));
         let (name, is_set_down) = lost.first().copied().or(before)?;
-        let number = if is_set_down { ADMIN_DOWN } else { 0 };
-        Some(CauseDetails { cause: Cause::Interface, number, detail: name.to_owned() })
+        Some(interface_cause(name, is_set_down))
     }
 
     /// Infers from this node's observations why a peer lost a group that it held during `held`.
@@ -451,13 +475,23 @@ fn format_time(at: Instant) -> String {
     wall_time(at).strftime("%T%.3f UTC").to_string()
 }
 
-/// Describes why clients could not reach a group, if no interface has lost its carrier.
-fn unreachable_detail(group: GroupId, context: &NodeContext<'_>) -> String {
-    let Some(group) = context.settings.groups.get(group.index()) else { return String::new() };
-    match (context.settings.bgp.as_ref().filter(|_| group.is_routed()), group.probe_port) {
-        (Some(bgp), None) => format!("BGP: no route for {:?} or more before the switchover", bgp.grace),
-        (Some(_), Some(port)) => format!("BGP or probe port {port}: unavailable before the switchover"),
-        (None, Some(port)) => format!("probe port {port}: it could not be opened"),
-        (None, None) => String::new(),
-    }
+fn has_vip_on(group: &str, interface: &str, settings: &Settings) -> bool {
+    let groups = settings.listed_groups().filter(|(_, listed)| listed.name == group);
+    groups.flat_map(|(_, listed)| &listed.addresses).any(|vip| vip.interface == interface)
+}
+
+fn interface_cause(name: &str, is_set_down: bool) -> CauseDetails {
+    let number = if is_set_down { ADMIN_DOWN } else { 0 };
+    CauseDetails { cause: Cause::Interface, number, detail: name.to_owned() }
+}
+
+/// Returns why clients could not reach a group, if neither a carrier nor all BGP sessions were lost.
+fn unreachable_cause(group: GroupId, settings: &Settings) -> CauseDetails {
+    let detail = match settings.groups.get(group.index()).map(|group| (group.is_routed(), group.probe_port)) {
+        Some((true, None)) => "BGP: no session could announce its virtual IPs".to_owned(),
+        Some((true, Some(port))) => format!("BGP or probe port {port}"),
+        Some((false, Some(port))) => format!("probe port {port}: it could not be opened"),
+        Some((false, None)) | None => String::new(),
+    };
+    CauseDetails { detail, ..CauseDetails::new(Cause::Failed) }
 }

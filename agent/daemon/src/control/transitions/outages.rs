@@ -73,7 +73,13 @@ impl TransitionHistory {
         if from == to && self.was_partitioned(group, settings) {
             duration += settings.timing.deadtime;
         }
-        let began = at.before(duration);
+        let mut began = at.before(duration);
+        if from == settings.node_name(settings.me) {
+            began = self
+                .evidence
+                .unannounced_since(group, began, settings)
+                .map_or(began, |since| since.min(began));
+        }
         // Ignore an earlier failure of the node that is unrelated to this outage.
         let reachable_until = self.evidence.reachable_until(from, settings);
         let seen = reachable_until.filter(|until| (began..=at).contains(until));
@@ -200,7 +206,7 @@ impl TransitionHistory {
         let is_mine = from == settings.node_name(settings.me);
         let details = match loss_cause {
             Some(details) => details,
-            None if is_mine => self.evidence.interruption_cause(group, *began),
+            None if is_mine => self.evidence.interruption_cause(group, *began, settings),
             None => CauseDetails::new(Cause::Unknown),
         };
         let epoch = self
@@ -359,7 +365,7 @@ fn releases_early(group: &str, settings: &Settings) -> bool {
 }
 
 /// Returns whether the cause also cut the node off from the group's clients, because heartbeats and virtual
-/// IPs share an interface. Its lease then outlasted the service by one deadtime.
+/// IPs share an interface or the uplinks. Its lease then outlasted the service by one deadtime.
 fn clients_were_cut_off(details: &CauseDetails, group: &str, settings: &Settings) -> bool {
     // In a drill, the node knows exactly when it stopped serving.
     let is_drill = details.cause == Cause::OneWayLink && !details.detail.is_empty();
@@ -369,7 +375,7 @@ fn clients_were_cut_off(details: &CauseDetails, group: &str, settings: &Settings
     let links = || settings.links.iter().filter_map(LinkSettings::network);
     let (_, group) = settings.listed_groups().find(|(_, listed)| listed.name == group).unzip();
     let mut addresses = group.into_iter().flat_map(|group| &group.addresses);
-    addresses.any(|address| links().any(|link| link.interface == address.interface))
+    addresses.any(|address| address.routed || links().any(|link| link.interface == address.interface))
 }
 
 impl Record {

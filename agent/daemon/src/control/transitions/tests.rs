@@ -1,6 +1,8 @@
 //! Tests of the history of failovers and switchovers. Each test feeds events to one node of a three-node
 //! cluster, in which `gamma` is a witness.
 
+mod unreachable;
+
 use std::time::Duration;
 
 use agent_api::event::{Event, EventKind};
@@ -49,7 +51,11 @@ fn web() -> GroupId {
 impl Fixture {
     /// Creates the state of node `me` in a healthy cluster in which alpha holds the group.
     fn for_node(me: &str) -> Self {
-        let settings = agent_config::reader::parse("xbeat.toml", CONFIG, me).unwrap().0;
+        Self::from_config(CONFIG, me)
+    }
+
+    fn from_config(config: &str, me: &str) -> Self {
+        let settings = agent_config::reader::parse("xbeat.toml", config, me).unwrap().0;
         let interfaces = vec![
             InterfaceView { has_carrier: true, ..InterfaceView::default() };
             monitored_interfaces(&settings).len()
