@@ -4,24 +4,24 @@
 use std::fs;
 use std::io;
 use std::net::{TcpListener, TcpStream};
-use std::os::fd::{AsFd as _, FromRawFd as _, OwnedFd, RawFd};
+use std::os::fd::{BorrowedFd, FromRawFd as _, OwnedFd, RawFd};
 
 use nix::sys::socket::{SockaddrStorage, getsockname};
 use sd_notify::NotifyState;
 use socket2::Socket;
 
-/// The name of the connections in systemd's store.
-const STORE_NAME: &str = "connections";
+/// The name of the sockets in systemd's store.
+const STORE_NAME: &str = "sockets";
 
 /// Returns copies of the descriptors that survive `execve`. No child may be started while they exist.
-pub fn across_exec(connections: &[TcpStream]) -> io::Result<Vec<OwnedFd>> {
-    connections.iter().map(|connection| Ok(nix::unistd::dup(connection)?)).collect()
+pub fn across_exec(sockets: &[BorrowedFd<'_>]) -> io::Result<Vec<OwnedFd>> {
+    sockets.iter().map(|socket| Ok(nix::unistd::dup(socket)?)).collect()
 }
 
-/// Has systemd keep the connections for the unit's next process. The unit needs `FileDescriptorStoreMax=`.
-pub fn through_systemd(connections: &[TcpStream]) -> io::Result<()> {
+/// Has systemd keep the sockets for the unit's next process. The unit needs `FileDescriptorStoreMax=`.
+pub fn through_systemd(sockets: &[BorrowedFd<'_>]) -> io::Result<()> {
     let states = [NotifyState::FdStore, NotifyState::FdName(STORE_NAME)];
-    connections.iter().try_for_each(|connection| sd_notify::notify_with_fds(&states, &[connection.as_fd()]))
+    sockets.iter().try_for_each(|socket| sd_notify::notify_with_fds(&states, &[*socket]))
 }
 
 /// The sockets that the previous process has passed on.
@@ -43,8 +43,8 @@ pub fn take() -> Sockets {
             sockets.connections.push(socket.into());
         }
     }
-    if !sockets.connections.is_empty() {
-        // With a copy in the store, a connection would stay open after this process is killed.
+    if !sockets.connections.is_empty() || !sockets.listeners.is_empty() {
+        // With a copy in the store, a socket would stay open after this process is killed.
         crate::notify::send(&[NotifyState::FdStoreRemove, NotifyState::FdName(STORE_NAME)]);
     }
     sockets

@@ -10,6 +10,7 @@ mod server;
 
 use std::io;
 use std::net::TcpListener;
+use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::Arc;
 use std::thread::{Builder, JoinHandle};
 
@@ -18,7 +19,7 @@ use agent_config::settings::Settings;
 use agent_kernel::net::probe_socket::ProbeSocket;
 use agent_kernel::waker::Waker;
 use agent_kernel::xdp::probe_filter::ProbeFilter;
-use tracing::{error, warn};
+use tracing::error;
 
 use crate::channels::probe_ports::ProbeChannel;
 use crate::channels::stats::Stats;
@@ -40,31 +41,16 @@ impl From<Vec<TcpListener>> for Listeners {
 }
 
 impl Listeners {
-    /// Runs `execute`, which replaces this process, so that the next one inherits the sockets.
-    pub fn pass_on<T>(&self, invocation: &Invocation, execute: impl FnOnce() -> T) -> T {
+    /// Returns the sockets that the next process inherits.
+    pub fn for_next_process(&self, invocation: &Invocation) -> Vec<BorrowedFd<'_>> {
         if self.0.is_empty() {
-            return execute();
+            return Vec::new();
         }
         // After a rollback to a release without probe ports, nothing would close a socket. Such a release
         // rejects the key, so pass on only the ports that the file still has.
-        let next = invocation.settings();
-        let wanted: Vec<u16> = next
-            .iter()
-            .flat_map(|(settings, _)| ports::own_probe_ports(settings))
-            .map(|(_, port)| port)
-            .collect();
-        self.set_inheritable(&wanted);
-        let failure = execute();
-        self.set_inheritable(&[]);
-        failure
-    }
-
-    fn set_inheritable(&self, ports: &[u16]) {
-        for socket in &self.0 {
-            if let Err(error) = socket.set_inheritable(ports.contains(&socket.port())) {
-                warn!("cannot hand over probe port {}: {error}", socket.port());
-            }
-        }
+        let Ok((next, _)) = invocation.settings() else { return Vec::new() };
+        let wanted: Vec<u16> = ports::own_probe_ports(&next).map(|(_, port)| port).collect();
+        self.0.iter().filter(|socket| wanted.contains(&socket.port())).map(AsFd::as_fd).collect()
     }
 
     /// Starts the `probe` thread, if this node has a probe port. Closes the sockets of all other ports.

@@ -6,7 +6,7 @@
 
 use std::convert::Infallible;
 use std::ffi::{CString, OsString};
-use std::net::TcpStream;
+use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::ffi::OsStringExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -110,6 +110,8 @@ fn run_sessions(settings: &Arc<Settings>, invocation: Invocation) -> Result<(), 
             bgp: sessions.saved,
             ..Handover::new(settings, process.restarts, clock::now(), state)
         };
+        let mut sockets = listeners.for_next_process(&process.invocation);
+        sockets.extend(streams.iter().map(AsFd::as_fd));
         let failure = match purpose {
             PauseReason::Stop => match handover::store(&settings.runtime.state_dir, &paused) {
                 Ok(()) => {
@@ -118,11 +120,13 @@ fn run_sessions(settings: &Arc<Settings>, invocation: Invocation) -> Result<(), 
                 }
                 Err(error) => HandoverError::Store(error),
             },
-            PauseReason::Restart => replace_process(settings, &paused, &process, &streams, &listeners),
+            PauseReason::Restart => replace_process(settings, &paused, &process, &sockets),
             PauseReason::Relaunch => match hand_over_to_systemd(settings, &paused, &process) {
                 Ok(()) => {
-                    if let Err(error) = inherit::through_systemd(&streams) {
-                        warn!("the BGP sessions are reset, because systemd cannot keep them: {error}");
+                    if let Err(error) = inherit::through_systemd(&sockets) {
+                        warn!(
+                            "BGP sessions and probe ports are closed, because systemd cannot keep them: {error}"
+                        );
                     }
                     info!("handed over to the process that systemd starts next");
                     return Ok(());
@@ -222,10 +226,9 @@ fn replace_process(
     settings: &Settings,
     handover: &Handover,
     process: &Process,
-    streams: &[TcpStream],
-    listeners: &Listeners,
+    sockets: &[BorrowedFd<'_>],
 ) -> HandoverError {
-    let Err(failure) = store_and_execute(settings, handover, process, streams, listeners);
+    let Err(failure) = store_and_execute(settings, handover, process, sockets);
     handover::discard(&settings.runtime.state_dir);
     failure
 }
@@ -234,14 +237,11 @@ fn store_and_execute(
     settings: &Settings,
     handover: &Handover,
     process: &Process,
-    streams: &[TcpStream],
-    listeners: &Listeners,
+    sockets: &[BorrowedFd<'_>],
 ) -> Result<Infallible, HandoverError> {
     store_and_verify(settings, handover, process)?;
     let path = program(&process.invocation);
-    listeners
-        .pass_on(&process.invocation, || execute(&path, streams))
-        .map_err(|error| HandoverError::Exec { path, error })
+    execute(&path, sockets).map_err(|error| HandoverError::Exec { path, error })
 }
 
 /// Writes the handover state, and has the new binary check that it can read it.
@@ -274,8 +274,8 @@ fn hand_over_to_systemd(
 
 /// Calls `execv` directly. The standard library would first reset SIGPIPE to its fatal default, but this
 /// process continues if the call fails.
-fn execute(path: &Path, streams: &[TcpStream]) -> io::Result<Infallible> {
-    let _inherited = inherit::across_exec(streams)?;
+fn execute(path: &Path, sockets: &[BorrowedFd<'_>]) -> io::Result<Infallible> {
+    let _inherited = inherit::across_exec(sockets)?;
     let text = |text: OsString| CString::new(text.into_vec());
     let arguments = std::env::args_os().map(text).collect::<Result<Vec<_>, _>>()?;
     Ok(nix::unistd::execv(&text(path.into())?, &arguments)?)

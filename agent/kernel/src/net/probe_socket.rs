@@ -40,11 +40,6 @@ impl ProbeSocket {
         Ok(Self { port: listener.local_addr()?.port(), socket: listener.into(), is_listening: true })
     }
 
-    /// Sets whether the socket stays open across `execve`.
-    pub fn set_inheritable(&self, is_inheritable: bool) -> io::Result<()> {
-        self.socket.set_cloexec(!is_inheritable)
-    }
-
     pub const fn port(&self) -> u16 {
         self.port
     }
