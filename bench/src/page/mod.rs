@@ -3,6 +3,7 @@
 mod regions;
 mod sections;
 
+use std::io::{self, Write as _};
 use std::path::Path;
 use std::{env, fs};
 
@@ -40,8 +41,9 @@ pub struct Args {
 pub fn run(args: &Args, out: Option<&Path>) -> Result<()> {
     let sections = SECTIONS.iter().filter(|section| args.selects(section.name));
     if args.list {
-        sections.for_each(|section| println!("{}: {}", section.name, section.command(args.scale)));
-        return Ok(());
+        let lines: String =
+            sections.map(|section| format!("{}: {}\n", section.name, section.command(args.scale))).collect();
+        return Ok(io::stdout().write_all(lines.as_bytes())?);
     }
     // The benchmarks run the xbeat that was built with them.
     let is_release = !cfg!(debug_assertions) && env::var_os("XBEAT_BINARY").is_none();

@@ -80,7 +80,7 @@ trait Manager {
     /// Returns whether both nodes are up and no transition is in progress.
     fn is_stable(&self, testbed: &Testbed) -> Result<bool>;
     fn switch_over(&self, testbed: &Testbed, node: usize) -> Result<()>;
-    /// Makes a node eligible again after the case.
+    /// Makes a node eligible again after a case that it has survived.
     fn clean_up(&self, testbed: &Testbed, node: usize, case: Case) -> Result<()>;
     /// Returns when the software detected the fault: on the other node if the machine died, otherwise on the
     /// node itself.
@@ -206,11 +206,11 @@ fn series(
 }
 
 /// Performs one run, booting the machines first if needed.
-fn attempt(testbed: &mut Option<Testbed>, manager: &dyn Manager, case: Case, number: usize) -> Result<Run> {
-    let testbed = if let Some(testbed) = testbed {
+fn attempt(slot: &mut Option<Testbed>, manager: &dyn Manager, case: Case, number: usize) -> Result<Run> {
+    let testbed = if let Some(testbed) = slot {
         testbed
     } else {
-        let testbed = testbed.insert(Testbed::new(case.service())?);
+        let testbed = slot.insert(Testbed::new(case.service())?);
         (0..2).try_for_each(|node| manager.start(testbed, node, case))?;
         testbed
     };
@@ -223,10 +223,11 @@ fn attempt(testbed: &mut Option<Testbed>, manager: &dyn Manager, case: Case, num
     })?;
     let run = measure(testbed, manager, case, holder, phase(number))?;
     if case.is_fatal() {
-        testbed.boot(holder)?;
-        manager.start(testbed, holder, case)?;
+        // The machines share a kernel, so a rebooted one would find the disk in use by the new holder.
+        *slot = None;
+    } else {
+        manager.clean_up(testbed, holder, case)?;
     }
-    manager.clean_up(testbed, holder, case)?;
     Ok(run)
 }
 

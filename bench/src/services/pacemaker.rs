@@ -55,10 +55,6 @@ impl Manager for Pacemaker {
     }
 
     fn clean_up(&self, testbed: &Testbed, node: usize, case: Case) -> Result<()> {
-        if case.is_fatal() {
-            // The node's failure history was lost with the node.
-            return Ok(());
-        }
         let forget = if case == Case::Move { "--clear" } else { "--cleanup" };
         testbed.machine(node)?.exec(&["crm_resource", forget, "--resource=service"]).map(drop)
     }

@@ -102,12 +102,8 @@ impl Testbed {
         self.machine(0)?.exec(&["ls", "/usr/lib/postgresql"])
     }
 
-    /// Boots or reboots a machine.
-    pub(super) fn boot(&mut self, node: usize) -> Result<()> {
-        self.machines[node] = None;
+    fn boot(&mut self, node: usize) -> Result<()> {
         let host = self.power.network.host(node)?;
-        host.ip(&format!("addr flush dev eth0 to {VIP}/32"))?;
-        self.power.network.heal(port(node))?;
         let machine = Systemd::boot_with_pacemaker(host)?;
         // Real machines start D-Bus at boot.
         machine.exec(&["systemctl", "start", "dbus"])?;
