@@ -23,7 +23,7 @@ const PATH: &str = "docs/performance.md";
 /// Keeps the durations within the limits of the benchmarks' options.
 const SCALE_MAX: u32 = 40;
 
-/// Regenerate the tables of docs/performance.md; about 45 minutes
+/// Regenerate the tables of docs/performance.md; about an hour
 #[derive(clap::Args)]
 pub struct Args {
     /// Only these tables; the others must be from the same hardware and kernel

@@ -11,7 +11,7 @@ pub(super) struct Section {
 
 const FAILOVER_DETAILS: &[&str] = &["p99", "reporting error", "GARP", "overlap"];
 
-/// In the order of the page. Each takes about five minutes at most.
+/// In the order of the page. Each takes about ten minutes at most.
 pub(super) const SECTIONS: &[Section] = &[
     Section { name: "failover", command: "failover --peers --fault cut --runs {10}", omit: FAILOVER_DETAILS },
     Section {
@@ -27,7 +27,7 @@ pub(super) const SECTIONS: &[Section] = &[
     Section { name: "routed", command: "failover --routed --runs {20}", omit: &["p99"] },
     Section {
         name: "routed-postgresql",
-        command: "failover --routed --postgresql --runs {5}",
+        command: "failover --routed --postgresql --runs {20}",
         omit: &["p99"],
     },
     Section { name: "nginx", command: "services --case restart,failover --runs {5}", omit: &["p99"] },

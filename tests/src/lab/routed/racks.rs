@@ -150,7 +150,7 @@ impl Racks {
     pub fn inject(&self, fault: Fault, holder: usize) -> Result<()> {
         let agent = self.cluster.agent(holder)?;
         match fault {
-            Fault::Switchover => agent.cli(&["standby", GROUP]).map(drop),
+            Fault::Switchover => self.switch_over(holder),
             Fault::Kill => agent.kill(),
             Fault::Hang => agent.signal(Signal::SIGSTOP),
             Fault::Dead => {
@@ -158,6 +158,15 @@ impl Racks {
                 agent.kill()
             }
         }
+    }
+
+    /// Runs `xbeat standby`, or `xbeat takeover` on a node that an earlier switchover has left on standby.
+    fn switch_over(&self, holder: usize) -> Result<()> {
+        let status = self.cluster.agent(holder)?.status()?;
+        let on_standby =
+            (0..self.racks.len()).find(|node| status["groups"][0]["standby"][0] == self.cluster.name(*node));
+        let (node, command) = on_standby.map_or((holder, "standby"), |node| (node, "takeover"));
+        self.cluster.agent(node)?.cli(&[command, GROUP]).map(drop)
     }
 
     /// Undoes [`Racks::inject`].
