@@ -113,6 +113,10 @@ fn check_guests(row: &mut Row, pair: &mut Pair, has_tools: bool) {
     }
     row.run(Check::Classifier, || classifier(pair));
     if has_tools {
+        row.run(Check::ProbePort, || {
+            let started = test(pair, Node::Alpha, "probe_port_verdict")?;
+            verdicts(&pair.on(Node::Alpha).collect(started, "the test of the probe port", timeout)?)
+        });
         row.run(Check::Ingress, || nic_checks::with_ingress_qdisc(pair));
         row.run(Check::Deleted, || nic_checks::after_deleted_qdisc(pair));
         row.run(Check::KilledOnVlan, || nic_checks::on_vlan(pair));

@@ -15,6 +15,8 @@ pub enum Check {
     Frames,
     /// The gate's verdict on each packet.
     Gates,
+    /// The socket and the filter of a probe port.
+    ProbePort,
     /// The receive mode on virtio-net.
     Receive,
     /// The attachment of the egress gate.
@@ -55,11 +57,12 @@ pub enum Check {
 
 impl Check {
     /// All checks with their labels, in the order of the Markdown table.
-    pub const ALL: [(Self, &str); 23] = [
+    pub const ALL: [(Self, &str); 24] = [
         (Self::Boot, "boot"),
         (Self::Load, "object loads"),
         (Self::Frames, "XDP verdicts"),
         (Self::Gates, "gate verdicts"),
+        (Self::ProbePort, "probe port"),
         (Self::Receive, "receive mode"),
         (Self::Egress, "egress hook"),
         (Self::Classifier, "xdp = \"tcx\""),
@@ -256,7 +259,7 @@ mod tests {
         absent.skip_remaining("no network");
         let table = Table::new(vec![old, absent]);
         let summary = table.summary;
-        assert_eq!(summary.to_string(), "kernels 1, checks 1 passed, 1 failed, 44 skipped");
+        assert_eq!(summary.to_string(), "kernels 1, checks 1 passed, 1 failed, 46 skipped");
         assert!(!summary.is_success());
         assert!(!Table::new(vec![Row::new("6.1")]).summary.is_success(), "nothing ran");
         let text = table.markdown();
