@@ -52,6 +52,8 @@ pub(crate) struct Section<'t> {
     span: Range<usize>,
     /// The keys that misspelt ones probably stand for. They are not also reported as missing.
     misspelt: Vec<String>,
+    /// The valid keys.
+    known: Vec<String>,
 }
 
 impl<'t> Section<'t> {
@@ -63,16 +65,32 @@ impl<'t> Section<'t> {
         keys: &[&str],
         findings: &'t Findings<'t>,
     ) -> Self {
+        Self::with_parent(title, table, span, keys, findings, None)
+    }
+
+    /// Like [`Self::new`], but recognizes a key of `parent` that was written below the wrong header.
+    fn with_parent(
+        title: &'static str,
+        table: &'t DeTable<'t>,
+        span: Range<usize>,
+        keys: &[&str],
+        findings: &'t Findings<'t>,
+        parent: Option<&Self>,
+    ) -> Self {
         let mut misspelt = Vec::new();
         for key in table.keys() {
             let written: &str = key.get_ref();
             if !keys.contains(&written) {
                 let name = findings.quote(&format!("`{written}`"), "of this name");
-                findings.error(key.span(), format!("{title} has no key {name}"), advice(written, keys));
+                let help = match parent.filter(|parent| parent.known.iter().any(|known| known == written)) {
+                    Some(parent) => format!("move it up, directly below {}", parent.title),
+                    None => advice(written, keys),
+                };
+                findings.error(key.span(), format!("{title} has no key {name}"), help);
                 misspelt.extend(closest_match(written, keys).map(|meant| (*meant).to_owned()));
             }
         }
-        Self { title, table, findings, span, misspelt }
+        Self { title, table, findings, span, misspelt, known: keys.iter().map(ToString::to_string).collect() }
     }
 
     pub(crate) fn error(&self, span: Range<usize>, message: impl Into<String>, help: impl Into<String>) {
@@ -390,6 +408,7 @@ impl<'t> Section<'t> {
                 findings: self.findings,
                 span: found.span(),
                 misspelt: Vec::new(),
+                known: Vec::new(),
             });
         }
         self.wrong_type(key, found, &format!("a table, as in {key} = {example}"));
@@ -445,7 +464,8 @@ impl<'t> Section<'t> {
                 break;
             }
             if let Some(table) = item.get_ref().as_table() {
-                sections.push(Self::new(title, table, item.span(), keys, self.findings));
+                let parent = Some(self).filter(|parent| parent.title.starts_with('['));
+                sections.push(Self::with_parent(title, table, item.span(), keys, self.findings, parent));
             } else {
                 self.wrong_type(key, item, &format!("a table under {title}"));
             }
