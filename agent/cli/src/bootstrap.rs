@@ -144,7 +144,7 @@ fn check_network(settings: &Settings, machine: &ThisMachine) -> Result<(), Failu
         }
         if !vip.address.has_interface() {
             return refused(format!(
-                "{address} is not in any subnet of this machine ({}): choose an address in one of them",
+                "{address} is not in any subnet of this machine ({}): choose an address in one of them, or announce it with `xbeat init --bgp-as`",
                 describe_networks(machine)
             ));
         }

@@ -39,6 +39,10 @@ const EXAMPLES: &[(&str, &[Example])] = &[
                 "Give the nodes' addresses, and name the group",
                 "xbeat init alpha=10.0.0.1 beta=10.0.0.2 --witness gamma=10.0.0.3 --address nfs=10.0.0.100/24",
             ),
+            (
+                "Announce the virtual IP with BGP",
+                "xbeat init alpha beta --witness gamma --address 192.0.2.10 --bgp-as 65100 --router 10.0.0.1",
+            ),
         ],
     ),
     (

@@ -242,11 +242,11 @@ fn plan(path: &Path, args: &InitArgs, machine: &ThisMachine) -> Result<Plan, Fai
     Ok(Plan {
         cluster: args.cluster.clone().unwrap_or_else(|| names.join("-").chars().take(NAME_MAX).collect()),
         key_file: (path.parent() != Path::new(KEY_FILE).parent()).then(|| "keys.toml".to_owned()),
-        tie_break: if nodes.len() == 2 { Some(tie_break(args)?) } else { None },
+        tie_break: if nodes.len() == 2 { Some(tie_break(args, &nodes, machine)?) } else { None },
         nodes,
         port: args.port,
         groups: planned_groups(args, machine),
-        bgp: planned_bgp(args),
+        bgp: args.bgp_as.map(|asn| planned_bgp(asn, args)).transpose()?,
         profile: TimingProfile::Realtime,
         has_native_xdp: false,
     })
@@ -283,7 +283,7 @@ fn planned_groups(args: &InitArgs, machine: &ThisMachine) -> Vec<PlannedGroup> {
     groups
 }
 
-fn planned_bgp(args: &InitArgs) -> Option<PlannedBgp> {
+fn planned_bgp(asn: u32, args: &InitArgs) -> Result<PlannedBgp, Failure> {
     let mut routers: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for router in &args.routers {
         let (nodes, address) = match router.split_once('=') {
@@ -294,7 +294,10 @@ fn planned_bgp(args: &InitArgs) -> Option<PlannedBgp> {
             routers.entry(node.to_owned()).or_default().push(address.to_owned());
         }
     }
-    Some(PlannedBgp { asn: args.bgp_as?, routers })
+    if let Some(NamedNode { name, .. }) = args.nodes.iter().find(|node| !routers.contains_key(&node.name)) {
+        return Err(usage_error(format!("{name} has no BGP router: add --router {name}=ADDRESS")));
+    }
+    Ok(PlannedBgp { asn, routers })
 }
 
 fn first_address(node: &NamedNode, found: &[IpAddr]) -> Result<IpAddr, Failure> {
@@ -358,7 +361,14 @@ impl NamedNode {
     }
 }
 
-fn tie_break(args: &InitArgs) -> Result<IpAddr, Failure> {
+fn tie_break(args: &InitArgs, nodes: &[PlannedNode], machine: &ThisMachine) -> Result<IpAddr, Failure> {
+    let spans_racks = args.bgp_as.is_some()
+        && nodes.iter().any(|node| machine.interface_for_subnet(node.address).is_none());
+    if spans_racks && args.ping.is_none() {
+        let text = "two nodes in different subnets need a tie-breaker outside both, because a gateway fails with its rack: name \
+                    a third machine with --witness, or a host such as the spine with --ping";
+        return Err(Failure::new(Exit::Usage, text));
+    }
     let gateway = || setup::gateway(&fs::read_to_string("/proc/net/route").ok()?).map(IpAddr::from);
     args.ping.or_else(gateway).ok_or_else(|| {
         let text = "two nodes alone need a host that both can ping, and this machine has no gateway: name a third machine with \
@@ -398,14 +408,33 @@ mod tests {
 
     use super::*;
 
+    fn plan_on_alpha(line: &str) -> Result<Plan, Failure> {
+        let matches = InitArgs::augment_args(Command::new("init")).get_matches_from(line.split_whitespace());
+        let uplink =
+            machine::Interface { name: "eth0".to_owned(), addresses: vec![([10, 1, 0, 2].into(), 24)] };
+        let machine =
+            ThisMachine { host_name: "alpha".to_owned(), interfaces: vec![uplink], ..ThisMachine::default() };
+        plan(Path::new("xbeat.toml"), &InitArgs::from_arg_matches(&matches).unwrap(), &machine)
+    }
+
+    #[test]
+    fn a_pair_in_two_racks_needs_a_tie_breaker_and_a_router_each() {
+        let pair =
+            "init alpha=10.1.0.2 beta=10.2.0.2 --address 192.0.2.10 --bgp-as 1 --router alpha=10.1.0.1";
+        let options = ["--router beta=10.2.0.1", "--ping 10.0.0.1"];
+        for (option, expected) in options.into_iter().zip(["outside both", "add --router beta=ADDRESS"]) {
+            let failure = plan_on_alpha(&format!("{pair} {option}")).err().unwrap();
+            assert!(failure.text.contains(expected), "{failure:?}");
+        }
+        let plan = plan_on_alpha(&format!("{pair} {}", options.join(" "))).unwrap();
+        assert_eq!(plan.tie_break, Some([10, 0, 0, 1].into()));
+    }
+
     #[test]
     fn bgp_options_give_each_node_its_routers_and_make_the_addresses_routed() {
         let line = "init alpha=10.1.0.2 beta=10.2.0.2 --witness gamma=10.3.0.2 --address 192.0.2.10 --bgp-as 65100 \
                     --router alpha=10.1.0.1 --router beta=fe80::1%eth0 --router 10.9.0.1";
-        let matches = InitArgs::augment_args(Command::new("init")).get_matches_from(line.split_whitespace());
-        let machine = ThisMachine { host_name: "alpha".to_owned(), ..ThisMachine::default() };
-        let plan = plan(Path::new("xbeat.toml"), &InitArgs::from_arg_matches(&matches).unwrap(), &machine);
-        let text = plan.unwrap().toml();
+        let text = plan_on_alpha(line).unwrap().toml();
         for (node, expected) in
             [("alpha", "10.1.0.1 10.9.0.1"), ("beta", "fe80::1%eth0 10.9.0.1"), ("gamma", "")]
         {

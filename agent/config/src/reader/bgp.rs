@@ -48,8 +48,32 @@ pub(super) struct BgpSection {
 }
 
 impl BgpSection {
+    /// Warns if a pair's tie-breaker is a router that only one node has. If that rack is cut off, its node
+    /// keeps the groups.
+    fn warn_of_tie_breaker_in_rack(&self, root: &Section<'_>, settings: &Settings) {
+        let ping = settings.tie_break_ping.and_then(|index| settings.pings.get(index));
+        for address in ping.iter().flat_map(|ping| &ping.targets).map(|target| target.address) {
+            let mut users = self
+                .routers
+                .iter()
+                .filter(|(_, routers)| routers.iter().any(|router| router.address == address));
+            if let (Some((node, _)), None) = (users.next(), users.next()) {
+                let name = settings.node_name(*node);
+                let message = format!(
+                    "the tie-breaker {address} is the router of `{name}`, which keeps serving if its rack is cut off"
+                );
+                root.warn(
+                    root.key_span("ping"),
+                    message,
+                    "ping a host outside both racks, such as the spine, or add a witness",
+                );
+            }
+        }
+    }
+
     /// Selects the values of the local node.
-    pub(super) fn into_settings(mut self, settings: &Settings) -> BgpSettings {
+    pub(super) fn into_settings(mut self, root: &Section<'_>, settings: &Settings) -> BgpSettings {
+        self.warn_of_tie_breaker_in_rack(root, settings);
         let me = settings.me;
         BgpSettings {
             asn: self.asns.remove(&me).unwrap_or_default(),

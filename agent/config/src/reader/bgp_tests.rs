@@ -54,6 +54,20 @@ fn all_options_are_read() {
 }
 
 #[test]
+fn a_tie_breaker_inside_one_rack_gets_a_warning() {
+    let pair = include_str!("../../../../configs/two-node.toml").replace("\"always\"", "\"ping\"");
+    for (target, betas_router, is_warned) in
+        [("10.1.0.1", "10.2.0.1", true), ("10.1.0.1", "10.1.0.1", false), ("10.9.0.1", "10.2.0.1", false)]
+    {
+        let bgp = MINIMAL.replace("10.2.0.1", betas_router);
+        let text = format!("{pair}\n[[ping]]\nname = 'tie'\ntargets = ['{target}']\n{bgp}");
+        let (_, warnings) = parse("f", &text, "beta").unwrap();
+        let has_warning = warnings.iter().any(|warning| warning.message.contains("the router of `alpha`"));
+        assert_eq!(has_warning, is_warned, "{target}: {warnings:?}");
+    }
+}
+
+#[test]
 fn each_mistake_gets_one_error() {
     let routers = |routers: &str| file(ROUTED, &format!("[bgp]\nas = 1\nrouters = {routers}"));
     let option = |line: &str| file(ROUTED, &format!("{MINIMAL}\n{line}"));

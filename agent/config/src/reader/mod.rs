@@ -212,7 +212,7 @@ fn read(
     };
     joining.apply(&mut settings);
     settings.etcd = etcd.map(|etcd| etcd_settings(&settings, etcd));
-    settings.bgp = bgp.map(|bgp| bgp.into_settings(&settings));
+    settings.bgp = bgp.map(|bgp| bgp.into_settings(root, &settings));
     voters.iter().for_each(|voters| voters.add_unlisted_voters(&mut settings));
     fences::warn_of_missing_devices(root, &nodes, &settings);
     timing::warn_of_vm_pauses(root, &settings, machine);
