@@ -303,6 +303,9 @@ pub struct GroupStatus {
     /// Number of client connections to the holder; absent while unknown.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub connections: Option<u64>,
+    /// The group's `probe_port`; absent without one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub probe_port: Option<u16>,
     /// The group's replicated databases.
     pub databases: Vec<DatabaseStatus>,
     /// The peers' reports on the group. Peers without problems are omitted.
@@ -323,6 +326,9 @@ pub struct GroupStatus {
     /// Whether the group has services or checks on any node.
     #[serde(skip)]
     pub has_services: bool,
+    /// Whether clients depend on the holder's agent, for BGP or a probe port.
+    #[serde(skip)]
+    pub needs_agent: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

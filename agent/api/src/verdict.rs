@@ -45,7 +45,7 @@ impl Status {
     /// Like [`Self::serves`], but returns `No` while no route or load balancer leads to the holder, and `Unknown`
     /// while nothing checks the services.
     pub fn verdict_on(&self, group: &GroupStatus) -> Served {
-        if [Code::VipNotAnnounced, Code::ProbePortUnanswered]
+        if [Code::VipNotAnnounced, Code::ProbePortUnanswered, Code::GroupNeedsAgent]
             .into_iter()
             .any(|code| self.has_problem(code, Some(&group.name)))
         {

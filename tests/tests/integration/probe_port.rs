@@ -8,13 +8,14 @@ use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::thread;
 use std::time::Duration;
 
+use agent_tests::lab::agent::xbeat_binary;
 use agent_tests::lab::netns::Netns;
 use agent_tests::lab::{Cluster, GROUP, LinkSpec, Port, Spec, TIMEOUT, Xdp, clock, scenario};
 use anyhow::{Context as _, Result, anyhow, ensure};
 use nix::sys::signal::Signal;
 use serde_json::json;
 
-const PORT: u16 = 61000;
+pub(crate) const PORT: u16 = 61000;
 const KEY: &str = "probe_port = 61000\n";
 const ALPHA: usize = 0;
 const BETA: usize = 1;
@@ -53,7 +54,7 @@ fn all_targets(cluster: &Cluster, node: usize) -> Vec<SocketAddr> {
     ports.flat_map(|port| [false, true].map(|ipv6| (port.address(ipv6), PORT).into())).collect()
 }
 
-fn tcp_probe(target: SocketAddr) -> Result<(), ErrorKind> {
+pub(crate) fn tcp_probe(target: SocketAddr) -> Result<(), ErrorKind> {
     TcpStream::connect_timeout(&target, DROP_TIMEOUT).map(drop).map_err(|error| error.kind())
 }
 
@@ -65,7 +66,7 @@ fn request(mut stream: TcpStream) -> Result<()> {
     Ok(())
 }
 
-fn http_probe(target: SocketAddr) -> Result<()> {
+pub(crate) fn http_probe(target: SocketAddr) -> Result<()> {
     request(TcpStream::connect_timeout(&target, TIMEOUT)?)
 }
 
@@ -85,7 +86,7 @@ fn wait_refused(cluster: &Cluster, target: SocketAddr) -> Result<()> {
 }
 
 /// Repeats `probe` from `host` before, while and after `work` runs.
-fn probe_during<T>(
+pub(crate) fn probe_during<T>(
     host: &Netns,
     mut probe: impl FnMut() -> Result<()> + Send,
     work: impl FnOnce() -> Result<T>,
@@ -116,6 +117,12 @@ fn has_problem(cluster: &Cluster, code: &str, node: usize) -> Result<bool> {
     let status = cluster.agent(GAMMA)?.status()?;
     let mut problems = status["problem_details"].as_array().context("status lists no problems")?.iter();
     Ok(problems.any(|problem| problem["code"] == code && problem["subject"]["node"] == cluster.name(node)))
+}
+
+fn doctor_finds_conflict(cluster: &Cluster, node: usize) -> Result<bool> {
+    let mut command = cluster.host(node)?.command(xbeat_binary()?);
+    command.args(["doctor", "--json", "--config"]).arg(cluster.agent(node)?.config_path());
+    Ok(String::from_utf8(command.output()?.stdout)?.contains(&format!("TCP port {PORT} is in use")))
 }
 
 #[test]
@@ -197,6 +204,7 @@ fn a_port_in_use_is_reported_and_the_group_avoids_that_node() -> Result<()> {
         occupants[new] = None;
         wait_answered(cluster, target(new, PORT))?;
         clock::wait_until("the standby's problem", || has_problem(cluster, "probe_port_unavailable", old))?;
+        ensure!(doctor_finds_conflict(cluster, old)? && !doctor_finds_conflict(cluster, new)?);
         for node in [old, new] {
             clock::wait_until("no ready node", || {
                 Ok(cluster.agent(node)?.status()?["groups"][0]["ready"] == json!([]))
@@ -207,6 +215,37 @@ fn a_port_in_use_is_reported_and_the_group_avoids_that_node() -> Result<()> {
         clock::wait_until("no problem", || Ok(!has_problem(cluster, "probe_port_unavailable", old)?))?;
         cluster.move_all_to(old)?;
         wait_answered(cluster, target(old, PORT))
+    })
+}
+
+#[test]
+fn a_reload_to_a_port_in_use_is_refused() -> Result<()> {
+    scenario(Spec { group: format!("#{KEY}"), ..spec() }, |cluster| {
+        let holder = cluster.start()?;
+        let occupant = occupy(cluster.host(holder)?)?;
+        cluster.edit_config(holder, |text| text.replace("#probe_port", "probe_port"))?;
+        ensure!(doctor_finds_conflict(cluster, holder)?);
+        let refusal = cluster.agent(holder)?.cli(&["reload"]).err().context("the reload succeeded")?;
+        ensure!(format!("{refusal:#}").contains("is in use"), "{refusal:#}");
+        drop(occupant);
+        cluster.agent(holder)?.cli(&["reload"])?;
+        wait_answered(cluster, target(holder, PORT))
+    })
+}
+
+#[test]
+fn a_destroyed_socket_is_replaced_with_its_filter() -> Result<()> {
+    scenario(spec(), |cluster| {
+        let old = cluster.start()?;
+        let probed = target(old, PORT);
+        wait_answered(cluster, probed)?;
+        let killed = cluster.host(old)?.command("ss").args(["-HKtl", &format!("sport = {PORT}")]).output()?;
+        ensure!(!killed.stdout.is_empty(), "the kernel needs CONFIG_INET_DIAG_DESTROY: {killed:?}");
+        wait_answered(cluster, probed)?;
+        cluster.agent(old)?.signal(Signal::SIGSTOP)?;
+        wait_answered(cluster, target(cluster.other(old), PORT))?;
+        ensure!(balancer(cluster)?.run(|| Ok(tcp_probe(probed)))?.is_err(), "two nodes answer");
+        Ok(())
     })
 }
 
@@ -253,7 +292,6 @@ fn without_ebpf_the_port_follows_the_group_and_a_hung_agent_fails_http_probes() 
 mod rollback {
     use std::fs;
 
-    use agent_tests::lab::agent::xbeat_binary;
     use agent_tests::lab::upgrade::{last_release, replace_binary};
 
     use super::*;

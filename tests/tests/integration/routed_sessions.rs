@@ -19,6 +19,7 @@ use anyhow::{Context as _, Result, ensure};
 use nix::sys::signal::Signal;
 use serde_json::Value;
 
+use crate::probe_port::{self, http_probe, probe_during, tcp_probe};
 use crate::routed::{bird, frr, spec};
 
 /// Message types and the marker (RFC 4271, section 4.1).
@@ -128,6 +129,81 @@ fn a_holder_without_a_session_switches_over_once_another_node_has_one() -> Resul
     })
 }
 
+/// Waits until all nodes blame BGP for the last outage, which lasted for the grace period or more.
+fn wait_bgp_outage(racks: &Racks, from: usize, to: usize) -> Result<()> {
+    const GRACE_MS: u64 = 2000;
+    let cause = format!("BGP failed on {}: the router closed the session", NODES[from]);
+    for node in 0..NODES.len() {
+        let mut last = Value::Null;
+        clock::wait_until("the cause and the downtime", || {
+            last = racks.cluster.agent(node)?.status()?["groups"][0]["last_move"].take();
+            let has_cause = last["why"].as_str().is_some_and(|why| why.starts_with(&cause));
+            Ok(has_cause && last["to"] == NODES[to] && last["outage_ms"].as_u64() >= Some(GRACE_MS))
+        })
+        .with_context(|| format!("node {node}: {last}"))?;
+    }
+    Ok(())
+}
+
+#[test]
+fn all_nodes_explain_a_router_outage_with_and_without_a_switchover() -> Result<()> {
+    scenario(spec(), bird(), |racks| {
+        let old = racks.start()?;
+        let new = 1 - old;
+        racks.fabric.routers[old].cli("disable xbeat")?;
+        wait_bgp_outage(racks, old, new)?;
+        racks.fabric.routers[new].cli("disable xbeat")?;
+        clock::wait_until("the end of the grace period", || {
+            Ok(racks.cluster.agent(old)?.status()?["groups"][0]["progress"] == "failed")
+        })?;
+        racks.fabric.routers[new].cli("enable xbeat")?;
+        wait_bgp_outage(racks, new, new)
+    })
+}
+
+#[test]
+fn stopping_the_holders_agent_in_maintenance_is_reported_as_an_outage() -> Result<()> {
+    scenario(spec(), bird(), |racks| {
+        let holder = racks.start()?;
+        racks.cluster.agent(holder)?.cli(&["maintenance", "on"])?;
+        racks.cluster.agent_mut(holder)?.stop(TIMEOUT)?;
+        wait_problem(racks, 1 - holder, "group_needs_agent")?;
+        racks.cluster.start_agent(holder)?;
+        racks.wait_served_by(holder)
+    })
+}
+
+#[test]
+fn check_and_doctor_find_mistakes_that_depend_on_the_machine() -> Result<()> {
+    scenario(spec(), Routing { routers: "['10.1.0.1', '10.1.0.2']", ..bird() }, |racks| {
+        const IN_SUBNET: &str = "clients there bypass the routers";
+        const UNGATED: &str = "has no gate: a hung holder";
+        racks.cluster.start()?;
+        wait_problem(racks, 0, "bgp_session_down")?;
+        let report = run(racks, 0, &["doctor", "--json"])?;
+        ensure!(report.contains("this machine's own address") && !report.contains(UNGATED), "{report}");
+        ensure!(!run(racks, 0, &["check"])?.contains(IN_SUBNET));
+
+        racks.cluster.edit_config(0, |text| {
+            text.replace(&VIP.to_string(), "10.1.0.99")
+                .replace("[runtime]", "[runtime]\ngate_exclude = ['eth0']")
+        })?;
+        for (command, expected) in [(&["doctor", "--json"][..], UNGATED), (&["check"], IN_SUBNET)] {
+            let report = run(racks, 0, command)?;
+            ensure!(report.contains(expected), "{report}");
+        }
+        Ok(())
+    })
+}
+
+/// Runs a command in the node's namespace, and returns all its output, even if it fails.
+fn run(racks: &Racks, node: usize, arguments: &[&str]) -> Result<String> {
+    let mut command = racks.cluster.host(node)?.command(xbeat_binary()?);
+    let output =
+        command.args(arguments).arg("--config").arg(racks.cluster.agent(node)?.config_path()).output()?;
+    Ok(String::from_utf8([output.stdout, output.stderr].concat())?)
+}
+
 fn restart_router(routing: Routing) -> Result<()> {
     scenario(spec(), Routing { bgp: "as = 65100\ngrace = '60s'", ..routing }, |racks| {
         let holder = racks.start()?;
@@ -173,8 +249,12 @@ fn a_wrong_md5_password_is_corrected_by_a_reload() -> Result<()> {
             "the password leaked"
         );
         fs::write(&files[1], "sesame\n")?;
+        ensure!(has_problem(racks, 1, "file_not_reloaded")?, "the new password is not reported");
         beta.cli(&["reload"])?;
-        racks.wait_steady().map(drop)
+        ensure!(!has_problem(racks, 1, "file_not_reloaded")?, "the reload went unnoticed");
+        racks.wait_steady()?;
+        fs::remove_file(&files[1])?;
+        wait_problem(racks, 0, "file_invalid")
     })
 }
 
@@ -243,7 +323,7 @@ fn an_upgrade_and_a_reload_keep_the_session() -> Result<()> {
 }
 
 #[test]
-fn systemctl_restart_keeps_the_session_and_a_crash_closes_it() -> Result<()> {
+fn systemctl_restart_keeps_the_session_and_the_probe_port_and_a_crash_closes_them() -> Result<()> {
     if privileged::skip() {
         return Ok(());
     }
@@ -254,6 +334,7 @@ fn systemctl_restart_keeps_the_session_and_a_crash_closes_it() -> Result<()> {
 fn restart_under_systemd(machines: &Machines) -> Result<()> {
     // Neither the hold timer nor a new agent may close the session of a crashed one.
     let config = guide_block("toml")?.replace("[bgp]", "[bgp]\nhold_time = '600s'");
+    let config = config.replace("[[group]]", &format!("[[group]]\nprobe_port = {}", probe_port::PORT));
     for node in 0..NODES.len() {
         let machine = machines.get(node)?;
         machine.write("/etc/systemd/system/xbeat.service.d/slow.conf", "[Service]\nRestartSec=1h\n")?;
@@ -264,13 +345,19 @@ fn restart_under_systemd(machines: &Machines) -> Result<()> {
     let machine = machines.get(holder)?;
     let router = &machines.fabric().context("no routers")?.routers[holder];
     let view = RouterView::new(router, holder)?;
+    let probed = (node_address(holder), probe_port::PORT).into();
+    let balancer = &router.netns;
+    balancer.run(|| clock::wait_until("the probe port", || Ok(tcp_probe(probed).is_ok())))?;
     for _ in 0..2 {
-        machine.exec(&["systemctl", "restart", "xbeat"])?;
+        probe_during(balancer, || http_probe(probed), || machine.exec(&["systemctl", "restart", "xbeat"]))?;
         ensure!(wait_announcer(machines)? == holder, "the restart moved the group");
         view.expect_unchanged(router, holder)?;
     }
     ensure!(router.kernel_route(VIP)?.contains("dev rack"), "the route is gone");
     machine.signal("xbeat", Signal::SIGKILL)?;
+    balancer.run(|| {
+        clock::wait_until("the port to close", || Ok(tcp_probe(probed) == Err(ErrorKind::ConnectionRefused)))
+    })?;
     clock::wait_until("the session to close", || Ok(router.connection(node_address(holder))?.is_none()))
 }
 

@@ -342,12 +342,14 @@ problems! {
         warning("Another agent on {node} uses the same state directory.")
         .remedy("Give each agent its own `state_dir` in `[runtime]`.").shared().notifies_locally("state_dir");
 
-    /// The configuration or the key file was edited, and has an error. The running agent is not affected.
+    /// The configuration, the key file or a BGP password was edited, and has an error. The running agent is not
+    /// affected.
     FileInvalid = "file_invalid" { file: String, error: String } =>
         warning("{file} is invalid on {node}, so the agent would fail to restart: {error}.")
         .remedy("Run $(xbeat check) on {node}.").shared().notifies_locally("file {file}");
 
-    /// The configuration or the key file was edited. The change takes effect at the next reload or start.
+    /// The configuration, the key file or a BGP password was edited. The change takes effect at the next reload
+    /// or start.
     FileNotReloaded = "file_not_reloaded" { file: String, parts: Vec<String> } =>
         warning("{file} was changed on {node}< ({parts})>, but not reloaded.")
         .remedy("Run $(xbeat reload) on {node}.").shared();
@@ -765,6 +767,19 @@ problems! {
     GroupHeldByMaintenance = "group_held_by_maintenance" {} =>
         warning("{node} was restarted in maintenance mode, and no other node may serve {group}.")
         .remedy("Run $(xbeat maintenance off).").explains(&[WAITING]);
+
+    /// In maintenance mode, a group stays with a holder whose agent is stopped or unreachable. It is still served
+    /// if only the agent is down.
+    HolderDownInMaintenance = "holder_down_in_maintenance" {} =>
+        warning("{group} stays on {node}, whose agent is down: nothing fails over in maintenance mode.")
+        .remedy("Run $(systemctl start xbeat) on {node}. Only if it is permanently lost: power it off, and run \
+                 $(xbeat maintenance off --without {node}).")
+        .explains(&[WAITING]);
+
+    /// BGP sessions and probe ports close with the agent, and in maintenance mode no other node takes over.
+    GroupNeedsAgent = "group_needs_agent" {} =>
+        critical("Clients cannot reach {group}: its BGP routes or its probe port need the agent of {node}, which is down.")
+        .remedy("Run $(systemctl start xbeat) on {node}.").costs(Service);
 
     /// Another program uses a disk or a unit of the group. xbeat does not interfere with it.
     ResourceInUse = "resource_in_use" {} =>

@@ -1,13 +1,14 @@
 //! Checks that this machine has what its BGP sessions need, and summarizes them.
 
 use agent_config::bgp::{BgpSettings, RouterSettings};
+use agent_config::settings::AddressSettings;
 use agent_config::value::show_duration;
 use agent_config::{machine, secrets};
 use agent_kernel::net::interface::own_addresses;
 use nix::errno::Errno;
 use nix::unistd::{AccessFlags, access};
 
-use super::diagnostic::{Diagnostic, config_error, missing};
+use super::diagnostic::{Diagnostic, config_error, missing, warning};
 
 /// Returns the first local reason why there can be no session with this router.
 pub(crate) fn check_router(router: &RouterSettings) -> Option<Diagnostic> {
@@ -25,6 +26,21 @@ pub(crate) fn check_router(router: &RouterSettings) -> Option<Diagnostic> {
     let source = router.source.filter(|source| !own_addresses().contains(source))?;
     let message = format!("this machine does not have {source}, the `source` of its session with {router}");
     Some(missing("routers", message, "correct `source`, or add the address; see `ip -br address`"))
+}
+
+/// Warns of a routed virtual IP in a local subnet, whose hosts resolve it with ARP or NDP and ignore the route.
+pub(super) fn check_routed_vip(vip: &AddressSettings) -> Option<Diagnostic> {
+    let address = vip.routed.then_some(vip.address)?;
+    let interface = machine::interfaces().ok()?.into_iter().find(|interface| {
+        let mut others = interface.addresses.iter().filter(|(own, _)| *own != address);
+        interface.name != vip.interface
+            && others.any(|(own, prefix)| machine::is_same_subnet(*own, *prefix, address))
+    })?;
+    let message = format!(
+        "{address} is routed, but in the subnet of {}: clients there bypass the routers, and miss failovers",
+        interface.name
+    );
+    Some(warning("address", message, "choose an address outside every subnet, or remove `routed`"))
 }
 
 pub(super) fn describe(bgp: &BgpSettings) -> String {

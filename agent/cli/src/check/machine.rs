@@ -88,6 +88,7 @@ pub(crate) fn check(text: &str, settings: &Settings) -> Findings {
         }
         for address in &group.addresses {
             add(&[("group", group_index)], network::check_vip(address, settings));
+            add(&[("group", group_index)], Vec::from_iter(bgp::check_routed_vip(address)));
         }
         let mut earlier: Vec<&ServiceSettings> = Vec::new();
         let services = group.services.services.iter().enumerate();

@@ -138,7 +138,9 @@ fn group_row(status: &Status, group: &GroupStatus) -> [String; 6] {
     } else {
         group.ready.join(", ")
     };
-    [group.name.clone(), holder, standbys, local_state(group), lease(group), group.addresses.join(", ")]
+    let mut addresses = group.addresses.clone();
+    addresses.extend(group.probe_port.map(|port| format!("probe port {port}")));
+    [group.name.clone(), holder, standbys, local_state(group), lease(group), addresses.join(", ")]
 }
 
 /// Writes the recent failovers and switchovers. Groups with the same nodes and the same cause share a line.

@@ -8,11 +8,14 @@ use agent_api::status::Status;
 use agent_config::bgp::RouterSettings;
 use agent_config::machine::{self, ThisMachine};
 use agent_config::settings::Settings;
+use agent_kernel::net::interface::own_addresses;
 
 use crate::check::bgp::check_router;
 use crate::doctor::Report;
 
 const ADVICE: &str = "compare this node's address, `as` and password with the router's neighbor settings, and allow outgoing TCP to port 179";
+const OWN_ADDRESS_ADVICE: &str =
+    "that is this machine's own address: write the router's in `routers`, unless a routing daemon runs here";
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Bgp {
@@ -24,17 +27,19 @@ pub(super) struct Bgp {
 #[derive(Clone, Debug)]
 struct Router {
     name: String,
+    is_own_address: bool,
     /// What is wrong on this machine, and its remedy.
     fault: Option<(String, String)>,
     /// `None` if no agent runs with this router.
     session: Option<SessionStatus>,
 }
 
-pub(super) fn read(settings: &Settings, status: impl FnOnce() -> Option<Status>) -> Bgp {
+pub(super) fn read(settings: &Settings, status: Option<Status>) -> Bgp {
     let Some(bgp) = &settings.bgp else { return Bgp::default() };
-    let mut status = status().unwrap_or_default();
+    let mut status = status.unwrap_or_default();
     let routers = bgp.routers.iter().map(|router| Router {
         name: router.to_string(),
+        is_own_address: own_addresses().contains(&router.address),
         fault: local_fault(router).or_else(|| ungated_uplink(router, settings)),
         session: status.bgp.iter().find(|session| session.router == router.to_string()).cloned(),
     });
@@ -69,7 +74,7 @@ fn ungated_uplink(router: &RouterSettings, settings: &Settings) -> Option<(Strin
 
 impl Bgp {
     pub(super) fn evaluate(&self, report: &mut Report) {
-        for Router { name, fault, session } in &self.routers {
+        for Router { name, is_own_address, fault, session } in &self.routers {
             match (fault, session) {
                 (Some((what, advice)), _) => report.fail("bgp", what, advice),
                 (None, None) => report.ok("bgp", format!("the agent will connect to router {name}")),
@@ -82,7 +87,8 @@ impl Bgp {
                 }
                 (None, Some(SessionStatus { error, .. })) => {
                     let reason = error.as_deref().unwrap_or("the router has not replied yet");
-                    report.fail("bgp", format!("the session with {name} is down: {reason}"), ADVICE);
+                    let advice = if *is_own_address { OWN_ADDRESS_ADVICE } else { ADVICE };
+                    report.fail("bgp", format!("the session with {name} is down: {reason}"), advice);
                 }
             }
         }

@@ -149,9 +149,11 @@ impl Facts {
         facts.refused_port = preflight::refused_port(&settings);
         facts.taken_ports = ports.filter(|port| !facts.agent.is_running() && is_port_in_use(*port)).collect();
         facts.lacks_cgroup2 = Cgroup::from_name("/").is_err();
-        facts.probe_ports = probe_ports::read(&settings, &facts.agent);
+        let socket = socket.unwrap_or(&settings.control_socket);
+        let status = facts.agent.is_running().then(|| agent::status(socket).ok()).flatten();
+        facts.probe_ports = probe_ports::read(&settings, &facts.agent, status.as_ref());
         facts.pings = firewall::ping_sockets(&settings);
-        facts.bgp = bgp::read(&settings, || agent::status(socket.unwrap_or(&settings.control_socket)).ok());
+        facts.bgp = bgp::read(&settings, status);
         facts.keys = Some(agent::count_keys(&settings));
         facts.state_dir = Some(agent::state_dir(&settings));
         let fences = settings.watchdog_fences.is_some();

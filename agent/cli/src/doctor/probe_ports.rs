@@ -1,8 +1,8 @@
 //! Checks that load balancers can reach the probe ports, and that the kernel gates them.
 
-use std::io::ErrorKind;
-
+use agent_api::problem::Code;
 use agent_api::states::Word::Known;
+use agent_api::status::Status;
 use agent_config::ports;
 use agent_config::settings::Settings;
 use agent_core::config::GateKind;
@@ -16,26 +16,32 @@ const CHECK: &str = "probe port";
 #[derive(Clone, Debug)]
 pub(super) struct ProbePort {
     port: u16,
-    /// Set if another process has bound the port. A running agent reports that itself.
+    /// Set if another process has bound the port.
     is_taken: bool,
     /// The firewall tables that may drop probes, if the rules could be read.
     filters: Option<Vec<String>>,
 }
 
-pub(super) fn read(settings: &Settings, agent: &Agent) -> Vec<ProbePort> {
+pub(super) fn read(settings: &Settings, agent: &Agent, status: Option<&Status>) -> Vec<ProbePort> {
     let mut ports = ports::own_probe_ports(settings).peekable();
     let rules = ports.peek().and_then(|_| firewall::nft_rules().ok());
     ports
         .map(|(_, port)| ProbePort {
             port,
-            is_taken: *agent == Agent::NotRunning && is_in_use(port),
+            is_taken: status.map_or(*agent == Agent::NotRunning, |status| !is_bound_by_agent(port, status))
+                && ProbeSocket::is_in_use(port),
             filters: rules.as_deref().map(|rules| firewall::tables_blocking_tcp(rules, port)),
         })
         .collect()
 }
 
-fn is_in_use(port: u16) -> bool {
-    ProbeSocket::bind(port).is_err_and(|error| error.kind() == ErrorKind::AddrInUse)
+fn is_bound_by_agent(port: u16, status: &Status) -> bool {
+    let Some(group) = status.groups.iter().find(|group| group.probe_port == Some(port)) else { return false };
+    !status.problem_details.iter().any(|problem| {
+        let is_unbound = problem.is(Code::ProbePortUnanswered) || problem.is(Code::ProbePortUnavailable);
+        let is_here = problem.subject.node.as_ref() == Some(&status.node);
+        is_unbound && is_here && problem.subject.group.as_ref() == Some(&group.name)
+    })
 }
 
 impl ProbePort {

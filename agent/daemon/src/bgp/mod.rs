@@ -24,6 +24,7 @@ use std::net::TcpStream;
 use std::sync::{Arc, OnceLock};
 use std::thread::{Builder, JoinHandle};
 
+use agent_api::status::ModifiedFile;
 use agent_config::secrets::SecretsError;
 use agent_config::settings::Settings;
 use agent_kernel::net::changes::Changes;
@@ -38,7 +39,7 @@ use crate::bgp::speaker::Speaker;
 use crate::channels::clients::SharedLeases;
 use crate::channels::commands::PauseReason;
 use crate::channels::queue::Sender;
-use crate::channels::routes::{self, PasswordHash, RtEnd, SharedBgpView};
+use crate::channels::routes::{self, BgpView, PasswordHash, RtEnd, SharedBgpView};
 use crate::channels::stats::Stats;
 use crate::channels::thread_events::ThreadEvent;
 
@@ -138,4 +139,20 @@ fn spawn(
 pub fn password_hashes(settings: &Settings) -> Result<Vec<Option<PasswordHash>>, SecretsError> {
     let routers = settings.bgp.iter().flat_map(|bgp| &bgp.routers);
     routers.map(|router| Ok(router::read_password(router)?.map(|(_, hash)| hash))).collect()
+}
+
+/// Returns the password files that differ from what the sessions use. A file that was already unusable at the
+/// start is reported as its session's error instead.
+pub fn changed_passwords(settings: &Settings, view: &BgpView) -> Vec<ModifiedFile> {
+    let mut changed = Vec::new();
+    for (router, used) in settings.bgp.iter().flat_map(|bgp| &bgp.routers).zip(&view.passwords) {
+        let Some(path) = &router.password_file else { continue };
+        let read = router::read_password(router);
+        let error = read.as_ref().err().map(ToString::to_string);
+        let file = ModifiedFile { file: path.display().to_string(), parts: Vec::new(), error };
+        if read.unwrap_or_default().map(|(_, hash)| hash) != *used && !changed.contains(&file) {
+            changed.push(file);
+        }
+    }
+    changed
 }

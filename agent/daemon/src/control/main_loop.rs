@@ -120,6 +120,7 @@ pub(super) struct MainLoop {
     probes: Schedule,
     /// The state of the key file when it was last loaded.
     key_file: WatchedFile,
+    bgp_passwords: Vec<WatchedFile>,
     histogram_file: HistogramFile,
     /// The time up to which the agent's uptime has been added to the gap histograms.
     uptime_recorded_until: Instant,
@@ -163,6 +164,7 @@ impl MainLoop {
             throttle: Throttle::default(),
             probes: Schedule::new(),
             key_file: WatchedFile::new(&settings.key_file),
+            bgp_passwords: file_changes::watch_bgp_passwords(settings),
             histogram_file,
             uptime_recorded_until: clock::now(),
             context: ControlContext { agent: AgentInfo { transitions, ..context.agent }, ..context },

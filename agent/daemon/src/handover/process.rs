@@ -46,6 +46,7 @@ pub struct Process {
 pub struct ChangedFiles {
     pub configuration: Option<ModifiedFile>,
     pub keys: Option<ModifiedFile>,
+    pub bgp_passwords: Vec<ModifiedFile>,
 }
 
 impl Process {

@@ -77,6 +77,13 @@ impl Port {
         }
     }
 
+    /// Replaces a socket that the kernel has closed, as `ss --kill` makes it do.
+    pub(super) fn reopen(&mut self, filter: Option<&ProbeFilter>, now: Instant) {
+        warn!("probe port {} was closed from outside", self.number);
+        self.socket = Err(Failure { errno: libc::ECONNABORTED, retry_at: now });
+        self.retry(filter, now);
+    }
+
     /// Returns the reason why the port cannot be opened.
     pub(super) fn errno(&self) -> Option<i32> {
         self.socket.as_ref().err().map(|failure| failure.errno)

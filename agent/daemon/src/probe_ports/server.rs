@@ -149,12 +149,16 @@ impl Server {
         if now < self.accept_at {
             return;
         }
-        for port in self.ports.iter().filter(|port| is_open(&self.channel, port.group, now)) {
+        for port in self.ports.iter_mut().filter(|port| is_open(&self.channel, port.group, now)) {
             let Some(listener) = port.listener() else { continue };
             match listener.accept() {
                 Ok(stream) => self.connections.push_back(Connection::new(port.group, stream, now)),
                 Err(error)
                     if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::ConnectionAborted) => {}
+                // EINVAL: the socket does not listen.
+                Err(error) if error.kind() == ErrorKind::InvalidInput => {
+                    port.reopen(self.filter.as_ref(), now)
+                }
                 Err(error) => {
                     self.accept_at = now.after(ACCEPT_BACKOFF);
                     if self.warnings.admit(now) {

@@ -36,6 +36,11 @@ impl ProbeSocket {
         Ok(Self { socket, port, is_listening: false })
     }
 
+    /// Returns whether any process has bound the port.
+    pub fn is_in_use(port: u16) -> bool {
+        Self::bind(port).is_err_and(|error| error.kind() == ErrorKind::AddrInUse)
+    }
+
     pub fn from_listener(listener: TcpListener) -> io::Result<Self> {
         Ok(Self { port: listener.local_addr()?.port(), socket: listener.into(), is_listening: true })
     }

@@ -112,6 +112,14 @@ fn capabilities_are_negotiated_and_unknown_ones_ignored() {
 }
 
 #[test]
+fn a_shutdown_message_is_quoted_and_escaped() {
+    let body = [&[6, 2, 9][..], b"upgrade\n!"].concat();
+    let error =
+        session_in(SessionState::Established).receive(&frame(NOTIFICATION, &body), second(0)).unwrap_err();
+    assert!(error.to_string().ends_with(r#"(6/2), "upgrade\n!""#), "{error}");
+}
+
+#[test]
 fn keepalives_are_sent_but_do_not_pile_up() {
     let mut session = session_in(SessionState::Established);
     assert_eq!(session.next_timeout(), second(3));

@@ -1,13 +1,21 @@
-//! Detects edits to the configuration or key file that have not been reloaded.
+//! Detects edits to the configuration, the key file or a BGP password that have not been reloaded.
 //!
 //! Such an edit would take effect unexpectedly at the next boot, or prevent the agent from starting.
 
 use agent_api::status::ModifiedFile;
 use agent_config::keys;
+use agent_config::settings::Settings;
 
+use crate::bgp;
 use crate::control::main_loop::MainLoop;
 use crate::handover::config_snapshot::ConfigSnapshot;
+use crate::handover::watched_file::WatchedFile;
 use crate::handover::{config_changes, groups};
+
+pub(super) fn watch_bgp_passwords(settings: &Settings) -> Vec<WatchedFile> {
+    let routers = settings.bgp.iter().flat_map(|bgp| &bgp.routers);
+    routers.filter_map(|router| router.password_file.as_deref()).map(WatchedFile::new).collect()
+}
 
 impl MainLoop {
     pub(super) fn detect_file_changes(&mut self) {
@@ -22,6 +30,11 @@ impl MainLoop {
                 parts: Vec::new(),
                 error: keys::load(path).err().map(|error| error.to_string()),
             });
+        }
+        if self.bgp_passwords.iter_mut().any(|file| file.poll().is_some()) {
+            let agent = &mut self.context.agent;
+            agent.process.changed_files.bgp_passwords =
+                bgp::changed_passwords(&agent.settings, &agent.bgp.load());
         }
     }
 

@@ -36,6 +36,7 @@ use crate::handover::config_snapshot::ConfigSnapshot;
 use crate::handover::groups;
 use crate::handover::next_binary;
 use crate::handover::state_checker::StateChecker;
+use crate::probe_ports;
 
 /// The origin of a restart or reload request, which receives the result.
 pub(in crate::control) enum Requester {
@@ -147,6 +148,12 @@ impl MainLoop {
         let read = agent.process.invocation.settings();
         let (mut new, _) = read.map_err(|errors| errors.render(RenderStyle::Plain).trim_end().to_owned())?;
         groups::assign_ids(&mut new, &ConfigSnapshot::from_settings(&agent.settings).groups);
+        if let Some(port) = probe_ports::find_conflict(&agent.settings, &new) {
+            let text = format!(
+                "probe port {port} is in use: choose another, or stop the program that `ss -tanp sport = {port}` shows"
+            );
+            return Err(text.into());
+        }
         let snapshot = self.context.queues.snapshots.read();
         let comparison = ReloadCheck::new(agent, &new, snapshot, self.context.queues.services.read());
         let served = GroupId::all().zip(&snapshot.groups).filter(|(_, group)| is_served_locally(group));

@@ -24,6 +24,7 @@ pub(super) fn detect(status: &Status) -> Vec<Problem> {
         let mut problems = Vec::from_iter(unserved(group, status));
         problems.extend(awaited_nodes(group, status));
         problems.extend(reserved(group, status));
+        problems.extend(lacks_agent(group, status));
         problems.extend(last_resorts(group, status));
         problems.extend(no_redundancy(group, status));
         problems.extend(incidents(group));
@@ -118,6 +119,9 @@ fn reserved(group: &GroupStatus, status: &Status) -> Option<Problem> {
     if status.maintenance && status.is_node_up(node) {
         return Some(Details::GroupHeldByMaintenance {}.on(node));
     }
+    if status.maintenance && group.databases.is_empty() {
+        return Some(Details::HolderDownInMaintenance {}.on(node));
+    }
     let instances = group.databases.iter().flat_map(|database| &database.nodes);
     let newest_write_ms =
         instances.filter(|instance| instance.node == status.node).find_map(|instance| instance.newest_age);
@@ -129,6 +133,13 @@ fn reserved(group: &GroupStatus, status: &Status) -> Option<Problem> {
         .find(|peer| **peer != status.node && status.is_node_up(peer));
     let peer = peer.filter(|_| !status.is_node_up(node)).cloned();
     Some(Details::GroupReserved { newest_write_ms, peer }.on(node))
+}
+
+/// Detects a group whose routes or probe port have ended with its holder's agent. A node without quorum may be
+/// the one that is cut off.
+fn lacks_agent(group: &GroupStatus, status: &Status) -> Option<Problem> {
+    let node = group.reserved_for.as_ref().filter(|node| !status.is_node_up(node))?;
+    (group.needs_agent && status.maintenance && status.quorum).then(|| Details::GroupNeedsAgent {}.on(node))
 }
 
 /// Returns a problem for each node that serves the group only if no other can. A node without quorum cannot
@@ -260,6 +271,24 @@ mod tests {
                 "starting on alpha for 60 s",
             ),
         ]);
+    }
+
+    #[test]
+    fn a_stopped_agent_in_maintenance_is_an_outage_only_if_clients_need_it() {
+        for (needs_agent, has_quorum, expected) in
+            [(false, true, Served::Unknown), (true, false, Served::Unknown), (true, true, Served::No)]
+        {
+            let mut status = healthy();
+            reserve_for_beta(&mut status);
+            kill(&mut status.nodes[1]);
+            status.maintenance = true;
+            status.quorum = has_quorum;
+            status.groups[0].needs_agent = needs_agent;
+            let status = diagnose(status, Vec::new());
+            assert_eq!(status.verdict_on(&status.groups[0]), expected, "{:?}", status.problems);
+            assert_eq!(status.has_problem(Code::GroupNeedsAgent, Some("web")), expected == Served::No);
+            assert!(status.has_problem(Code::HolderDownInMaintenance, Some("web")), "{:?}", status.problems);
+        }
     }
 
     #[test]

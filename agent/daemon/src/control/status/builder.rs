@@ -370,6 +370,7 @@ impl StatusInputs<'_> {
                 .map(|last| wall_time(self.now).duration_since(last.at).unsigned_abs()),
             last_transition,
             connections: self.agent.stats.connections.get(id),
+            probe_port: group.probe_port,
             databases: databases::for_group(self, id, group, &view),
             peer_reports: self.legacy_reports(id).collect(),
             missing: addresses::missing(self.agent, id, group, &view),
@@ -378,6 +379,7 @@ impl StatusInputs<'_> {
             missing_clients: self.missing_clients(id),
             alerts_missing_clients: group.alert_missing_clients,
             has_services: !group.services.services.is_empty() || !group.services.checks.is_empty(),
+            needs_agent: group.is_routed() || group.probe_port.is_some(),
         }
     }
 
@@ -503,6 +505,7 @@ fn process_status(process: &Process, stats: &Stats, state_dir: &Path) -> Process
             .configuration
             .iter()
             .chain(&process.changed_files.keys)
+            .chain(&process.changed_files.bgp_passwords)
             .cloned()
             .collect(),
     }
