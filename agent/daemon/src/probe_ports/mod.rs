@@ -99,11 +99,3 @@ impl Drop for ProbeThread<'_> {
         }
     }
 }
-
-/// Returns a port that the `new` settings add, and that another process uses.
-pub fn find_conflict(running: &Settings, new: &Settings) -> Option<u16> {
-    let known: Vec<u16> = ports::own_probe_ports(running).map(|(_, port)| port).collect();
-    ports::own_probe_ports(new)
-        .map(|(_, port)| port)
-        .find(|port| !known.contains(port) && ProbeSocket::is_in_use(*port))
-}

@@ -1,9 +1,11 @@
 //! Checks whether a running node can apply a new configuration, and which of its groups prevent that.
 
 use agent_common::{GroupId, GroupSet};
+use agent_config::ports;
 use agent_config::settings::Settings;
 use agent_core::Snapshot;
 use agent_core::config::PairMode;
+use agent_kernel::net::probe_socket::ProbeSocket;
 
 use crate::channels::executor::ExecutorView;
 use crate::control::main_loop::node_changes;
@@ -25,6 +27,14 @@ impl From<String> for ReloadError {
     fn from(error: String) -> Self {
         Self { error, standby: Vec::new() }
     }
+}
+
+/// Returns a probe port that the `new` settings add, and that another process uses.
+pub(super) fn conflicting_probe_port(running: &Settings, new: &Settings) -> Option<u16> {
+    let known: Vec<u16> = ports::own_probe_ports(running).map(|(_, port)| port).collect();
+    ports::own_probe_ports(new)
+        .map(|(_, port)| port)
+        .find(|port| !known.contains(port) && ProbeSocket::is_in_use(*port))
 }
 
 /// The running configuration and the one in the file.

@@ -28,7 +28,7 @@ use tracing::warn;
 use crate::bgp;
 use crate::channels::commands::{Command, PauseReason};
 use crate::control::events::formatter::Severity;
-use crate::control::main_loop::reload_check::{ReloadCheck, ReloadError};
+use crate::control::main_loop::reload_check::{ReloadCheck, ReloadError, conflicting_probe_port};
 use crate::control::main_loop::{MainLoop, QUEUE_FULL};
 use crate::control::socket::pending::Client;
 use crate::handover::config_changes;
@@ -36,7 +36,6 @@ use crate::handover::config_snapshot::ConfigSnapshot;
 use crate::handover::groups;
 use crate::handover::next_binary;
 use crate::handover::state_checker::StateChecker;
-use crate::probe_ports;
 
 /// The origin of a restart or reload request, which receives the result.
 pub(in crate::control) enum Requester {
@@ -148,7 +147,7 @@ impl MainLoop {
         let read = agent.process.invocation.settings();
         let (mut new, _) = read.map_err(|errors| errors.render(RenderStyle::Plain).trim_end().to_owned())?;
         groups::assign_ids(&mut new, &ConfigSnapshot::from_settings(&agent.settings).groups);
-        if let Some(port) = probe_ports::find_conflict(&agent.settings, &new) {
+        if let Some(port) = conflicting_probe_port(&agent.settings, &new) {
             let text = format!(
                 "probe port {port} is in use: choose another, or stop the program that `ss -tanp sport = {port}` shows"
             );
