@@ -264,10 +264,10 @@ fn probes_reveal_that_a_router_has_begun_to_filter_the_route() -> Result<()> {
     scenario(Spec { group, time_scale: 20, ..spec() }, bird(), |racks| {
         let _services = SERVERS.map(|node| Service::start(racks.cluster.host(node)?, [0; 4].into()));
         let holder = racks.start()?;
-        // A node that has never reached the port reports nothing.
+        // A node that has never reached the port reports nothing. Its own health check does not count.
         let standby = racks.cluster.host(1 - holder)?;
         standby.nft(&format!(
-            "table ip probes {{ chain input {{ type filter hook input priority 0; tcp sport {PORT} counter; }}; }}"
+            "table ip probes {{ chain input {{ type filter hook input priority 0; ip saddr {VIP} tcp sport {PORT} counter; }}; }}"
         ))?;
         clock::wait_until("an answered probe", || {
             let listed = standby.command("nft").args(["list", "table", "ip", "probes"]).output()?;
