@@ -236,6 +236,10 @@ impl Settings {
         self.groups.get(group.index()).map_or("", |group| group.name.as_str())
     }
 
+    pub fn find_group(&self, name: &str) -> Option<&GroupSettings> {
+        self.listed_groups().map(|(_, group)| group).find(|group| group.name == name)
+    }
+
     pub fn address(&self, at: AddressRef) -> Option<&AddressSettings> {
         self.groups.get(at.group.index())?.addresses.get(usize::from(at.index))
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use agent_api::transitions::{CauseDetails, one_line};
 use agent_common::Cause;
-use agent_config::settings::Settings;
+use agent_config::settings::{GroupSettings, Settings};
 use agent_core::Instant;
 
 #[derive(Debug, Default)]
@@ -44,8 +44,7 @@ impl SessionHistory {
 
     /// Returns the outage that kept this node from announcing `group` at that time.
     pub(super) fn outage_at(&self, group: &str, at: Instant, settings: &Settings) -> Option<&SessionOutage> {
-        let is_routed =
-            settings.listed_groups().any(|(_, listed)| listed.name == group && listed.is_routed());
+        let is_routed = settings.find_group(group).is_some_and(GroupSettings::is_routed);
         self.last_outage.as_ref().filter(|outage| is_routed && (outage.began..=outage.ended).contains(&at))
     }
 }

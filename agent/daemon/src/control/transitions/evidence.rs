@@ -440,7 +440,7 @@ impl Evidence {
     }
 }
 
-fn carries_heartbeats(interface: &str, settings: &Settings) -> bool {
+pub(super) fn carries_heartbeats(interface: &str, settings: &Settings) -> bool {
     settings.links.iter().filter_map(LinkSettings::network).any(|network| network.interface == interface)
 }
 
@@ -476,8 +476,9 @@ fn format_time(at: Instant) -> String {
 }
 
 fn has_vip_on(group: &str, interface: &str, settings: &Settings) -> bool {
-    let groups = settings.listed_groups().filter(|(_, listed)| listed.name == group);
-    groups.flat_map(|(_, listed)| &listed.addresses).any(|vip| vip.interface == interface)
+    settings
+        .find_group(group)
+        .is_some_and(|group| group.addresses.iter().any(|vip| vip.interface == interface))
 }
 
 fn interface_cause(name: &str, is_set_down: bool) -> CauseDetails {

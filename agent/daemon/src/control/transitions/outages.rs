@@ -22,6 +22,7 @@ use agent_core::Instant;
 use jiff::Timestamp;
 
 use crate::control::transitions::causes::is_pair;
+use crate::control::transitions::evidence::carries_heartbeats;
 use crate::control::transitions::{CAUSE_TIMEOUT, HISTORY_MAX, Holder, Record, TransitionHistory, cascades};
 
 /// Number of keepalive intervals to wait for the new holder's report of an outage.
@@ -347,16 +348,15 @@ impl TransitionHistory {
 
 /// Returns whether the group has services or checks, so that clients depend on more than the holder's kernel.
 fn has_processes(group: &str, settings: &Settings) -> bool {
-    let mut groups = settings.listed_groups();
-    groups.any(|(_, listed)| {
-        listed.name == group && !(listed.services.services.is_empty() && listed.services.checks.is_empty())
-    })
+    settings
+        .find_group(group)
+        .is_some_and(|group| !(group.services.services.is_empty() && group.services.checks.is_empty()))
 }
 
 /// Returns whether a holder that loses its carrier releases the group after two keepalives. That requires a
 /// group without services, and another link.
 fn releases_early(group: &str, settings: &Settings) -> bool {
-    let Some((_, group)) = settings.listed_groups().find(|(_, listed)| listed.name == group) else {
+    let Some(group) = settings.find_group(group) else {
         return false;
     };
     let mut links = settings.links.iter().filter_map(LinkSettings::network);
@@ -372,10 +372,8 @@ fn clients_were_cut_off(details: &CauseDetails, group: &str, settings: &Settings
     if is_drill || !matches!(details.cause, Cause::Link | Cause::OneWayLink | Cause::Interface) {
         return false;
     }
-    let links = || settings.links.iter().filter_map(LinkSettings::network);
-    let (_, group) = settings.listed_groups().find(|(_, listed)| listed.name == group).unzip();
-    let mut addresses = group.into_iter().flat_map(|group| &group.addresses);
-    addresses.any(|address| address.routed || links().any(|link| link.interface == address.interface))
+    let Some(group) = settings.find_group(group) else { return false };
+    group.addresses.iter().any(|vip| vip.routed || carries_heartbeats(&vip.interface, settings))
 }
 
 impl Record {
