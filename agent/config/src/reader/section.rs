@@ -52,8 +52,7 @@ pub(crate) struct Section<'t> {
     span: Range<usize>,
     /// The keys that misspelt ones probably stand for. They are not also reported as missing.
     misspelt: Vec<String>,
-    /// The valid keys.
-    known: Vec<String>,
+    valid_keys: Vec<String>,
 }
 
 impl<'t> Section<'t> {
@@ -82,7 +81,7 @@ impl<'t> Section<'t> {
             let written: &str = key.get_ref();
             if !keys.contains(&written) {
                 let name = findings.quote(&format!("`{written}`"), "of this name");
-                let help = match parent.filter(|parent| parent.known.iter().any(|known| known == written)) {
+                let help = match parent.filter(|parent| parent.lacks_valid_key(written)) {
                     Some(parent) => format!("move it up, directly below {}", parent.title),
                     None => advice(written, keys),
                 };
@@ -90,7 +89,18 @@ impl<'t> Section<'t> {
                 misspelt.extend(closest_match(written, keys).map(|meant| (*meant).to_owned()));
             }
         }
-        Self { title, table, findings, span, misspelt, known: keys.iter().map(ToString::to_string).collect() }
+        Self {
+            title,
+            table,
+            findings,
+            span,
+            misspelt,
+            valid_keys: keys.iter().map(ToString::to_string).collect(),
+        }
+    }
+
+    fn lacks_valid_key(&self, key: &str) -> bool {
+        self.valid_keys.iter().any(|valid| valid == key) && !self.has(key)
     }
 
     pub(crate) fn error(&self, span: Range<usize>, message: impl Into<String>, help: impl Into<String>) {
@@ -408,7 +418,7 @@ impl<'t> Section<'t> {
                 findings: self.findings,
                 span: found.span(),
                 misspelt: Vec::new(),
-                known: Vec::new(),
+                valid_keys: Vec::new(),
             });
         }
         self.wrong_type(key, found, &format!("a table, as in {key} = {example}"));

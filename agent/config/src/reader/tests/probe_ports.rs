@@ -29,6 +29,10 @@ fn invalid_and_conflicting_ports_are_errors() {
         ("probe_port = 65536 #!", "from 1 to 65535"),
         ("probe_port = 81\n[[group]]\nname = \"b\"\nprobe_port = 81 #!", "probe port of group `probed`"),
         ("[[group.resource]]\naddress = \"10.0.0.77/24\"\nprobe_port = 81 #!", "directly below [[group]]"),
+        (
+            "probe_port = 82\n[[group.resource]]\naddress = \"10.0.0.77/24\"\nprobe_port = 81 #!",
+            "valid values",
+        ),
         ("probe_port = 9694 #!\n[metrics]", "[metrics]"),
         (
             "probe_port = 80 #!\n[[group.check]]\ntype = \"http\"\nurl = \"http://127.0.0.1/\"",
