@@ -343,7 +343,7 @@ problems! {
         .remedy("Give each agent its own `state_dir` in `[runtime]`.").shared().notifies_locally("state_dir");
 
     /// The configuration, the key file or a BGP password was edited, and has an error. The running agent is not
-    /// affected.
+    /// affected. With an invalid BGP password, a new agent starts, but without that session.
     FileInvalid = "file_invalid" { file: String, error: String } =>
         warning("{file} is invalid on {node}, so the agent would fail to restart: {error}.")
         .remedy("Run $(xbeat check) on {node}.").shared().notifies_locally("file {file}");
@@ -768,12 +768,12 @@ problems! {
         warning("{node} was restarted in maintenance mode, and no other node may serve {group}.")
         .remedy("Run $(xbeat maintenance off).").explains(&[WAITING]);
 
-    /// In maintenance mode, a group stays with a holder whose agent is stopped or unreachable. It is still served
-    /// if only the agent is down.
+    /// In maintenance mode, a group stays with a holder whose agent is stopped or unreachable. Its services and
+    /// ordinary virtual IPs keep running if only the agent is down.
     HolderDownInMaintenance = "holder_down_in_maintenance" {} =>
-        warning("{group} stays on {node}, whose agent is down: nothing fails over in maintenance mode.")
+        warning("{group} stays on {node}, whose agent is down or unreachable: nothing fails over in maintenance mode.")
         .remedy("Run $(systemctl start xbeat) on {node}. Only if it is permanently lost: power it off, and run \
-                 $(xbeat maintenance off --without {node}).")
+                 $(xbeat maintenance off --without {node}), which discards any writes that it has not replicated.")
         .explains(&[WAITING]);
 
     /// BGP sessions and probe ports close with the agent, and in maintenance mode no other node takes over.
