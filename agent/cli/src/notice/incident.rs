@@ -76,6 +76,10 @@ pub(super) struct Incident {
     /// Set if this node has regained quorum during the incident. The others may have continued without it.
     #[serde(rename = "is_back")]
     has_rejoined: bool,
+    /// The time at which this node regained quorum, for [`DEBOUNCE`] afterwards. Peers and services are still
+    /// recovering then, so problems are debounced as if it were isolated.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    recovering_since: Option<Timestamp>,
 }
 
 /// An incident that has been reported and is not resolved yet.
@@ -170,6 +174,7 @@ impl Incident {
     /// Advances the state, and returns the update that this node must send now, if any.
     pub(super) fn observe(&mut self, observation: &Observation) -> Option<Update> {
         self.update_alarms(observation);
+        self.update_connectivity(observation);
         self.update_followers(observation);
         let (kind, overdue) = self.due(observation)?;
         let is_sender = self.sender(observation) == observation.me;
@@ -210,14 +215,24 @@ impl Incident {
         }
     }
 
+    /// Detects that this node has regained quorum.
+    fn update_connectivity(&mut self, observation: &Observation) {
+        let is_isolated = observation.connectivity == Connectivity::Isolated;
+        if std::mem::replace(&mut self.was_isolated, is_isolated) && !is_isolated {
+            self.has_rejoined = true;
+            self.recovering_since = Some(observation.now);
+        }
+        // A clock that is set back ends the recovery too.
+        self.recovering_since
+            .take_if(|since| observation.now.duration_since(*since).unsigned_abs() >= scaled(DEBOUNCE));
+    }
+
     /// Updates the set of nodes that know what has been reported and what is still pending.
     fn update_followers(&mut self, observation: &Observation) {
-        let is_isolated = observation.connectivity == Connectivity::Isolated;
-        self.has_rejoined |= std::mem::replace(&mut self.was_isolated, is_isolated) && !is_isolated;
         if self.is_idle(observation) {
             self.tracking_nodes.clear();
             self.has_rejoined = false;
-        } else if !is_isolated {
+        } else if observation.connectivity != Connectivity::Isolated {
             self.tracking_nodes.retain(|name, incarnation| observation.is_up(name, *incarnation));
         }
         if self.tracking_nodes.is_empty() {
@@ -257,8 +272,7 @@ impl Incident {
     }
 
     fn sender<'s>(&self, observation: &'s Observation) -> &'s str {
-        let has_rejoined = self.has_rejoined;
-        if has_rejoined
+        if self.has_rejoined
             && self
                 .unreported_failovers(observation)
                 .iter()
@@ -267,10 +281,10 @@ impl Incident {
             // If the group has waited for this node, the others did not continue without it.
             return &observation.me;
         }
-        let mut live_nodes = observation
-            .nodes
-            .iter()
-            .filter(|node| node.is_up && !(has_rejoined && node.name == observation.me));
+        // If all nodes have rejoined, each would defer to another. For an unserved group, risk a duplicate.
+        let defers = self.has_rejoined && !self.unreported.iter().any(|(alarm, _)| is_unserved(alarm));
+        let mut live_nodes =
+            observation.nodes.iter().filter(|node| node.is_up && !(defers && node.name == observation.me));
         live_nodes
             .find(|node| self.tracking_nodes.contains_key(&node.name))
             .map_or(&observation.me, |node| &node.name)
@@ -282,7 +296,9 @@ impl Incident {
 
     /// Returns the notification that is due, and by how much it is overdue.
     fn due(&self, observation: &Observation) -> Option<(UpdateKind, Duration)> {
-        let debounce = observation.connectivity.debounce_time();
+        let connectivity =
+            if self.recovering_since.is_some() { Connectivity::Isolated } else { observation.connectivity };
+        let debounce = connectivity.debounce_time();
         let age = |since: Timestamp| elapsed(since, observation.now);
         let past_backoff = self.last_at.map_or(Duration::MAX, age).checked_sub(self.backoff());
         // A flapping problem is only reported again after the backoff.

@@ -316,6 +316,54 @@ fn one_node_sends_after_a_full_partition() {
     }
 }
 
+/// When a switch comes back, quorum returns before the last node and the services do.
+#[test]
+fn problems_that_end_with_a_partition_are_not_reported() {
+    let mut cluster = Cluster::new();
+    cluster.connectivity = [Connectivity::Isolated; 3];
+    cluster.alarms = vec!["web"];
+    cluster.fail_over(0, 0);
+    cluster.run(60);
+    cluster.connectivity = [Connectivity::Full, Connectivity::Isolated, Connectivity::Full];
+    cluster.run(4);
+    cluster.connectivity[1] = Connectivity::Full;
+    cluster.alarms.clear();
+    cluster.failovers[0].outage = Some(Duration::from_secs(64));
+    cluster.run(600);
+    let (.., update) = cluster.sent[0].clone();
+    assert_eq!(cluster.take_sent(), ["alpha happened"]);
+    assert_eq!((update.alarms, update.failovers), (vec![], cluster.failovers));
+}
+
+/// No node has had quorum, so none has reported anything.
+#[test]
+fn a_group_that_stays_unserved_after_a_full_partition_is_reported() {
+    let mut cluster = Cluster::new();
+    cluster.connectivity = [Connectivity::Isolated; 3];
+    cluster.alarms = vec!["web"];
+    cluster.kill(0);
+    cluster.run(60);
+    cluster.connectivity = [Connectivity::Full; 3];
+    cluster.run(14);
+    assert_eq!(cluster.take_sent(), ["beta happened"]);
+    cluster.restart(0);
+    cluster.alarms.clear();
+    cluster.run(600);
+    assert_eq!(cluster.take_sent(), ["beta over"]);
+}
+
+#[test]
+fn flapping_quorum_does_not_delay_a_notification_forever() {
+    let mut cluster = Cluster::new();
+    cluster.kill(2);
+    cluster.alarms = vec!["web"];
+    for connectivity in [Connectivity::Isolated, Connectivity::Full].repeat(16) {
+        cluster.connectivity = [connectivity; 3];
+        cluster.run(4);
+    }
+    assert_eq!(cluster.take_sent()[0], "alpha happened");
+}
+
 #[test]
 fn the_holder_sends_after_a_power_outage() {
     let mut cluster = Cluster::new();
