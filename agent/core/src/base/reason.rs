@@ -117,7 +117,7 @@ reasons! {
     pub enum Refusal {
         NoSuchGroup = "there is no such group",
         NotEligible = "this node may not serve the group: it is not in its `prefer`",
-        NoTarget = "no other eligible node is ready to take it, so it stays here. If it is on standby on another node, run `xbeat takeover GROUP` there",
+        NoTarget = "no other eligible node is ready to take it, so it stays here. `xbeat status` shows why. If a node is only on standby, run `xbeat takeover GROUP` there",
         NoQuorum = "this node reaches too few voters (no quorum), so no group can move",
         Joining = "this node has only just started, and is still waiting for its peers",
         Leaving = "this node is being stopped",
