@@ -120,9 +120,13 @@ fn has_problem(cluster: &Cluster, code: &str, node: usize) -> Result<bool> {
 }
 
 fn doctor_finds_conflict(cluster: &Cluster, node: usize) -> Result<bool> {
+    Ok(doctor(cluster, node)?.contains(&format!("TCP port {PORT} is in use")))
+}
+
+fn doctor(cluster: &Cluster, node: usize) -> Result<String> {
     let mut command = cluster.host(node)?.command(xbeat_binary()?);
     command.args(["doctor", "--json", "--config"]).arg(cluster.agent(node)?.config_path());
-    Ok(String::from_utf8(command.output()?.stdout)?.contains(&format!("TCP port {PORT} is in use")))
+    Ok(String::from_utf8(command.output()?.stdout)?)
 }
 
 #[test]
@@ -230,6 +234,25 @@ fn a_reload_to_a_port_in_use_is_refused() -> Result<()> {
         drop(occupant);
         cluster.agent(holder)?.cli(&["reload"])?;
         wait_answered(cluster, target(holder, PORT))
+    })
+}
+
+#[test]
+fn doctor_warns_about_an_ephemeral_port_unless_it_is_reserved() -> Result<()> {
+    scenario(spec(), |cluster| {
+        for (range, reserved, warns) in [
+            ("32768 60999", "\n", false),
+            ("1024 61000", "\n", true),
+            ("1024 65535", "8080,61001-61009", true),
+            ("1024 65535", "8080,61000-61009", false),
+            ("1024 65535", "61000", false),
+        ] {
+            cluster.host(ALPHA)?.sysctl("ipv4/ip_local_port_range", range)?;
+            cluster.host(ALPHA)?.sysctl("ipv4/ip_local_reserved_ports", reserved)?;
+            let report = doctor(cluster, ALPHA)?;
+            ensure!(report.contains("is ephemeral") == warns, "{range}, {reserved}: {report}");
+        }
+        Ok(())
     })
 }
 

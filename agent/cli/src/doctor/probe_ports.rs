@@ -9,6 +9,7 @@ use agent_core::config::GateKind;
 use agent_kernel::net::probe_socket::ProbeSocket;
 
 use crate::doctor::agent::Agent;
+use crate::doctor::system::read_trimmed;
 use crate::doctor::{Report, firewall};
 
 const CHECK: &str = "probe port";
@@ -18,6 +19,8 @@ pub(super) struct ProbePort {
     port: u16,
     /// Set if another process has bound the port.
     is_taken: bool,
+    /// Set if the kernel may assign the port to an outgoing connection.
+    is_ephemeral: bool,
     /// The firewall tables that may drop probes, if the rules could be read.
     filters: Option<Vec<String>>,
 }
@@ -25,14 +28,26 @@ pub(super) struct ProbePort {
 pub(super) fn read(settings: &Settings, agent: &Agent, status: Option<&Status>) -> Vec<ProbePort> {
     let mut ports = ports::own_probe_ports(settings).peekable();
     let rules = ports.peek().and_then(|_| firewall::nft_rules().ok());
+    // Both apply to IPv6 too.
+    let local_range = read_trimmed("/proc/sys/net/ipv4/ip_local_port_range").unwrap_or_default();
+    let reserved = read_trimmed("/proc/sys/net/ipv4/ip_local_reserved_ports").unwrap_or_default();
     ports
         .map(|(_, port)| ProbePort {
             port,
             is_taken: status.map_or(*agent == Agent::NotRunning, |status| !is_bound_by_agent(port, status))
                 && ProbeSocket::is_in_use(port),
+            is_ephemeral: lists_port(&local_range, port) && !lists_port(&reserved, port),
             filters: rules.as_deref().map(|rules| firewall::tables_blocking_tcp(rules, port)),
         })
         .collect()
+}
+
+/// Returns whether a sysctl's comma-separated ports and port ranges include `port`.
+fn lists_port(list: &str, port: u16) -> bool {
+    list.split(',').any(|range| {
+        let (first, last) = range.split_once(['-', '\t']).unwrap_or((range, range));
+        matches!((first.parse::<u16>(), last.parse()), (Ok(first), Ok(last)) if (first..=last).contains(&port))
+    })
 }
 
 fn is_bound_by_agent(port: u16, status: &Status) -> bool {
@@ -50,6 +65,13 @@ impl ProbePort {
         if self.is_taken {
             let what = format!("TCP port {port} is in use by another process");
             return report.fail(CHECK, what, format!("see which one: ss -tanp sport = {port}"));
+        }
+        if self.is_ephemeral {
+            report.warn(
+                CHECK,
+                format!("TCP port {port} is ephemeral: an outgoing connection may take it before xbeat starts"),
+                "choose a port outside net.ipv4.ip_local_port_range, or add it to net.ipv4.ip_local_reserved_ports",
+            );
         }
         match self.filters.as_deref() {
             None => {
@@ -93,7 +115,8 @@ mod tests {
                 format!("table inet f {{\nchain i {{\ntype filter hook input priority 0; {chain}\n}}\n}}");
             let filters = Some(firewall::tables_blocking_tcp(&rules, 61000));
             let mut report = Report { status: Verdict::Ok, findings: Vec::new() };
-            ProbePort { port: 61000, is_taken, filters }.evaluate(&Agent::NotRunning, &mut report);
+            ProbePort { port: 61000, is_taken, is_ephemeral: false, filters }
+                .evaluate(&Agent::NotRunning, &mut report);
             assert_eq!(report.status, expected, "{chain}");
         }
     }
