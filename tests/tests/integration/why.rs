@@ -105,8 +105,9 @@ const INTERRUPTIONS: [Fault; 3] = [
     interruption("all cables are pulled for 5 s", pull_all, "interface", nothing),
 ];
 
-const MACHINE_FAULTS: [Fault; 5] = [
+const MACHINE_FAULTS: [Fault; 6] = [
     fault("its agent is not scheduled for 840 ms", stall, "stalled", nothing, "stalled"),
+    fault("it stalls, and beta starts slowly", stall_with_slow_beta, "stalled", speed_up_beta, "stalled"),
     fault(
         "its agent is killed, and started",
         |cluster| cluster.kill_agent(ALPHA),
@@ -203,10 +204,12 @@ interval = "200ms"
 timeout = "5s"
 "#;
 
-/// The service: it answers the client at the virtual IP, and the check.
-const SERVER: &str = r"import select, socket
+/// The service: it answers the client at the virtual IP with its node's index, and the check.
+const SERVER: &str = r"import fcntl, select, socket
 IP_FREEBIND = 15
+SIOCGIFADDR = 0x8915
 clients = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
+node = fcntl.ioctl(clients, SIOCGIFADDR, b'eth0'.ljust(40, b'\0'))[23] - 1
 clients.setsockopt(socket.SOL_IP, IP_FREEBIND, 1)
 clients.bind(('10.77.0.100', 7007))
 checks = socket.create_server(('127.0.0.1', 7080))
@@ -215,7 +218,7 @@ while True:
         try:
             if ready is clients:
                 probe, client = clients.recvfrom(64)
-                clients.sendto(probe + bytes([0]), client)
+                clients.sendto(probe + bytes([node]), client)
             else:
                 check, _ = checks.accept()
                 check.recv(1000)
@@ -422,15 +425,15 @@ fn show(cluster: &mut Cluster, fault: &Fault, hook: &Hook) -> Result<()> {
     Ok(())
 }
 
-/// Returns the client's longest wait. A late answer was held in a queue or by a hung service, and does not
-/// count.
+/// Returns the client's longest wait until beta's first answer, after which a failback may follow. A late answer
+/// was held in a queue or by a hung service, and does not count.
 fn waited_ms(cluster: &Cluster, from_ns: u64) -> f64 {
     const LATE: Duration = Duration::from_millis(200);
     let answers = cluster.client().answers_since(from_ns).into_iter();
     let in_time = answers.filter(|answer| answer.answered_ns - answer.sent_ns < clock::ns(LATE));
-    let sent: Vec<u64> = in_time.map(|answer| answer.sent_ns).collect();
-    let gaps = sent.windows(2).map(|pair| clock::ms_between(pair[0], pair[1]));
-    gaps.fold(0.0, f64::max)
+    let answers: Vec<_> = in_time.skip_while(|answer| usize::from(answer.node) != ALPHA).collect();
+    let on_alpha = answers.windows(2).take_while(|pair| usize::from(pair[0].node) == ALPHA);
+    on_alpha.map(|pair| clock::ms_between(pair[0].sent_ns, pair[1].sent_ns)).fold(0.0, f64::max)
 }
 
 /// Compares a notification with what the nodes report. Returns its subject.
@@ -602,6 +605,16 @@ fn stall(cluster: &mut Cluster) -> Result<()> {
     cluster.agent(ALPHA)?.signal(Signal::SIGSTOP)?;
     clock::pause(STALL)?;
     cluster.agent(ALPHA)?.signal(Signal::SIGCONT)
+}
+
+/// Alpha requests the failback before beta's service has started, which takes longer than `reachtime`.
+fn stall_with_slow_beta(cluster: &mut Cluster) -> Result<()> {
+    inject_failure(cluster, BETA, "sleeper", "slow", "")?;
+    stall(cluster)
+}
+
+fn speed_up_beta(cluster: &mut Cluster) -> Result<()> {
+    clear_failure(cluster, BETA, "sleeper", "slow")
 }
 
 fn stop(cluster: &mut Cluster) -> Result<()> {

@@ -17,12 +17,24 @@ pub(super) struct FailbackDelay {
     /// The group does not fail back before this time.
     pub(super) until: Instant,
     doublings: u32,
+    /// True from the acquisition of the group until this node first serves it.
+    awaits_service: bool,
 }
 
 impl FailbackDelay {
     /// Starts the delay, after this node has acquired the group.
     pub(crate) fn begin(&mut self, reachtime: Duration, now: Instant) {
         self.until = now.after(reachtime.saturating_mul(1 << self.doublings));
+        self.awaits_service = true;
+    }
+
+    /// Restarts the delay when this node first serves the group. Otherwise services that take longer than the
+    /// delay to start would be stopped before they had answered any client.
+    pub(super) fn serving(&mut self, reachtime: Duration, now: Instant) {
+        if self.awaits_service {
+            self.begin(reachtime, now);
+            self.awaits_service = false;
+        }
     }
 
     /// Returns the end of the delay, or [`Instant::NEVER`] if it has passed and needs no timer.

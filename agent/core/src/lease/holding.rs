@@ -43,8 +43,7 @@ impl Lease {
         let group = context.group;
         let cluster = context.cluster;
         self.count_votes(group, cluster);
-        self.switchover.connectivity.observe_as_holder(context);
-        self.switchover.carrier_loss.observe(context);
+        self.switchover.observe_as_holder(context);
         self.prepare_switchover(context);
         if let Some(reason) = self.step_down_reason(context) {
             self.switchover.begin(reason, context);

@@ -284,6 +284,16 @@ impl Switchover {
         }
     }
 
+    /// Updates the holder's reasons and delays for a switchover.
+    pub(super) fn observe_as_holder(&mut self, context: &GroupContext<'_>) {
+        self.connectivity.observe_as_holder(context);
+        self.carrier_loss.observe(context);
+        if context.local.phase == GroupPhase::Serving {
+            self.failback_delay
+                .serving(context.cluster.settings.reachtime, context.cluster.now);
+        }
+    }
+
     /// Returns the reason why this node must release the group now, once the services have prepared.
     pub(super) fn due_reason(&self, context: &GroupContext<'_>) -> Option<LeaseReason> {
         let reason = self.pending_reason(context)?;

@@ -492,6 +492,21 @@ fn failback_waits_until_the_services_have_started() {
 }
 
 #[test]
+fn slow_services_serve_for_reachtime_before_a_failback() {
+    let mut lab = Lab::voting(&config(ServicesKind::Ordinary));
+    lab.run(60, &[1, 2]);
+    lab.complete_ops();
+    lab.report(ServicesState::Starting);
+    lab.claim(1, lab.own_claim().epoch, 0, WANT);
+    lab.run_for(10_000, &[1, 2]);
+    lab.report(ServicesState::Running);
+    lab.run_for(4_900, &[1, 2]);
+    assert!(lab.is_open(), "reachtime is 5 s");
+    lab.run_for(200, &[1, 2]);
+    assert_eq!(lab.lost(), vec![LeaseReason::Failback]);
+}
+
+#[test]
 fn maintenance_leaves_services_unmanaged_and_the_gate_open() {
     let mut lab = Lab::running(&config(ServicesKind::Exclusive));
     lab.command(1, OperatorCommand::Maintenance(true));
