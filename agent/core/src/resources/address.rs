@@ -373,12 +373,12 @@ impl Address {
         }
     }
 
-    /// Returns the time of the next timeout.
-    pub(super) fn next_wakeup(&self) -> Instant {
+    /// Returns the time of the next timeout. A retry that is blocked has none, because it would stay due.
+    pub(super) fn next_wakeup(&self, may_retry: bool) -> Instant {
         let next = match self.state {
             AddressState::Pending { until, .. } => until,
             AddressState::Failed { .. } if self.is_skipped && !self.is_addable => Instant::NEVER,
-            AddressState::Failed { retry_at, .. } if !self.is_deferred => retry_at,
+            AddressState::Failed { retry_at, .. } if may_retry && !self.is_deferred => retry_at,
             AddressState::Failed { .. } | AddressState::Released | AddressState::Held => Instant::NEVER,
         };
         self.refused_until.map_or(next, |until| next.min(until))

@@ -85,9 +85,9 @@ fn repairs_are_bounded_in_rate() {
 fn operation_without_a_result_times_out() {
     let mut address = Address::new();
     address.handle(Start, NOW);
-    assert_eq!(address.next_wakeup(), NOW.after(OPERATION_TIMEOUT));
-    assert_eq!(address.expire(Instant(address.next_wakeup().0 - 1)), None);
-    assert_eq!(address.expire(address.next_wakeup()), Some(ACQUIRE_TRIES_MAX));
+    assert_eq!(address.next_wakeup(true), NOW.after(OPERATION_TIMEOUT));
+    assert_eq!(address.expire(Instant(address.next_wakeup(true).0 - 1)), None);
+    assert_eq!(address.expire(address.next_wakeup(true)), Some(ACQUIRE_TRIES_MAX));
     assert!(address.is_given_up() && !address.is_stuck());
     let later = NOW.after(OPERATION_TIMEOUT);
     address.handle(Stop, later);
@@ -122,7 +122,7 @@ fn adding_a_vip_fails_after_the_retry_limit() {
             tries += 1;
             address.complete(Acquire, attempt, Err(Failure::TimedOut), now);
         }
-        now = address.next_wakeup();
+        now = address.next_wakeup(true);
     }
     assert_eq!(tries, ACQUIRE_TRIES_MAX);
 }
@@ -136,8 +136,8 @@ fn failing_release_is_retried_forever_with_a_bounded_backoff() {
     for _ in 0..100 {
         address.handle(Fail, now);
         assert!(address.is_stuck());
-        assert!(address.next_wakeup() > now && address.next_wakeup() <= now.after(BACKOFF_MAX));
-        now = address.next_wakeup();
+        assert!(address.next_wakeup(true) > now && address.next_wakeup(true) <= now.after(BACKOFF_MAX));
+        now = address.next_wakeup(true);
         assert!(address.handle(Stop, now).is_some());
         assert!(address.is_stuck());
     }

@@ -431,6 +431,18 @@ impl Resources {
         }
     }
 
+    /// Returns whether the VIPs must not be added or removed until the services have started or stopped.
+    fn addresses_await_services(&self) -> bool {
+        match self.phase {
+            GroupPhase::Starting => self.gate == GateKind::Userspace && !self.services.is_up(),
+            GroupPhase::Stopping | GroupPhase::Failing => {
+                let is_stopping = !self.services.is_cleanly_stopped() && !self.services.is_stuck();
+                self.gate == GateKind::Kernel && is_stopping
+            }
+            GroupPhase::Stopped | GroupPhase::Serving | GroupPhase::Failed => false,
+        }
+    }
+
     fn start(&mut self, run: ServicesCommand, now: Instant, out: &mut ActionQueue) {
         let are_held = !self.addresses.iter().any(Address::is_missing);
         if are_held || self.gate == GateKind::Userspace {
@@ -444,7 +456,7 @@ impl Resources {
             self.addresses.iter_mut().for_each(Address::forget_refusal);
             self.failures = self.failures.saturating_add(1);
             self.enter(PhaseEvent::GaveUp);
-        } else if self.gate == GateKind::Kernel || self.services.is_up() {
+        } else if !self.addresses_await_services() {
             for (address, index) in self
                 .addresses
                 .iter_mut()
@@ -466,8 +478,7 @@ impl Resources {
 
     fn stop(&mut self, stop: ServicesCommand, now: Instant, out: &mut ActionQueue) {
         self.services.send_command(stop, self.group, out);
-        let is_stopping = !self.services.is_cleanly_stopped() && !self.services.is_stuck();
-        if is_stopping && self.gate == GateKind::Kernel {
+        if self.addresses_await_services() {
             return;
         }
         for (index, address) in self.addresses.iter_mut().enumerate().rev() {
@@ -519,9 +530,10 @@ impl Resources {
         } else {
             Instant::NEVER
         };
+        let may_retry = !self.addresses_await_services();
         self.addresses
             .iter()
-            .map(Address::next_wakeup)
+            .map(|address| address.next_wakeup(may_retry))
             .fold(retry_at.min(self.carrier.next_wakeup()), Instant::min)
     }
 
@@ -556,3 +568,5 @@ fn emit(address: AddressRef, operation: Option<(Operation, u32)>, out: &mut Acti
 #[cfg(test)]
 #[path = "resources_tests.rs"]
 mod tests;
+#[cfg(test)]
+mod wakeup_tests;
