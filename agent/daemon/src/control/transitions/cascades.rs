@@ -32,10 +32,15 @@ pub(super) fn merge_cascades(records: &VecDeque<Record>) -> Vec<GroupTransition>
 
 /// Returns whether `next` only records that a node failed to serve the group that it acquired in `last`.
 fn continues_cascade(last: &GroupTransition, next: &GroupTransition) -> bool {
+    continues_outage(last, next) && next.cause == Known(Cause::Failed)
+}
+
+/// Returns whether the node that acquired the group in `last` lost it in `next` without having served it.
+fn continues_outage(last: &GroupTransition, next: &GroupTransition) -> bool {
     // An interruption proves that the node had been serving the group.
     let was_served = last.outage.is_some()
         || [last, next].iter().any(|transition| transition.to.as_ref() == Some(&transition.from));
-    last.to.as_ref() == Some(&next.from) && !was_served && next.cause == Known(Cause::Failed)
+    last.to.as_ref() == Some(&next.from) && !was_served
 }
 
 fn merge(cascade: &[&GroupTransition]) -> Vec<GroupTransition> {
@@ -68,16 +73,13 @@ fn last_cascade_start(records: &VecDeque<Record>) -> usize {
     index
 }
 
-/// Returns the last attempt of a cascade that started on `from`, if it has ended on `to`.
-pub(super) fn last_attempt<'r>(
-    records: &'r mut VecDeque<Record>,
-    from: &str,
-    to: &str,
-) -> Option<&'r mut Record> {
-    let first = last_cascade_start(records);
-    let is_round =
-        first + 1 < records.len() && records.get(first).is_some_and(|first| first.transition.from == from);
-    records.back_mut().filter(|last| is_round && last.transition.to.as_deref() == Some(to))
+/// Returns whether the newest transitions lead from `from` to `to` through nodes that never served the group.
+pub(super) fn leads_through_others(records: &VecDeque<Record>, from: &str, to: &str) -> bool {
+    let newest_first = records.iter().rev().map(|record| &record.transition);
+    let pairs = newest_first.clone().skip(1).zip(newest_first);
+    let mut unserved = pairs.take_while(|(last, next)| continues_outage(last, next));
+    let ends_there = records.back().is_some_and(|newest| newest.transition.to.as_deref() == Some(to));
+    ends_there && unserved.any(|(last, _)| last.from == from)
 }
 
 /// Drops the latest pass of a cascade when `from` fails again, so that the start of the cascade is not

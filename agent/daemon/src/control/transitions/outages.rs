@@ -240,8 +240,8 @@ impl TransitionHistory {
         }
     }
 
-    /// Finds the newest transition between these nodes, if the outage belongs to it. Other nodes may have
-    /// tried to start the group in between.
+    /// Finds the newest transition between these nodes, if the outage belongs to it. If other nodes held
+    /// the group in between without serving it, that is the transition to `to`.
     fn find_transition_for_outage(
         &mut self,
         group: &str,
@@ -250,9 +250,9 @@ impl TransitionHistory {
         ended: Timestamp,
     ) -> Option<&mut Record> {
         let records = &mut self.groups.get_mut(group)?.records;
-        let is_cascade = cascades::last_attempt(records, from, to).is_some();
+        let is_indirect = cascades::leads_through_others(records, from, to);
         let found = records.iter_mut().rev().find(|record| {
-            is_cascade || record.transition.from == from && record.transition.to.as_deref() == Some(to)
+            is_indirect || record.transition.from == from && record.transition.to.as_deref() == Some(to)
         })?;
         // Some transitions never get an outage, since none is measured while all agents are stopped.
         let is_earlier = ended.duration_since(found.transition.at).unsigned_abs() > duration + CAUSE_TIMEOUT;
@@ -336,12 +336,17 @@ impl TransitionHistory {
     /// Counts a reported outage exactly once. `nodes` are the previous and the new holder. `is_new` is set if
     /// the duration has not been reported before.
     fn receive_outage(&mut self, nodes: [&str; 2], group: &str, outage: Duration, is_new: bool, at: Instant) {
-        let is_match = |pending: &Outage| pending.group == group && [&*pending.from, &*pending.to] == nodes;
-        let pending =
-            self.pending_outages.iter().position(is_match).map(|index| self.pending_outages.remove(index));
-        if pending.is_some() || is_new {
-            let ended = pending.map_or(at, |pending| pending.ended);
-            self.count_outage(group, nodes, outage, ended);
+        let [from, to] = nodes;
+        let own = self.pending_outages.iter().enumerate();
+        let own = own.filter(|(_, pending)| pending.group == group && pending.to == to);
+        // If the previous holder never served the group, this node's measurement names an earlier one.
+        let indirect = own.clone().next_back().filter(|_| is_new);
+        let direct = own.into_iter().find(|(_, pending)| pending.from == from);
+        if let Some((index, _)) = direct.or(indirect) {
+            let pending = self.pending_outages.remove(index);
+            self.count_outage(group, [&pending.from, to], outage, pending.ended);
+        } else if is_new {
+            self.count_outage(group, nodes, outage, at);
         }
     }
 }

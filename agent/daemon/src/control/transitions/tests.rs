@@ -808,6 +808,30 @@ fn a_cascade_of_failovers_is_listed_once() {
     assert_eq!(fixture.transitions.list(Some("web")).len(), 2);
 }
 
+/// beta acquires the group, and an operator moves it back before beta's services have started.
+#[test]
+fn an_outage_that_spans_two_transitions_is_attached_to_the_last_and_counted_once() {
+    let [mut alpha, mut gamma] = ["alpha", "gamma"].map(Fixture::for_node);
+    for node in [&mut alpha, &mut gamma] {
+        node.receive_cause(ALPHA, FIRST, Cause::Stalled, 840, "");
+        node.set_holder(Some(BETA), SECOND);
+        node.advance(Duration::from_secs(20));
+        node.receive_cause(BETA, SECOND, Cause::Standby, 0, "maria");
+        node.set_holder(Some(ALPHA), SECOND + 256);
+        node.advance(Duration::from_secs(10));
+        node.end_outage(ALPHA, ALPHA, 30_000);
+    }
+    assert_eq!(alpha.outages(), [("alpha", "alpha", 30_000)]);
+    gamma.receive_report(ALPHA, &alpha);
+    gamma.advance(Duration::from_secs(60));
+    assert_eq!(gamma.outages(), [("alpha", "alpha", 30_000)]);
+    for node in [alpha, gamma] {
+        let listed = node.transitions.list(Some("web"));
+        let listed: Vec<_> = listed.iter().map(|transition| (&*transition.from, transition.outage)).collect();
+        assert_eq!(listed, [("beta", Some(Duration::from_secs(30))), ("alpha", None)]);
+    }
+}
+
 /// At cluster startup, no outage has been measured yet.
 #[test]
 fn a_later_failure_is_not_merged_into_the_first_transition() {
