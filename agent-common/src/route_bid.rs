@@ -12,10 +12,13 @@ pub struct RouteBids {
     known: GroupSet,
     /// By group id, in the wire's encoding: 0 for no route, and otherwise the bid plus 1.
     raw: [u8; MAX_GROUPS],
+    /// Seconds after the node's last heartbeat by which its routes have expired, or 0 if unknown. It depends on
+    /// the node's own hold time, which differs from its peers' during a change.
+    pub lifetime_s: u16,
 }
 
 impl RouteBids {
-    pub const UNKNOWN: Self = Self { known: GroupSet::EMPTY, raw: [0; MAX_GROUPS] };
+    pub const UNKNOWN: Self = Self { known: GroupSet::EMPTY, raw: [0; MAX_GROUPS], lifetime_s: 0 };
 
     /// Returns the groups that have an entry.
     pub const fn known(&self) -> GroupSet {
@@ -34,6 +37,9 @@ impl RouteBids {
     /// Adopts the entries of a newer report, and keeps those that it leaves out.
     pub fn update(&mut self, newer: &Self) {
         newer.known.iter().for_each(|group| self.set_raw(group, newer.raw(group)));
+        if newer.lifetime_s != 0 {
+            self.lifetime_s = newer.lifetime_s;
+        }
     }
 
     pub(crate) fn raw(&self, group: GroupId) -> u8 {

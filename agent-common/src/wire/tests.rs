@@ -671,13 +671,15 @@ fn route_bids_are_sent_by_group_name_and_omitted_if_they_do_not_fit() {
     let mut beat = steady();
     beat.route_bids.set(first, Some(3));
     beat.route_bids.set(second, None);
+    beat.route_bids.lifetime_s = 0x0102;
     let bytes = frame(&beat, 0);
-    let extension = [11, 0, 8, 0x81, 2, 3, 4, 0x82, 4, 6, 0];
+    let extension = [11, 0, 10, 1, 2, 0x81, 2, 3, 4, 0x82, 4, 6, 0];
     assert!(bytes.windows(extension.len()).any(|window| window == extension));
     let mut reordered = names();
     reordered.groups.swap(0, 2);
     let bids = decode(&bytes[..bytes.len() - TAG_LEN], &reordered).unwrap().route_bids;
     assert_eq!((bids.known(), bids.get(second), bids.get(third)), (crate::GroupSet(0b110), None, Some(3)));
+    assert_eq!(bids.lifetime_s, 0x0102);
 
     let bytes = frame(&Beat { route_bids: beat.route_bids, ..largest() }, 0);
     assert!(read(&bytes[..bytes.len() - TAG_LEN]).unwrap().route_bids.known().is_empty());

@@ -119,9 +119,15 @@ fn two_nodes_die_in_turn_within_one_hold_time() -> Result<()> {
 }
 
 #[test]
-fn the_bid_returns_to_zero_after_the_hold_time() -> Result<()> {
-    scenario(spec(), Routing { bgp: "as = 65100\nhold_time = '3s'", ..bird() }, |racks| {
+fn the_bid_returns_to_zero_after_the_old_holders_hold_time() -> Result<()> {
+    scenario(spec(), Routing { bgp: "as = 65100\nhold_time = '9s'", ..bird() }, |racks| {
         let old = racks.start()?;
+        // As during a rolling change, the next holder's hold time is not the one that counts.
+        racks.cluster.edit_config(1 - old, |text| text.replace("'9s'", "'3s'"))?;
+        racks.cluster.agent(1 - old)?.cli(&["reload"])?;
+        clock::wait_until("a session with the new hold time", || {
+            Ok(racks.session(1 - old, 0).is_ok_and(|session| session["hold_time_ms"] == 3000))
+        })?;
         disconnect(racks.cluster.network(), old)?;
         racks.wait_served_by(1 - old)?;
         clock::wait_until("a bid of 0", || Ok(racks.bid(1 - old)? == Some(0)))?;

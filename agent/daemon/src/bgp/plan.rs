@@ -11,7 +11,7 @@ use agent_core::Instant;
 
 use crate::bgp::bid::{self, BID_MAX, Bids};
 use crate::bgp::router::WantedRoutes;
-use crate::channels::routes::ClusterView;
+use crate::channels::routes::{ClusterView, PeerRoutes};
 
 /// Outages that are closer together than this share one grace period, so that a flapping session cannot restart
 /// it for ever.
@@ -41,8 +41,8 @@ pub(super) struct Planner {
     /// The age of the cluster view at which the realtime thread counts as hung. All routes are withdrawn then,
     /// or this thread's keepalives would keep them for ever.
     view_lifetime: Duration,
-    /// The time after a peer's last heartbeat by which its routes are gone.
-    route_lifetime: Duration,
+    /// Seconds after this node's last heartbeat by which its routes are gone.
+    pub(super) route_lifetime_s: u16,
 }
 
 impl Planner {
@@ -67,7 +67,7 @@ impl Planner {
             }
         }
         let view_lifetime = settings.timing.initdead;
-        let route_lifetime = view_lifetime + bgp.hold_time;
+        let route_lifetime_ms = (view_lifetime + bgp.hold_time).as_millis();
         Self {
             groups,
             bids,
@@ -75,7 +75,7 @@ impl Planner {
             grace: bgp.grace,
             started_at,
             view_lifetime,
-            route_lifetime,
+            route_lifetime_s: u16::try_from(route_lifetime_ms.div_ceil(1000)).unwrap_or(u16::MAX),
         }
     }
 
@@ -95,7 +95,7 @@ impl Planner {
         let mut routes = WantedRoutes::new();
         for (&id, group) in self.groups.iter().filter(|(id, _)| held.contains(**id)) {
             let peers = group.competitors.iter().filter_map(|node| view.peers.get(node.index()));
-            let competitors = peers.filter(|peer| now < peer.received_at.after(self.route_lifetime));
+            let competitors = peers.filter(|peer| now < self.routes_expire_at(peer));
             let required = bid::required(id, previous.get(&id).copied(), competitors.map(|peer| &peer.bids));
             if required > BID_MAX {
                 self.tied.insert(id);
@@ -105,6 +105,13 @@ impl Planner {
             routes.extend(group.present(id, view).map(|address| (address, (id, bid))));
         }
         Some(routes)
+    }
+
+    /// Returns when a peer's routes are gone unless it sends another heartbeat. A peer that has not reported their
+    /// lifetime is assumed to have this node's configuration.
+    fn routes_expire_at(&self, peer: &PeerRoutes) -> Instant {
+        let seconds = if peer.bids.lifetime_s == 0 { self.route_lifetime_s } else { peer.bids.lifetime_s };
+        peer.received_at.after(Duration::from_secs(seconds.into()))
     }
 
     /// Records which addresses the sessions can carry, and returns the others.
@@ -187,7 +194,6 @@ mod tests {
     use agent_common::{Bid, RouteBids};
 
     use super::*;
-    use crate::channels::routes::PeerRoutes;
 
     const WEB: GroupId = GroupId::FIRST;
     const START: Instant = Instant(100_000_000_000);
@@ -226,6 +232,16 @@ mod tests {
                 Some(vec![expected])
             );
             assert_eq!(planner.tied.contains(WEB), is_tied);
+        }
+    }
+
+    #[test]
+    fn the_hold_time_of_the_dead_holder_counts() {
+        let mut planner = planner();
+        for (now, expected) in [(31, 1), (32, 0)] {
+            let mut view = holding(second(now), 0);
+            view.peers.iter_mut().for_each(|peer| peer.bids.lifetime_s = 32);
+            assert_eq!(bids(&mut planner, &view, second(now)), Some(vec![expected]), "after {now} s");
         }
     }
 

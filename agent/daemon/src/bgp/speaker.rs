@@ -75,7 +75,9 @@ impl Speaker {
         let next_hops: Vec<NextHops> = self.routers.iter().map(Router::usable_next_hops).collect();
         let is_routable = |address| next_hops.iter().any(|hops| hops.for_address(address).is_some());
         let unroutable = self.planner.check_sessions(is_routable, now);
-        let bids = bid::report(self.planner.groups(), &self.routers.iter().map(|router| &router.sent_bids));
+        let sent = self.routers.iter().map(|router| &router.sent_bids);
+        let mut bids = bid::report(self.planner.groups(), &sent);
+        bids.lifetime_s = self.planner.route_lifetime_s;
         self.rt.publish(SpeakerReport { unroutable: self.planner.yielded(now), bids });
         self.queues.leases.set_awaiting_routes(self.planner.unannounced());
         self.publish_status(unroutable, now);
