@@ -23,6 +23,8 @@ pub struct SessionStatus {
     pub hold_time: Option<Duration>,
     /// The address families that can be announced now: `ipv4` and `ipv6`.
     pub families: Vec<String>,
+    /// The next hop for each of `families`.
+    pub next_hops: Vec<String>,
     /// The announced routes.
     pub routes: Vec<RouteStatus>,
     /// How often the session was established. A restart or reload that keeps it does not change the number.

@@ -145,7 +145,13 @@ fn ipv6_over_an_ipv6_session() -> Result<()> {
 
 #[test]
 fn ipv6_over_an_ipv4_session_with_bird() -> Result<()> {
-    scenario(ipv6_spec(), bird(), outbid_a_dead_holder)
+    scenario(ipv6_spec(), bird(), |racks| {
+        for node in 0..2 {
+            // The routers have no such subnet.
+            racks.cluster.host(node)?.ip("addr add fd00:99::2/64 dev eth0 nodad")?;
+        }
+        outbid_a_dead_holder(racks)
+    })
 }
 
 #[test]

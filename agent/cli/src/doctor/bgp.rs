@@ -78,8 +78,10 @@ impl Bgp {
             match (fault, session) {
                 (Some((what, advice)), _) => report.fail("bgp", what, advice),
                 (None, None) => report.ok("bgp", format!("the agent will connect to router {name}")),
-                (None, Some(SessionStatus { asn: Some(asn), error: None, families, .. })) => {
-                    let families = families.join(" and ");
+                (None, Some(SessionStatus { asn: Some(asn), error: None, families, next_hops, .. })) => {
+                    let hops = families.iter().zip(next_hops);
+                    let hops: Vec<String> = hops.map(|(family, hop)| format!("{family} via {hop}")).collect();
+                    let families = hops.join(" and ");
                     report.ok(
                         "bgp",
                         format!("the session with {name} (AS {asn}) is established for {families}"),

@@ -346,8 +346,12 @@ impl Router {
         status.asn = Some(negotiated.router_asn);
         status.uptime = Some(now.since(connection.state.connected_at));
         status.hold_time = Some(negotiated.hold_time);
-        status.families =
-            ipv4.and(Some("ipv4")).into_iter().chain(ipv6.and(Some("ipv6"))).map(str::to_owned).collect();
+        for (family, next_hop) in [("ipv4", ipv4), ("ipv6", ipv6)] {
+            if let Some(next_hop) = next_hop {
+                status.families.push(family.to_owned());
+                status.next_hops.push(next_hop.to_string());
+            }
+        }
         for (address, path) in &connection.state.routes {
             status.routes.push(RouteStatus { address: address.to_string(), bid: path.bid });
         }

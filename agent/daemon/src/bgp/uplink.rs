@@ -7,7 +7,7 @@ use agent_config::addresses;
 use agent_config::bgp::RouterSettings;
 use agent_config::machine::{self, ThisMachine};
 use agent_config::settings::Settings;
-use agent_kernel::net::interface;
+use agent_kernel::net::{interface, next_hop};
 
 use crate::bgp::session::Negotiated;
 
@@ -18,7 +18,7 @@ pub(super) struct Uplink {
     pub(super) has_carrier: bool,
     /// 0 if no interface has the address.
     pub(super) index: u32,
-    /// Its addresses that are neither link-local nor virtual IPs.
+    /// Its addresses that can be next hops, best first.
     addresses: Vec<IpAddr>,
 }
 
@@ -40,11 +40,12 @@ impl Uplink {
         let machine = ThisMachine { interfaces: machine::interfaces()?, ..ThisMachine::default() };
         let configured = router.interface.as_deref().and_then(machine::primary_name);
         let name = configured.as_deref().or_else(|| machine.interface_of(local));
-        let Some(mut found) = name.map(interface::look_up).transpose()?.flatten() else {
+        let Some(found) = name.map(interface::look_up).transpose()?.flatten() else {
             return Ok(Self::default());
         };
-        found.addresses.retain(|address| !is_link_local(*address) && !is_vip(*address, settings));
-        Ok(Self { has_carrier: found.is_running, index: found.index, addresses: found.addresses })
+        let mut addresses = next_hop::candidates(found.index)?;
+        addresses.retain(|address| !is_vip(*address, settings));
+        Ok(Self { has_carrier: found.is_running, index: found.index, addresses })
     }
 
     /// Chooses the next hops: a configured one, the session's own address, or another one of its interface.
@@ -77,10 +78,6 @@ pub(super) fn source(router: &RouterSettings, settings: &Settings) -> Option<IpA
 
 pub(super) fn is_vip(address: IpAddr, settings: &Settings) -> bool {
     addresses::all(settings).any(|vip| vip.address.address == address)
-}
-
-const fn is_link_local(address: IpAddr) -> bool {
-    matches!(address, IpAddr::V6(address) if address.is_unicast_link_local())
 }
 
 #[cfg(test)]

@@ -146,8 +146,11 @@ impl AssignedAddress {
 
 /// Lists every address of this network namespace.
 pub fn list(netlink: &mut Netlink) -> Result<Vec<AssignedAddress>, RequestError> {
-    let all = RouteNetlinkMessage::GetAddress(AddressMessage::default());
-    Ok(netlink.execute(request(all, NLM_F_DUMP))?.iter().filter_map(AssignedAddress::from_message).collect())
+    Ok(dump(netlink)?.iter().filter_map(AssignedAddress::from_message).collect())
+}
+
+pub(super) fn dump(netlink: &mut Netlink) -> Result<Vec<RouteNetlinkMessage>, RequestError> {
+    netlink.execute(request(RouteNetlinkMessage::GetAddress(AddressMessage::default()), NLM_F_DUMP))
 }
 
 /// Returns the network address of a prefix.

@@ -12,6 +12,7 @@ pub mod interface;
 pub mod link;
 pub mod neighbour_probe;
 pub mod neighbours;
+pub mod next_hop;
 pub mod packet;
 pub mod probe_socket;
 pub mod qdisc;

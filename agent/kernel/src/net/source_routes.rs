@@ -10,8 +10,8 @@ use std::time::Duration;
 use netlink_packet_core::{NLM_F_ACK, NLM_F_CREATE, NLM_F_REPLACE};
 use netlink_packet_route::RouteNetlinkMessage;
 use netlink_packet_route::route::{
-    RouteAttribute, RouteFlags, RouteHeader, RouteMessage, RouteNextHopFlags, RouteProtocol, RouteScope,
-    RouteType,
+    RouteAddress, RouteAttribute, RouteFlags, RouteHeader, RouteMessage, RouteNextHopFlags, RouteProtocol,
+    RouteScope, RouteType,
 };
 
 use crate::net::address::{LOOPBACK, ROUTE_METRIC, family, network, seconds};
@@ -87,6 +87,18 @@ impl DefaultRoute {
         Some(Self { flags: header.flags & RouteFlags::Onlink, attributes })
     }
 
+    /// Returns the addresses of its routers.
+    pub(super) fn gateways(&self) -> Vec<IpAddr> {
+        let mut gateways = Vec::new();
+        for attribute in &self.attributes {
+            if let RouteAttribute::MultiPath(hops) = attribute {
+                gateways.extend(hops.iter().flat_map(|hop| &hop.attributes).filter_map(gateway));
+            }
+            gateways.extend(gateway(attribute));
+        }
+        gateways
+    }
+
     /// Returns the next hops that use interface `index`, if any. An address on the loopback interface may use
     /// all of them.
     fn through(&self, index: u32) -> Option<Self> {
@@ -103,6 +115,16 @@ impl DefaultRoute {
             }
         }
         leaves.then_some(part)
+    }
+}
+
+fn gateway(attribute: &RouteAttribute) -> Option<IpAddr> {
+    if let RouteAttribute::Gateway(RouteAddress::Inet(address)) = attribute {
+        Some((*address).into())
+    } else if let RouteAttribute::Gateway(RouteAddress::Inet6(address)) = attribute {
+        Some((*address).into())
+    } else {
+        None
     }
 }
 
