@@ -178,6 +178,7 @@ fn check_and_doctor_find_mistakes_that_depend_on_the_machine() -> Result<()> {
     scenario(spec(), Routing { routers: "['10.1.0.1', '10.1.0.2']", ..bird() }, |racks| {
         const IN_SUBNET: &str = "clients there bypass the routers";
         const UNGATED: &str = "has no gate: a hung holder";
+        const FOREIGN_HOP: &str = "does not have 10.2.0.2, its `next_hop`";
         racks.cluster.start()?;
         wait_problem(racks, 0, "bgp_session_down")?;
         let report = run(racks, 0, &["doctor", "--json"])?;
@@ -187,10 +188,11 @@ fn check_and_doctor_find_mistakes_that_depend_on_the_machine() -> Result<()> {
         racks.cluster.edit_config(0, |text| {
             text.replace(&VIP.to_string(), "10.1.0.99")
                 .replace("[runtime]", "[runtime]\ngate_exclude = ['eth0']")
+                .replace("'10.1.0.1'", "{ address = '10.1.0.1', next_hop = '10.2.0.2' }")
         })?;
         for (command, expected) in [(&["doctor", "--json"][..], UNGATED), (&["check"], IN_SUBNET)] {
             let report = run(racks, 0, command)?;
-            ensure!(report.contains(expected), "{report}");
+            ensure!(report.contains(expected) && report.contains(FOREIGN_HOP), "{report}");
         }
         Ok(())
     })

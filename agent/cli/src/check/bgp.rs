@@ -28,6 +28,15 @@ pub(crate) fn check_router(router: &RouterSettings) -> Option<Diagnostic> {
     Some(missing("routers", message, "correct `source`, or add the address; see `ip -br address`"))
 }
 
+/// Warns of a `next_hop` that leads elsewhere. Only address translation makes that work.
+pub(crate) fn check_next_hops(router: &RouterSettings) -> Option<Diagnostic> {
+    let own = own_addresses();
+    let foreign = router.next_hops.iter().find(|next_hop| !own.contains(next_hop))?;
+    let message =
+        format!("this machine does not have {foreign}, its `next_hop`, so {router} sends clients elsewhere");
+    Some(warning("routers", message, "write an address of this node, or leave `next_hop` out"))
+}
+
 /// Warns of a routed virtual IP in a local subnet, whose hosts resolve it with ARP or NDP and ignore the route.
 pub(super) fn check_routed_vip(vip: &AddressSettings) -> Option<Diagnostic> {
     let address = vip.routed.then_some(vip.address)?;

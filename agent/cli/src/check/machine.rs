@@ -76,6 +76,7 @@ pub(crate) fn check(text: &str, settings: &Settings) -> Findings {
         |path: &[Step], diagnostics: Vec<Diagnostic>| findings.add(text, settings, path, diagnostics);
     add(&[], witness::check(settings).into_iter().collect());
     add(&[], settings.bgp.iter().flat_map(|bgp| &bgp.routers).filter_map(bgp::check_router).collect());
+    add(&[], settings.bgp.iter().flat_map(|bgp| &bgp.routers).filter_map(bgp::check_next_hops).collect());
     for (index, link) in settings.links.iter().enumerate() {
         add(
             &[("link", index)],

@@ -10,7 +10,7 @@ use agent_config::machine::{self, ThisMachine};
 use agent_config::settings::Settings;
 use agent_kernel::net::interface::own_addresses;
 
-use crate::check::bgp::check_router;
+use crate::check::bgp::{check_next_hops, check_router};
 use crate::doctor::Report;
 
 const ADVICE: &str = "compare this node's address, `as` and password with the router's neighbor settings, and allow outgoing TCP to port 179";
@@ -30,6 +30,8 @@ struct Router {
     is_own_address: bool,
     /// What is wrong on this machine, and its remedy.
     fault: Option<(String, String)>,
+    /// The same for a `next_hop` that is probably wrong.
+    next_hop_warning: Option<(String, String)>,
     /// `None` if no agent runs with this router.
     session: Option<SessionStatus>,
 }
@@ -41,6 +43,7 @@ pub(super) fn read(settings: &Settings, status: Option<Status>) -> Bgp {
         name: router.to_string(),
         is_own_address: own_addresses().contains(&router.address),
         fault: local_fault(router).or_else(|| ungated_uplink(router, settings)),
+        next_hop_warning: check_next_hops(router).map(|found| (found.message, found.remedy)),
         session: status.bgp.iter().find(|session| session.router == router.to_string()).cloned(),
     });
     let routers = routers.collect();
@@ -74,7 +77,10 @@ fn ungated_uplink(router: &RouterSettings, settings: &Settings) -> Option<(Strin
 
 impl Bgp {
     pub(super) fn evaluate(&self, report: &mut Report) {
-        for Router { name, is_own_address, fault, session } in &self.routers {
+        for Router { name, is_own_address, fault, next_hop_warning, session } in &self.routers {
+            if let Some((what, advice)) = next_hop_warning {
+                report.warn("bgp", what, advice);
+            }
             match (fault, session) {
                 (Some((what, advice)), _) => report.fail("bgp", what, advice),
                 (None, None) => report.ok("bgp", format!("the agent will connect to router {name}")),
