@@ -475,7 +475,7 @@ fn format_time(at: Instant) -> String {
     wall_time(at).strftime("%T%.3f UTC").to_string()
 }
 
-fn has_vip_on(group: &str, interface: &str, settings: &Settings) -> bool {
+pub(super) fn has_vip_on(group: &str, interface: &str, settings: &Settings) -> bool {
     settings
         .find_group(group)
         .is_some_and(|group| group.addresses.iter().any(|vip| vip.interface == interface))

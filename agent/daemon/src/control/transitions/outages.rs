@@ -22,7 +22,7 @@ use agent_core::Instant;
 use jiff::Timestamp;
 
 use crate::control::transitions::causes::is_pair;
-use crate::control::transitions::evidence::carries_heartbeats;
+use crate::control::transitions::evidence::{carries_heartbeats, has_vip_on};
 use crate::control::transitions::{CAUSE_TIMEOUT, HISTORY_MAX, Holder, Record, TransitionHistory, cascades};
 
 /// Number of keepalive intervals to wait for the new holder's report of an outage.
@@ -109,7 +109,8 @@ impl TransitionHistory {
         let is_stalled = report.details.cause == Cause::Stalled;
         let lost_network = (is_stalled || clients_were_cut_off(&report.details, group, settings))
             && self.evidence.reachable_until(from, settings).is_none();
-        if report.details.cause == Cause::Interface && releases_early(group, settings) {
+        if report.details.cause == Cause::Interface && releases_early(group, &report.details.detail, settings)
+        {
             until = until.before(2 * settings.timing.keepalive);
         // A stall of the realtime thread also stalls the services, even if the kernel still responds.
         } else if lost_network || is_stalled && has_processes(group, settings) {
@@ -358,10 +359,11 @@ fn has_processes(group: &str, settings: &Settings) -> bool {
         .is_some_and(|group| !(group.services.services.is_empty() && group.services.checks.is_empty()))
 }
 
-/// Returns whether a holder that loses its carrier releases the group after two keepalives. That requires a
-/// group without services, and another link.
-fn releases_early(group: &str, settings: &Settings) -> bool {
-    let Some(group) = settings.find_group(group) else {
+/// Returns whether a holder that loses the carrier of `interface` releases the group after two keepalives. That
+/// requires a virtual IP on it, which a routed one is not, a group without services, and another link.
+fn releases_early(group: &str, interface: &str, settings: &Settings) -> bool {
+    let is_affected = has_vip_on(group, interface, settings);
+    let Some(group) = settings.find_group(group).filter(|_| is_affected) else {
         return false;
     };
     let mut links = settings.links.iter().filter_map(LinkSettings::network);

@@ -56,12 +56,14 @@ fn the_downtime_of_a_switchover_includes_the_grace_period() {
 
 #[test]
 fn a_partitioned_holder_of_a_routed_vip_served_only_until_the_partition() {
-    let mut beta = Fixture::from_config(ROUTED, "beta");
-    beta.advance(Duration::from_secs(60));
-    beta.set_holder(Some(BETA), SECOND);
-    beta.receive_served_until(Cause::Link, "", beta.now.0);
-    beta.end_outage(ALPHA, BETA, 1);
-    assert_eq!(u128::from(beta.outages()[0].2), beta.settings.timing.deadtime.as_millis());
+    for (cause, detail) in [(Cause::Link, ""), (Cause::Interface, "eth0")] {
+        let mut beta = Fixture::from_config(ROUTED, "beta");
+        beta.advance(Duration::from_secs(60));
+        beta.set_holder(Some(BETA), SECOND);
+        beta.receive_served_until(cause, detail, beta.now.0);
+        beta.end_outage(ALPHA, BETA, 1);
+        assert_eq!(u128::from(beta.outages()[0].2), beta.settings.timing.deadtime.as_millis(), "{cause:?}");
+    }
 }
 
 #[test]
