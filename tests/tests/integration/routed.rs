@@ -3,6 +3,7 @@
 //! The negotiated hold time is longer than any wait, so only a better route can replace a stale one.
 
 use std::net::Ipv6Addr;
+use std::time::Duration;
 
 use agent_tests::lab::connections::{IdleClient, Service};
 use agent_tests::lab::routed::{
@@ -120,7 +121,9 @@ fn two_nodes_die_in_turn_within_one_hold_time() -> Result<()> {
 
 #[test]
 fn the_bid_returns_to_zero_after_the_old_holders_hold_time() -> Result<()> {
-    scenario(spec(), Routing { bgp: "as = 65100\nhold_time = '9s'", ..bird() }, |racks| {
+    // The default, which is also how long a bid outlasts the hold time.
+    let spec = Spec { initdead: Duration::from_secs(2), ..spec() };
+    scenario(spec, Routing { bgp: "as = 65100\nhold_time = '9s'", ..bird() }, |racks| {
         let old = racks.start()?;
         // As during a rolling change, the next holder's hold time is not the one that counts.
         racks.cluster.edit_config(1 - old, |text| text.replace("'9s'", "'3s'"))?;
