@@ -309,10 +309,11 @@ impl TransitionHistory {
             .records
             .iter()
             .rposition(|record| record.matches(&reported));
-        if let Some(outage) = reported.outage.filter(|_| is_new_holder) {
-            let known = index
-                .and_then(|index| self.groups.get(&reported.group)?.records.get(index)?.transition.outage);
-            self.receive_outage([&reported.from, node], &reported.group, outage, known.is_none(), at);
+        // Each report repeats the last few transitions.
+        let counted =
+            index.and_then(|index| self.groups.get(&reported.group)?.records.get(index)?.transition.outage);
+        if let Some(outage) = reported.outage.filter(|_| is_new_holder && counted.is_none()) {
+            self.receive_outage([&reported.from, node], &reported.group, outage, at);
         }
         let records = &mut self.groups.entry(reported.group.clone()).or_default().records;
         match index.and_then(|index| records.get_mut(index)) {
@@ -334,19 +335,17 @@ impl TransitionHistory {
         }
     }
 
-    /// Counts a reported outage exactly once. `nodes` are the previous and the new holder. `is_new` is set if
-    /// the duration has not been reported before.
-    fn receive_outage(&mut self, nodes: [&str; 2], group: &str, outage: Duration, is_new: bool, at: Instant) {
+    /// Counts a newly reported outage in place of this node's own measurement. `nodes` are the previous and the
+    /// new holder.
+    fn receive_outage(&mut self, nodes: [&str; 2], group: &str, outage: Duration, at: Instant) {
         let [from, to] = nodes;
         let own = self.pending_outages.iter().enumerate();
         let own = own.filter(|(_, pending)| pending.group == group && pending.to == to);
-        // If the previous holder never served the group, this node's measurement names an earlier one.
-        let indirect = own.clone().next_back().filter(|_| is_new);
-        let direct = own.into_iter().find(|(_, pending)| pending.from == from);
-        if let Some((index, _)) = direct.or(indirect) {
+        // If the previous holder never served the group, the measurement names an earlier one.
+        if let Some((index, _)) = own.min_by_key(|(_, pending)| pending.from != from) {
             let pending = self.pending_outages.remove(index);
             self.count_outage(group, [&pending.from, to], outage, pending.ended);
-        } else if is_new {
+        } else {
             self.count_outage(group, nodes, outage, at);
         }
     }

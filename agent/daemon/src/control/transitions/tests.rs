@@ -832,6 +832,28 @@ fn an_outage_that_spans_two_transitions_is_attached_to_the_last_and_counted_once
     }
 }
 
+/// A report lists the last few transitions, and can arrive after the next one.
+#[test]
+fn a_repeated_report_does_not_replace_a_later_outage() {
+    let [mut beta, mut gamma] = ["beta", "gamma"].map(Fixture::for_node);
+    for node in [&mut beta, &mut gamma] {
+        node.receive_cause(ALPHA, FIRST, Cause::Standby, 0, "maria");
+        node.set_holder(Some(BETA), SECOND);
+        node.end_outage(ALPHA, BETA, 1100);
+    }
+    beta.outages();
+    gamma.receive_report(BETA, &beta);
+    assert_eq!(gamma.outages(), [("alpha", "beta", 1100)]);
+
+    gamma.advance(Duration::from_secs(5));
+    gamma.set_holder(Some(ALPHA), SECOND + 256);
+    gamma.set_holder(Some(BETA), SECOND + 512);
+    gamma.end_outage(ALPHA, BETA, 3);
+    gamma.receive_report(BETA, &beta);
+    gamma.advance(Duration::from_secs(60));
+    assert_eq!(gamma.outages(), [("alpha", "beta", 3)]);
+}
+
 /// At cluster startup, no outage has been measured yet.
 #[test]
 fn a_later_failure_is_not_merged_into_the_first_transition() {
