@@ -78,6 +78,8 @@ mod tests {
     use nix::sched::{CloneFlags, unshare};
 
     use super::*;
+    use crate::clock;
+    use crate::waker::Waker;
 
     fn ip(command: &str) -> bool {
         Command::new("ip").args(command.split(' ')).status().is_ok_and(|status| status.success())
@@ -104,7 +106,7 @@ mod tests {
             ("route add default via 10.2.0.1", "10.2.0.2 fd00:2::2"),
         ] {
             // The kernel records the creation of an address in hundredths of a second.
-            std::thread::sleep(Duration::from_millis(20));
+            Waker::new().unwrap().wait(std::iter::empty(), clock::now().after(Duration::from_millis(20)));
             assert!(ip(&format!("{command} dev eth0")), "{command}");
             let ranked = candidates(index).unwrap();
             let best = [IpAddr::is_ipv4, IpAddr::is_ipv6].map(|family| ranked.iter().copied().find(family));
