@@ -19,6 +19,7 @@ use agent_api::request::{RebootStep, Request};
 use agent_api::status::{GroupStatus, Status};
 use agent_api::time::outage;
 use agent_api::transitions::GroupTransition;
+use agent_api::verdict::Served;
 use agent_core::{Instant, RELEASE};
 use agent_kernel::clock;
 use clap::Args;
@@ -35,6 +36,8 @@ const FAILOVER_TIMEOUT: Duration = Duration::from_secs(600);
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(3600);
 /// Time until a fence request is visible in the status.
 const FENCE_REQUEST_DELAY: Duration = Duration::from_secs(2);
+/// Time for which the new holder's report of the downtime is awaited, once it serves the group.
+const OUTAGE_REPORT_TIMEOUT: Duration = Duration::from_secs(15);
 /// Interval between progress messages.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -312,14 +315,34 @@ impl ActiveDrill<'_> {
         self.step(Drill::ClearOverride { group: group.name.clone() })
     }
 
+    /// Returns the group's last transition that matches `is_wanted`, once its downtime is known. A cluster is
+    /// already healthy while the services are starting.
+    fn wait_for_outage(
+        &self,
+        group: &str,
+        is_wanted: impl Fn(&GroupTransition) -> bool,
+    ) -> Result<Option<GroupTransition>, Failure> {
+        let limit = clock::now().after(FAILOVER_TIMEOUT);
+        let mut deadline = clock::now().after(OUTAGE_REPORT_TIMEOUT);
+        loop {
+            let found = self.transitions(group)?.into_iter().rfind(&is_wanted);
+            let is_pending = found.as_ref().is_some_and(|transition| transition.outage.is_none());
+            if !is_pending || clock::now() >= deadline {
+                return Ok(found);
+            }
+            let status = self.agent.status()?;
+            if status.groups.iter().any(|known| known.name == group && status.serves(known) != Served::Yes) {
+                deadline = limit.min(clock::now().after(OUTAGE_REPORT_TIMEOUT));
+            }
+            park_timeout(POLL_INTERVAL);
+        }
+    }
+
     /// Prints, for each group, the new holder and the downtime of its last transition that matches
     /// `is_wanted`.
     fn report(&self, is_wanted: impl Fn(&GroupTransition) -> bool) -> Result<(), Failure> {
         for GroupStatus { name, .. } in self.groups() {
-            let transitions = self.transitions(name)?;
-            let Some(transition) = transitions.iter().rev().find(|transition| is_wanted(transition)) else {
-                continue;
-            };
+            let Some(transition) = self.wait_for_outage(name, &is_wanted)? else { continue };
             let new_holder = transition.to.as_deref().unwrap_or("nobody");
             let waited = transition.outage.map_or_else(|| "an unknown time".to_owned(), outage);
             print::out(&format!("{name}: {new_holder} served it after {waited}\n"))?;

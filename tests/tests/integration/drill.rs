@@ -81,6 +81,31 @@ fn drill_fails_over_and_back_with_two_nodes_and_a_serial_link() -> Result<()> {
     })
 }
 
+/// The failed node has recovered before the service runs on the other one.
+#[test]
+fn drill_waits_for_a_slow_service() -> Result<()> {
+    scenario(Spec { monitored: false, ..Spec::with_witness() }, |cluster| {
+        faulty_programs::install(cluster)?;
+        let sleeper = cluster.scratch().root().join("sleeper");
+        fs::write(&sleeper, fs::read_to_string(&sleeper)?.replace("sleep 2;", "sleep 6;"))?;
+        let service =
+            format!("[[group.resource]]\ntype = 'lsb'\nservice = {sleeper:?}\nexclusive = false\n[control]");
+        let mut executors = Vec::new();
+        for node in 0..cluster.spec().nodes {
+            cluster.edit_config(node, |text| text.replace("[control]", &service))?;
+            executors.push(ExecutorGuard::for_agent(cluster.agent(node)?)?);
+        }
+        let holder = cluster.start()?;
+        let other = cluster.other(holder);
+        wait_healthy(cluster)?;
+        faulty_programs::inject_failure(cluster, other, "sleeper", "slow", "")?;
+        let report = cluster.agent(holder)?.cli(&["drill", GROUP])?;
+        let line = report.lines().find(|line| line.contains(&format!("{} served it", cluster.name(other))));
+        ensure!(line.is_some() && !report.contains("an unknown time"), "{report}");
+        Ok(())
+    })
+}
+
 fn expect_failover_and_failback(spec: Spec) -> Result<()> {
     scenario(spec, |cluster| {
         let holder = cluster.start()?;
