@@ -194,6 +194,17 @@ fn check_and_doctor_find_mistakes_that_depend_on_the_machine() -> Result<()> {
             let report = run(racks, 0, command)?;
             ensure!(report.contains(expected) && report.contains(FOREIGN_HOP), "{report}");
         }
+
+        const LINKDOWN: &str = "ignore_routes_with_linkdown";
+        ensure!(!run(racks, 0, &["doctor", "--json"])?.contains(LINKDOWN), "there is one uplink");
+        let host = racks.cluster.host(0)?;
+        host.ip("link add eth1 up type veth peer name eth2\naddr add 10.1.1.2/24 dev eth1")?;
+        racks.cluster.edit_config(0, |text| text.replace("'10.1.0.2'", "'10.1.1.1'"))?;
+        for (value, warns) in [("0", true), ("1", false)] {
+            host.sysctl(&format!("ipv4/conf/all/{LINKDOWN}"), value)?;
+            let report = run(racks, 0, &["doctor", "--json"])?;
+            ensure!(report.contains(LINKDOWN) == warns, "{report}");
+        }
         Ok(())
     })
 }
@@ -283,6 +294,30 @@ fn probes_reveal_that_a_router_has_begun_to_filter_the_route() -> Result<()> {
         racks.fabric.routers[holder].cli(&format!("configure \"{}\"", file.display()))?;
         wait_problem(racks, holder, "port_unreachable")?;
         ensure!(racks.session(holder, 0)?["established_count"] == 1, "the route refresh reset the session");
+        Ok(())
+    })
+}
+
+#[test]
+fn pings_and_doctor_reveal_a_holder_without_a_route_back() -> Result<()> {
+    let spec = Spec { addresses: vec![VIP_6], time_scale: 20, ..spec() };
+    scenario(spec, bird(), |racks| {
+        const NO_DEFAULT: &str = "there is no ipv6 default route";
+        let holder = racks.start()?;
+        let standby = racks.cluster.host(1 - holder)?;
+        clock::wait_until("an answered ping", || {
+            let counters =
+                standby.command("grep").args(["Icmp6InEchoReplies", "/proc/net/snmp6"]).output()?;
+            Ok(String::from_utf8(counters.stdout)?
+                .split_whitespace()
+                .nth(1)
+                .is_some_and(|count| count != "0"))
+        })?;
+        ensure!(!run(racks, holder, &["doctor"])?.contains(NO_DEFAULT));
+        racks.cluster.host(holder)?.ip("route del ::/0")?;
+        wait_problem(racks, holder, "vip_unreachable")?;
+        let report = run(racks, holder, &["doctor", "--json"])?;
+        ensure!(report.contains(NO_DEFAULT), "{report}");
         Ok(())
     })
 }

@@ -104,7 +104,7 @@ problems! {
         critical("Clients have no route to {addresses} of {group}: no BGP session of {node} can announce it.")
         .remedy("Enable that address family on the router. If {node} has no address of that family, set `next_hop` in [bgp] to an address that leads to {node}.")
         .effect("Clients have no route to its virtual IPs.").costs(Service)
-        .shared().notifies_locally("route to {group}").explains(&[CANNOT_RUN, &[Code::PortUnreachable, Code::StandbyServes]]);
+        .shared().notifies_locally("route to {group}").explains(&[CANNOT_RUN, &[Code::VipUnreachable, Code::PortUnreachable, Code::StandbyServes]]);
 
     /// A standby has no usable BGP session for a routed virtual IP, so it serves the group only as a last
     /// resort.
@@ -821,10 +821,11 @@ problems! {
 
     // Probes from other nodes. A node is not a client, so a failed probe never causes a failover.
 
-    /// Other nodes used to get ARP or NDP replies for the virtual IP, and now get none.
+    /// Other nodes used to get ARP or NDP replies for the virtual IP, or ping replies if it is routed, and now
+    /// get none.
     VipUnreachable = "vip_unreachable" { addresses: Vec<String> } =>
-        warning("{node} serves {group}, but does not answer ARP or NDP requests from {reporters} for {addresses}.")
-        .remedy("Check the network of {node}, or switch over: $(xbeat standby {group}) on {node}.").shared().notifies();
+        warning("{node} serves {group}, but {reporters} can no longer reach {addresses}.")
+        .remedy("Check the network and the routes of {node}, or switch over: $(xbeat standby {group}) on {node}.").shared().notifies();
 
     /// The node has never received an ARP or NDP reply for the virtual IP on the interface where it would
     /// serve it. It remains eligible to take over.

@@ -62,13 +62,16 @@ fn local_fault(router: &RouterSettings) -> Option<(String, String)> {
     Some((format!("router {router}: {error}"), format!("see `ip route get {}`", router.address)))
 }
 
-fn ungated_uplink(router: &RouterSettings, settings: &Settings) -> Option<(String, String)> {
+/// Returns the interface that leads to a router.
+pub(super) fn uplink(router: &RouterSettings) -> Option<String> {
     let this = ThisMachine { interfaces: machine::interfaces().ok()?, ..ThisMachine::default() };
-    let uplink = router
-        .interface
-        .as_deref()
-        .or_else(|| this.interface_of(machine::source_towards(router.address).ok()?))?;
-    machine::matches_any(uplink, &settings.runtime.gate_exclude).then(|| {
+    let found = router.interface.as_deref();
+    found.or_else(|| this.interface_of(machine::source_towards(router.address).ok()?)).map(str::to_owned)
+}
+
+fn ungated_uplink(router: &RouterSettings, settings: &Settings) -> Option<(String, String)> {
+    let uplink = uplink(router)?;
+    machine::matches_any(&uplink, &settings.runtime.gate_exclude).then(|| {
         let what =
             format!("{uplink} leads to router {router} and has no gate: a hung holder would keep answering");
         (what, format!("remove {uplink} from `gate_exclude`"))

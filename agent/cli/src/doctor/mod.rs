@@ -13,6 +13,7 @@ mod firewall;
 mod interfaces;
 mod kernel;
 mod probe_ports;
+mod return_routes;
 mod system;
 #[cfg(test)]
 mod tests;
@@ -103,6 +104,7 @@ struct Facts {
     probe_ports: Vec<probe_ports::ProbePort>,
     pings: firewall::PingSockets,
     bgp: bgp::Bgp,
+    return_routes: Vec<return_routes::ReturnRoute>,
     keys: Option<Result<usize, agent::KeysError>>,
     state_dir: Option<Result<(), agent::StateDirError>>,
     watchdog: Option<devices::Watchdog>,
@@ -154,6 +156,7 @@ impl Facts {
         facts.probe_ports = probe_ports::read(&settings, &facts.agent, status.as_ref());
         facts.pings = firewall::ping_sockets(&settings);
         facts.bgp = bgp::read(&settings, status);
+        facts.return_routes = return_routes::read(&settings);
         facts.keys = Some(agent::count_keys(&settings));
         facts.state_dir = Some(agent::state_dir(&settings));
         let fences = settings.watchdog_fences.is_some();
@@ -199,6 +202,7 @@ impl Facts {
             interface.evaluate_managers(&mut report);
         }
         self.bgp.evaluate(&mut report);
+        self.return_routes.iter().for_each(|route| route.evaluate(&mut report));
         for port in &self.taken_ports {
             let what = format!("UDP port {port} is in use by another process, so no heartbeat can be sent");
             report.fail("port", what, format!("see which one: ss -ulnp sport = {port}"));

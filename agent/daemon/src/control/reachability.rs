@@ -5,9 +5,11 @@
 //! schedule   starts each round of probes on a thread, and collects the results
 //! targets    selects the addresses and ports
 //! prober     sends ARP, NDP and TCP probes
+//! echo       pings routed virtual IPs
 //! results    reports the probes that fail several times in a row
 //! ```
 
+mod echo;
 mod prober;
 pub mod results;
 pub(super) mod schedule;

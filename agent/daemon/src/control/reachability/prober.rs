@@ -16,6 +16,7 @@ use agent_kernel::net::interface::{self, Interface};
 use agent_kernel::net::neighbour_probe::{Mac, Replies, own_macs, who_has};
 use agent_kernel::net::{configured_interface, syn_probe};
 
+use crate::control::reachability::echo;
 use crate::control::reachability::results::{ProbeFailure, ProbeKind, ProbeResult};
 
 /// Time after which a round probes no further ports.
@@ -43,6 +44,8 @@ pub(super) enum TargetKind {
     /// A virtual IP that another node serves on these ports. `interface` is where this node would serve it,
     /// if ARP or NDP must find it there.
     Served { holder: String, ports: Vec<u16>, interface: Option<String> },
+    /// A routed virtual IP that another node serves, and that has no port to probe.
+    Routed { holder: String },
 }
 
 /// Returns the addresses that a node has on the unicast links, each with the interface of its first link.
@@ -132,6 +135,7 @@ pub(super) fn probe_all(targets: &[ProbeTarget], settings: &Settings) -> io::Res
         });
         if !is_unanswered && clock::now() < deadline {
             results.extend(target.probe_ports());
+            results.extend(target.probe_route());
         }
     }
     Ok(results)
@@ -150,6 +154,7 @@ impl ProbeTarget {
             TargetKind::Served { interface: None, .. } => {
                 interface::look_up(machine.interface_for_subnet(self.address)?.0)
             }
+            TargetKind::Routed { .. } => return None,
         };
         found.ok().flatten().filter(|found| found.has_ethernet && found.mac.is_some())
     }
@@ -183,8 +188,19 @@ impl ProbeTarget {
                 });
                 (ProbeKind::Answered(self.group, self.address), failure)
             }
+            TargetKind::Routed { .. } => return None,
         };
         Some(ProbeResult { kind, failure })
+    }
+
+    fn probe_route(&self) -> Option<ProbeResult> {
+        let TargetKind::Routed { holder } = &self.kind else { return None };
+        let is_answered = echo::is_answered(self.address).ok()?;
+        Some(ProbeResult {
+            kind: ProbeKind::Answered(self.group, self.address),
+            failure: (!is_answered)
+                .then(|| ProbeFailure::Unanswered { holder: holder.clone(), interface: None }),
+        })
     }
 
     /// Sends a SYN probe to each port of the service.

@@ -21,7 +21,7 @@ pub(super) const FAILURE_THRESHOLD: u8 = 3;
 pub enum ProbeKind {
     /// No other machine uses an address of this node.
     Unique(GroupId, IpAddr),
-    /// A virtual IP that another node serves answers ARP or NDP.
+    /// A virtual IP that another node serves answers ARP or NDP, or a ping if it is routed.
     Answered(GroupId, IpAddr),
     /// The holder accepts TCP connections on this port.
     Open(GroupId, SocketAddr),

@@ -59,6 +59,8 @@ fn group_targets(
         .map(|(_, address)| {
             let kind = if is_mine {
                 TargetKind::Own { interface: address.interface.clone() }
+            } else if address.routed && ports.is_empty() {
+                TargetKind::Routed { holder: settings.node_name(holder).to_owned() }
             } else {
                 let interface = (is_on_link(address) && is_eligible).then(|| address.interface.clone());
                 TargetKind::Served {
