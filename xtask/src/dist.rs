@@ -27,6 +27,8 @@ const DOCUMENTS: [&str; 6] =
 /// `agent/cli/build.rs` uses the names to decide what to lock in memory, and could miss a function that a
 /// realtime thread runs.
 const NO_MERGING: &str = "-Cllvm-args=-opt-disable=mergefunc";
+/// Stores relocations in the compact RELR format, which saves 450 kB. Linkers that lack it ignore the option.
+const PACKED_RELOCATIONS: &str = "-Clink-args=-z pack-relative-relocs";
 
 /// The staged files from which packages are built.
 struct Installed {
@@ -127,7 +129,7 @@ pub(crate) fn build_packed(workspace: &Workspace, arch: Arch) -> Result<PathBuf>
     let mut command = workspace.cargo();
     command.args(["rustc", "--package", "xbeat", "--bin", "xbeat", "--profile", "static"]);
     target.apply(&mut command);
-    command.args(["--", NO_MERGING]);
+    command.args(["--", NO_MERGING, PACKED_RELOCATIONS]);
     progress::step("building a static xbeat", &mut command)?;
     Ok(workspace.target().join(target.name).join("static/xbeat"))
 }
