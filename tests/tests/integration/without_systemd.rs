@@ -69,6 +69,8 @@ fn a_service_follows_its_vip() -> Result<()> {
         replace_binary(&script(cluster, holder)?, busy.replace("status)", "status) exit 0;").as_bytes())?;
         let refused = refused(cluster, holder, "standby")?;
         ensure!(refused.contains("so it keeps running here") && refused.contains("it is busy"), "{refused}");
+        // The refusal comes before the service has started again.
+        wait(cluster, holder, "the service to run again", |services| services["state"] == "running")?;
         cluster.wait_service_from(holder, TIMEOUT)?;
         let output = cluster.agent(holder)?.cli(&["status"])?;
         ensure!(output.contains("did not stop for a switchover (sleeper: it is busy"), "{output}");
