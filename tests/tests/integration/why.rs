@@ -39,6 +39,9 @@ const STALL: Duration = Duration::from_millis(840);
 
 /// For the notifications.
 const TIME_SCALE: u32 = 3;
+/// A notification is sent 3.3 s after a failover at that scale. The sender may not know a longer outage than
+/// this by then, because the new holder's report takes time too.
+const LONG_OUTAGE_MS: u64 = 2000;
 
 type Act = fn(&mut Cluster) -> Result<()>;
 
@@ -439,9 +442,10 @@ fn waited_ms(cluster: &Cluster, from_ns: u64) -> f64 {
 /// Compares a notification with what the nodes report. Returns its subject.
 fn expect_notified(notification: &Value, seen: &Report) -> Result<String> {
     let moves = notification["moves"].as_array().context("no transitions")?;
-    let is_listed = moves
-        .iter()
-        .any(|transition| transition["why"] == seen.why && transition["outage_ms"] == seen.outage_ms);
+    let is_listed = moves.iter().any(|transition| {
+        let was_sent_earlier = transition["outage_ms"].is_null() && seen.outage_ms > LONG_OUTAGE_MS;
+        transition["why"] == seen.why && (transition["outage_ms"] == seen.outage_ms || was_sent_earlier)
+    });
     ensure!(is_listed, "{} after {} ms: {notification:#}", seen.why, seen.outage_ms);
     Ok(notification["subject"].as_str().context("no subject")?.to_owned())
 }
