@@ -443,7 +443,9 @@ fn waited_ms(cluster: &Cluster, from_ns: u64) -> f64 {
 fn expect_notified(notification: &Value, seen: &Report) -> Result<String> {
     let moves = notification["moves"].as_array().context("no transitions")?;
     let is_listed = moves.iter().any(|transition| {
-        let was_sent_earlier = transition["outage_ms"].is_null() && seen.outage_ms > LONG_OUTAGE_MS;
+        // After a stall, alpha is back in time to send the notification, and has not measured the outage.
+        let awaits_report = transition["cause"] == "stalled" && seen.outage_ms > LONG_OUTAGE_MS;
+        let was_sent_earlier = awaits_report && transition["outage_ms"].is_null();
         transition["why"] == seen.why && (transition["outage_ms"] == seen.outage_ms || was_sent_earlier)
     });
     ensure!(is_listed, "{} after {} ms: {notification:#}", seen.why, seen.outage_ms);
