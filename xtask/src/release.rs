@@ -9,7 +9,7 @@ use anyhow::{Context, Result};
 
 use crate::{
     binaries, full_run, git,
-    last_release::{self, name},
+    old_releases::{self, name},
     privilege::Privilege,
     progress,
     setup::{self, Need},
@@ -18,13 +18,15 @@ use crate::{
 };
 
 const RELEASES: &str = "agent/tests/releases";
-/// Samples copied from the tree: all configuration keys, and the possible contents of `status`, events and
-/// metrics.
-const PAGES: [(&str, &str); 4] = [
+/// Samples copied from the tree: all configuration keys, the possible contents of `status`, events and
+/// metrics, the alerts, and the variables of the Ansible role.
+const PAGES: [(&str, &str); 6] = [
     ("configs/full.toml", "full.toml"),
     ("agent/daemon/src/control/tests/status.json", "page-status.json"),
     ("agent/daemon/src/control/tests/events.txt", "page-events.txt"),
     ("agent/daemon/src/control/tests/metrics.txt", "page-metrics.txt"),
+    ("configs/alerts.yaml", "alerts.yaml"),
+    ("ansible/roles/xbeat/meta/argument_specs.yml", "role-variables.yml"),
 ];
 
 #[derive(clap::Args)]
@@ -41,9 +43,9 @@ enum Task {
         #[arg(default_value = "HEAD")]
         commit: String,
     },
-    /// Fail unless this code has passed `cargo xtask test --all`. `notes`, `complete` and `samples` of HEAD do the same first
+    /// Fail unless this code has passed each suite of `cargo xtask test --all`. `notes`, `complete` and `samples` of HEAD do the same first
     Check,
-    /// Build the binary of the last release from the history, as `test` does
+    /// Build the releases that tests upgrade from, as `test` does
     Build,
     /// Print the version's section of CHANGELOG.md; fails if the tag is for another version
     Notes {
@@ -66,7 +68,9 @@ pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
     match &args.verb {
         Task::Samples { commit } => take_samples(workspace, commit),
         Task::Check => full_run::require(workspace),
-        Task::Build => last_release::find(workspace).and_then(|()| last_release::build(workspace)).map(drop),
+        Task::Build => [old_releases::LAST, old_releases::V0_3]
+            .into_iter()
+            .try_for_each(|commit| old_releases::build(workspace, commit).map(drop)),
         Task::Notes { tag, url } => {
             full_run::require(workspace)?;
             println!("{}", publish::notes(workspace, tag, url.trim_end_matches('/'))?);
@@ -86,9 +90,9 @@ fn take_samples(workspace: &Workspace, commit: &str) -> Result<()> {
         full_run::require(workspace)?;
     }
     let directory = workspace.root().join(RELEASES).join(name(&commit));
-    setup::ensure(workspace, &[Need::NetTools, Need::Databases])?;
+    setup::ensure(workspace, &[Need::NetTools, Need::Routers, Need::Databases])?;
     binaries::debug(workspace, &[("agent-tests", "xbeat-lab")])?;
-    let binary = last_release::build_commit(workspace, &commit)?;
+    let binary = old_releases::build(workspace, &commit)?;
     let lab = workspace.debug_binary("xbeat-lab");
     let mut lab = Privilege::detect().command(lab).context("this needs root")?;
     lab.env("XBEAT_BINARY", binary).arg("samples").arg(&directory);

@@ -14,7 +14,7 @@ use std::path::PathBuf;
 use anyhow::{Result, ensure};
 
 use crate::setup::{self, Need};
-use crate::{arch::Arch, build_ebpf, last_release, privilege::Privilege, shell, skips, workspace::Workspace};
+use crate::{arch::Arch, build_ebpf, old_releases, privilege::Privilege, shell, skips, workspace::Workspace};
 
 #[derive(clap::Args)]
 #[group(skip)]
@@ -72,7 +72,7 @@ pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
         }
     }
     if arch == Arch::HOST && !args.services {
-        found.extend(["--last-release".into(), stripped_last_release(workspace)?.into()]);
+        found.extend(["--old-release".into(), stripped_old_release(workspace)?.into()]);
     }
     build_ebpf::update_all(workspace)?;
     // The machines take all objects from one directory.
@@ -88,11 +88,16 @@ pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
     shell::exec(&mut command)
 }
 
-/// Returns a stripped copy that fits into a VM's memory. The VMs run it with the host's `ip`, `tc` and
+/// Returns a stripped 0.3.0 that fits into a VM's memory. The VMs run it with the host's `ip`, `tc` and
 /// `ethtool`.
-fn stripped_last_release(workspace: &Workspace) -> Result<PathBuf> {
+fn stripped_old_release(workspace: &Workspace) -> Result<PathBuf> {
     setup::ensure(workspace, &[Need::NetTools])?;
-    let stripped = workspace.machines().join("xbeat-last");
-    shell::output(shell::command("strip").arg("-o").arg(&stripped).arg(last_release::build(workspace)?))?;
+    let stripped = workspace.machines().join("xbeat-old");
+    shell::output(
+        shell::command("strip")
+            .arg("-o")
+            .arg(&stripped)
+            .arg(old_releases::build(workspace, old_releases::V0_3)?),
+    )?;
     Ok(stripped)
 }

@@ -16,10 +16,11 @@ use std::time::UNIX_EPOCH;
 
 use agent_api::event::Event;
 use agent_api::executor::protocol::{Configuration, ReplicationRole, Report, Request};
+use agent_api::problem::{Code, Problem};
 use agent_api::request::{Request as ControlRequest, Response};
 use agent_api::status::Status;
 use agent_common::wire::{Names, TAG_LEN, decode, sign};
-use agent_common::{Beat, KeyId, NodeId, NodeSet, NodeState};
+use agent_common::{Beat, GroupId, KeyId, NodeId, NodeSet, NodeState, Topic};
 use agent_config::keys::{self, Keyring};
 use agent_config::services::{GroupServices, ServiceKind};
 use agent_config::settings::Settings;
@@ -113,6 +114,15 @@ impl Release {
     fn parse_lines<T: DeserializeOwned + Serialize>(&self, name: &str) -> Vec<T> {
         let text = self.read(name);
         text.lines().filter(|line| !line.is_empty()).map(|line| self.parse(name, line)).collect()
+    }
+
+    /// Parses `NAME.carried`, and checks that an agent with `NAME.toml` would resume from it.
+    fn resumable_handover(&self, name: &str) -> Handover {
+        let file = format!("{name}.carried");
+        let old: Handover = self.parse(&file, self.read(&file).split_once('\n').unwrap().1);
+        let config = ConfigSnapshot::from_settings(&self.settings(&format!("{name}.toml")));
+        assert_eq!(incompatibilities(&old.config, &config, |_| true), Vec::<String>::new());
+        old
     }
 
     fn heartbeats(&self) -> Vec<Vec<u8>> {
@@ -409,12 +419,7 @@ fn nodes_with_databases_can_be_upgraded() {
             matches!(*kinds.collect::<Vec<_>>(), [ServiceKind::Postgresql(_), ServiceKind::Redis(_)]),
             "{settings:?}"
         );
-        let old: Handover =
-            release.parse("databases.carried", release.read("databases.carried").split_once('\n').unwrap().1);
-        assert_eq!(
-            incompatibilities(&old.config, &ConfigSnapshot::from_settings(&settings), |_| true),
-            Vec::<String>::new()
-        );
+        release.resumable_handover("databases");
 
         let known: BTreeMap<String, GroupServices> =
             release.parse("databases.services", &release.read("databases.services"));
@@ -443,12 +448,7 @@ fn nodes_with_mariadb_can_be_upgraded() {
         let settings = release.settings("mariadb.toml");
         let services = &settings.groups[0].services;
         assert!(matches!(services.services[0].kind, ServiceKind::Mariadb(_)), "{services:?}");
-        let old: Handover =
-            release.parse("mariadb.carried", release.read("mariadb.carried").split_once('\n').unwrap().1);
-        assert_eq!(
-            incompatibilities(&old.config, &ConfigSnapshot::from_settings(&settings), |_| true),
-            Vec::<String>::new()
-        );
+        release.resumable_handover("mariadb");
 
         let known: BTreeMap<String, GroupServices> =
             release.parse("mariadb.services", &release.read("mariadb.services"));
@@ -478,6 +478,71 @@ fn sync_sets_and_client_connections_are_decoded() {
             connection.service.port == 5432 && connection.client.address.to_string() == "10.77.0.4"
         };
         assert!(connections.iter().any(is_client), "{connections:?}");
+    }
+}
+
+#[test]
+fn nodes_with_routed_vips_can_be_upgraded() {
+    for release in releases_with("routed.toml") {
+        assert!(release.resumable_handover("routed").bgp.is_some());
+        let status: Status = release.parse("routed-status.json", &release.read("routed-status.json"));
+        assert_eq!(status.bgp.len(), 1);
+        let bids: Vec<_> = routed_heartbeats(&release).iter().map(|beat| beat.route_bids).collect();
+        assert!(
+            bids.iter().any(|bids| bids.get(GroupId::FIRST) == Some(0) && bids.lifetime_s > 0),
+            "{bids:?}"
+        );
+    }
+}
+
+fn routed_heartbeats(release: &Release) -> Vec<Beat> {
+    let names = Names::new("lab", ["web"]);
+    release.frames("routed.hex").iter().map(|frame| decode_heartbeat(frame, &names)).collect()
+}
+
+#[test]
+fn problems_in_heartbeats_are_decoded() {
+    for release in releases_with("routed.hex") {
+        let mut reports = BTreeMap::<u32, BTreeMap<u8, String>>::new();
+        let fragments = routed_heartbeats(&release).into_iter().filter_map(|beat| beat.report_fragment);
+        for fragment in fragments.filter(|fragment| fragment.topic == Topic::Problems) {
+            let content = fragment.content.as_str().unwrap_or_default().to_owned();
+            reports.entry(fragment.report_hash).or_default().insert(fragment.index, content);
+        }
+        let texts: Vec<String> = reports.into_values().map(|parts| parts.into_values().collect()).collect();
+        let mut problems = texts.iter().flat_map(|text| text.lines()).filter_map(Problem::from_report_line);
+        assert!(problems.any(|problem| problem.code() == Code::ProbePortUnavailable), "{texts:?}");
+    }
+}
+
+#[test]
+fn no_problem_code_was_removed() {
+    for release in releases_with("problem-codes.txt") {
+        for line in release.read("problem-codes.txt").lines() {
+            let (_severity, code) = line.rsplit_once(' ').unwrap();
+            assert!(Code::from_word(code).is_some(), "alerts for release {} match {code}", release.commit);
+        }
+    }
+}
+
+#[test]
+fn no_alert_and_no_role_variable_was_removed() {
+    for (sample, prefix, today) in [
+        ("alerts.yaml", "- alert: ", include_str!("../../../configs/alerts.yaml")),
+        (
+            "role-variables.yml",
+            "xbeat_",
+            include_str!("../../../ansible/roles/xbeat/meta/argument_specs.yml"),
+        ),
+    ] {
+        let today: BTreeSet<&str> = today.lines().map(str::trim).collect();
+        for release in releases_with(sample) {
+            let text = release.read(sample);
+            let names: BTreeSet<&str> =
+                text.lines().map(str::trim).filter(|line| line.starts_with(prefix)).collect();
+            assert!(names.len() > 10, "{names:?}");
+            assert_eq!(&names - &today, BTreeSet::new(), "users rely on {}", release.describe(sample));
+        }
     }
 }
 

@@ -43,10 +43,10 @@ struct Arguments {
     /// Debian image with PostgreSQL and the DRBD tools; without it, services are not tested
     #[arg(long)]
     debian: Option<PathBuf>,
-    /// Agent binary of the last release, for the host's architecture; without it, upgrades and NICs are not
+    /// Agent binary of release 0.3.0, for the host's architecture; without it, upgrades and NICs are not
     /// tested
     #[arg(long)]
-    last_release: Option<PathBuf>,
+    old_release: Option<PathBuf>,
     /// Test services only
     #[arg(long)]
     services: bool,
@@ -101,7 +101,7 @@ fn run_checks(arguments: &Arguments) -> Result<Vec<Row>> {
         if !arguments.services {
             checks::kernel(&mut row, inputs, Path::new(series));
         }
-        if inputs.last_release.is_none() && !arguments.services && !row.has_failed() {
+        if inputs.old_release.is_none() && !arguments.services && !row.has_failed() {
             let needs_tools = [
                 Check::Ingress,
                 Check::Deleted,
@@ -125,7 +125,7 @@ fn run_checks(arguments: &Arguments) -> Result<Vec<Row>> {
             skip_services("there is no disk image");
         } else {
             let debian = arguments.debian.as_deref();
-            checks::services(&mut row, Inputs { debian, last_release: None, ..inputs }, Path::new(series));
+            checks::services(&mut row, Inputs { debian, old_release: None, ..inputs }, Path::new(series));
         }
         row.skip_remaining(if arguments.services { "not requested" } else { "after a failure" });
         rows.push(row);
@@ -147,6 +147,6 @@ fn inputs_for_kernel<'a>(arguments: &'a Arguments, keys: &'a str, kernel: &'a Pa
         objects: &arguments.objects,
         keys,
         debian: None,
-        last_release: arguments.last_release.as_deref(),
+        old_release: arguments.old_release.as_deref(),
     }
 }

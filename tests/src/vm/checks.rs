@@ -40,7 +40,7 @@ pub fn kernel(row: &mut Row, inputs: Inputs<'_>, directory: &Path) {
     });
     if let Some(mut pair) = booted {
         row.release = pair.on(Node::Alpha).release().to_owned();
-        check_guests(row, &mut pair, inputs.last_release.is_some());
+        check_guests(row, &mut pair, inputs.old_release.is_some());
         if row.has_failed() {
             show_consoles(&mut pair);
         }

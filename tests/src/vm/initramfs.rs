@@ -62,7 +62,7 @@ pub const OBJECTS: [&str; 2] = ["xbeat.bpf.o", "xbeat-selftest.bpf.o"];
 pub const TESTS: &str = "integration";
 /// Host programs that the checks run in the guest, from `/bin`.
 const TOOLS: [&str; 3] = ["ip", "tc", "ethtool"];
-/// The agent of the last release, and a second copy of the current one.
+/// The agent of release 0.3.0, and a second copy of the current one.
 pub const RELEASES: [&str; 2] = ["/bin/xbeat-last", "/bin/xbeat-this"];
 /// The name of the key file in the guest.
 pub const KEYS: &str = "keys.toml";
@@ -80,9 +80,9 @@ pub struct Inputs<'a> {
     pub keys: &'a str,
     /// A Debian image to boot into. Without it, the guest has only the initramfs.
     pub debian: Option<&'a Path>,
-    /// The agent of the last release. With it, guests also get the host's `ip`, `tc` and `ethtool`, and NICs
+    /// The agent of release 0.3.0. With it, guests also get the host's `ip`, `tc` and `ethtool`, and NICs
     /// with other drivers.
-    pub last_release: Option<&'a Path>,
+    pub old_release: Option<&'a Path>,
 }
 
 /// A cpio archive in which root owns everything. The kernel provides `/dev/console` itself.
@@ -132,7 +132,7 @@ pub fn build(inputs: Inputs<'_>) -> Result<Vec<u8>> {
     if inputs.debian.is_none() {
         archive.copy(&format!("tests/{TESTS}"), &inputs.programs.join(TESTS))?;
     }
-    if let Some(last) = inputs.last_release {
+    if let Some(last) = inputs.old_release {
         let mut programs = vec![(RELEASES[0].to_owned(), last.to_owned())];
         for tool in TOOLS {
             let found = ["/usr/sbin", "/sbin", "/usr/bin"].map(|directory| Path::new(directory).join(tool));

@@ -195,7 +195,7 @@ fn command(inputs: Inputs<'_>, directory: &Path, node: Node) -> Command {
     command.current_dir(directory);
     command.args(["-name", name, "-machine", machine, "-accel", TCG, "-cpu", processor, "-smp", "1"]);
     let is_large =
-        inputs.debian.is_some() || inputs.last_release.is_some() || inputs.processor == Processor::Arm64;
+        inputs.debian.is_some() || inputs.old_release.is_some() || inputs.processor == Processor::Arm64;
     let memory = if is_large { LARGE_MEMORY_MIB } else { MEMORY_MIB };
     command.args(["-m", &memory.to_string()]);
     if let Some(debian) = inputs.debian {
@@ -218,7 +218,7 @@ fn command(inputs: Inputs<'_>, directory: &Path, node: Node) -> Command {
     command.args(["-qmp", &format!("unix:{name}.qmp,server=on,wait=off")]);
     let virtio = [(NIC, "card", "virtio-net-pci"), (SECOND_NIC, "second", "virtio-net-pci")];
     let others =
-        DRIVERS.iter().filter(|_| inputs.last_release.is_some()).map(|driver| (*driver, *driver, *driver));
+        DRIVERS.iter().filter(|_| inputs.old_release.is_some()).map(|driver| (*driver, *driver, *driver));
     for (nic, end, model) in virtio.into_iter().chain(others) {
         let network = format!(
             "dgram,id={end}-wire,local.type=unix,local.path={name}.{end},remote.type=unix,remote.path={name}.wire"

@@ -117,7 +117,7 @@ fn lifecycle(pair: &mut Pair) -> Result<String> {
     Ok(mode)
 }
 
-/// Upgrades from the last release, which attaches XDP by default. Returns the mode that the interface keeps.
+/// Upgrades from release 0.3.0, which attaches XDP by default. Returns the mode that the interface keeps.
 fn upgrade(pair: &mut Pair) -> Result<String> {
     let node = Node::Alpha;
     let [last, this] = RELEASES.map(|path| GuestCommand::Install { path: path.to_owned() });
@@ -125,9 +125,9 @@ fn upgrade(pair: &mut Pair) -> Result<String> {
     let started = pair.start(node, DEFAULTS);
     pair.on(node).run(this)?;
     started?;
-    poll_until("the last release to serve", TIMEOUT, || Ok(pair.status(node)?.serves().then_some(())))?;
+    poll_until("release 0.3.0 to serve", TIMEOUT, || Ok(pair.status(node)?.serves().then_some(())))?;
     pair.start(node.peer(), DEFAULTS)?;
-    ensure!(pair.wait_holder()? == node, "the group left the last release");
+    ensure!(pair.wait_holder()? == node, "the group left release 0.3.0");
     let mode = pair.status(node)?.receive_mode().to_owned();
     let before = nic_state(pair, node)?;
     restart(pair, node)?;

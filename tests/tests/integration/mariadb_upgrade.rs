@@ -1,4 +1,6 @@
-//! Tests a rolling upgrade of a MariaDB pair from the last release under writes, and the downgrade.
+//! Tests a rolling upgrade of a MariaDB pair from an earlier release under writes, and the downgrade.
+
+use std::path::Path;
 
 use agent_tests::lab::agent::xbeat_binary;
 use agent_tests::lab::installation::change_release;
@@ -11,12 +13,16 @@ const SERVER_ID: &str = "my_print_defaults --mysqld | grep server_id";
 
 #[test]
 fn a_pair_of_mariadb_loses_no_row_in_an_upgrade_and_clones_from_the_last_release() -> Result<()> {
+    upgrade_and_downgrade(&last_release()?)
+}
+
+fn upgrade_and_downgrade(old: &Path) -> Result<()> {
     if privileged::skip() {
         return Ok(());
     }
-    let (last, this) = (last_release()?, xbeat_binary()?);
+    let this = xbeat_binary()?;
     let mut cluster = Cluster::prepared(Server::Mariadb)?;
-    (0..3).try_for_each(|node| cluster.machines.get(node)?.copy(&last, "/usr/sbin/xbeat"))?;
+    (0..3).try_for_each(|node| cluster.machines.get(node)?.copy(old, "/usr/sbin/xbeat"))?;
     cluster.join()?;
     let writers = cluster.writers()?;
     cluster.wait_healthy(Some(0))?;
@@ -37,7 +43,7 @@ fn a_pair_of_mariadb_loses_no_row_in_an_upgrade_and_clones_from_the_last_release
         ensure!(cluster.wait_healthy(None)? == 0, "the group has moved");
     }
     for holder in [0, 1] {
-        change_release(cluster.machines.get(1 - holder)?, &last)?;
+        change_release(cluster.machines.get(1 - holder)?, old)?;
         cluster.expect_nothing_lost(&writers)?;
         writers.speed_up()?;
         cluster.machines.cut_power(holder)?;
@@ -46,4 +52,15 @@ fn a_pair_of_mariadb_loses_no_row_in_an_upgrade_and_clones_from_the_last_release
         cluster.expect_nothing_lost(&writers)?;
     }
     Ok(())
+}
+
+mod v0_3 {
+    use agent_tests::lab::upgrade::release_0_3;
+
+    use super::*;
+
+    #[test]
+    fn the_single_option_file_is_split_and_no_row_is_lost() -> Result<()> {
+        upgrade_and_downgrade(&release_0_3()?)
+    }
 }

@@ -302,12 +302,18 @@ mod tie_breaks {
 
 /// Nodes that differ from the one that pushes.
 mod mixed {
+    use std::path::Path;
+
     use agent_tests::lab::upgrade::last_release;
 
     use super::*;
 
     #[test]
     fn a_push_changes_and_rolls_back_a_node_with_the_last_release() -> Result<()> {
+        change_and_roll_back(&last_release()?)
+    }
+
+    pub(super) fn change_and_roll_back(old: &Path) -> Result<()> {
         if privileged::skip() {
             return Ok(());
         }
@@ -317,7 +323,7 @@ mod mixed {
         open_ssh(&machines)?;
         let is_whole = |group: &Value| group["state"] == "serving" && group["ready"][0] == "beta";
         wait_for_group(alpha, "alpha to serve", is_whole)?;
-        beta.copy(&last_release()?, "/usr/sbin/xbeat.new")?;
+        beta.copy(old, "/usr/sbin/xbeat.new")?;
         beta.exec(&[
             "sh",
             "-ec",
@@ -384,5 +390,16 @@ mod mixed {
             "xbeat token | ssh pi@gamma '/usr/sbin/xbeat join --dir \"my witness\"'",
         ])?;
         client.expect_no_loss(start_ns)
+    }
+}
+
+mod v0_3 {
+    use agent_tests::lab::upgrade::release_0_3;
+
+    use super::*;
+
+    #[test]
+    fn a_push_changes_and_rolls_back_a_node_without_the_config_command() -> Result<()> {
+        mixed::change_and_roll_back(&release_0_3()?)
     }
 }

@@ -52,8 +52,16 @@ struct Releases {
 
 /// Runs `body` with a cluster that has the last release on each node, and does not run yet.
 fn released(spec: Spec, body: impl FnOnce(&mut Cluster, &Releases) -> Result<()>) -> Result<()> {
+    with_release(&last_release()?, spec, body)
+}
+
+fn with_release(
+    old: &Path,
+    spec: Spec,
+    body: impl FnOnce(&mut Cluster, &Releases) -> Result<()>,
+) -> Result<()> {
     scenario(Spec { probe_interval: MEDIUM, ..spec }, |cluster| {
-        let releases = Releases { last: last_release()?, this: xbeat_binary()? };
+        let releases = Releases { last: old.to_owned(), this: xbeat_binary()? };
         for node in 0..cluster.spec().nodes {
             install(cluster, node, &releases.last)?;
         }
@@ -246,13 +254,17 @@ fn a_new_node_works_with_old_ones() -> Result<()> {
     })
 }
 
-/// Each node in turn lacks the script of a service, which only it can observe.
 #[test]
 fn old_and_new_nodes_exchange_problems() -> Result<()> {
+    exchange_problems(&last_release()?)
+}
+
+/// Each node in turn lacks the script of a service, which only it can observe.
+fn exchange_problems(old: &Path) -> Result<()> {
     const NEW: usize = 1;
     const OLD: usize = 0;
     for (broken, observer) in [(NEW, OLD), (OLD, NEW)] {
-        released(Spec::default(), |cluster, releases| {
+        with_release(old, Spec::default(), |cluster, releases| {
             install(cluster, NEW, &releases.this)?;
             let _executors = [
                 ExecutorGuard::for_agent(cluster.agent(OLD)?)?,
@@ -277,32 +289,6 @@ fn old_and_new_nodes_exchange_problems() -> Result<()> {
         })?;
     }
     Ok(())
-}
-
-/// Detaching XDP resets most NICs.
-#[test]
-fn an_upgrade_keeps_xdp_attached_even_across_a_stop() -> Result<()> {
-    released(Spec { monitored: false, ..Spec::default() }, |cluster, releases| {
-        crate::hosts::use_macvlan(cluster, 0)?;
-        cluster.start_on(0)?;
-        let gates = classifiers(cluster.host(0)?, "eth0")?;
-        change_all(cluster, &releases.this)?;
-        ensure!(cluster.wait_healthy()? == 0, "the group moved");
-        ensure!(
-            classifiers(cluster.host(0)?, "eth0")? != gates,
-            "the gate is still that of the last release"
-        );
-        cluster.agent_mut(0)?.stop(TIMEOUT)?;
-        ensure!(
-            cluster.host(0)?.ip_output(&["link", "show", "eth0"])?.contains("xdp"),
-            "the stop detached XDP"
-        );
-        cluster.start_agent(0)?;
-        cluster.wait_healthy()?;
-        let interface = cluster.interface(0, "eth0")?;
-        assert_eq!([&interface["receives"], &interface["receives_reason"]], ["generic", "inherited"]);
-        Ok(())
-    })
 }
 
 /// Client connections are reset, and the cause of a transition is reported as far as the nodes of this
@@ -393,4 +379,38 @@ fn exit_codes(release: &Path, directory: &Path) -> Result<Vec<(&'static str, &'s
         }
     }
     Ok(codes)
+}
+
+mod v0_3 {
+    use agent_tests::lab::upgrade::release_0_3;
+
+    use super::*;
+
+    #[test]
+    fn problems_are_exchanged_without_codes() -> Result<()> {
+        exchange_problems(&release_0_3()?)
+    }
+
+    /// 0.3.0 attaches XDP by default, and detaching it resets most NICs.
+    #[test]
+    fn an_upgrade_keeps_xdp_attached_even_across_a_stop() -> Result<()> {
+        with_release(&release_0_3()?, Spec { monitored: false, ..Spec::default() }, |cluster, releases| {
+            crate::hosts::use_macvlan(cluster, 0)?;
+            cluster.start_on(0)?;
+            let gates = classifiers(cluster.host(0)?, "eth0")?;
+            change_all(cluster, &releases.this)?;
+            ensure!(cluster.wait_healthy()? == 0, "the group moved");
+            ensure!(classifiers(cluster.host(0)?, "eth0")? != gates, "the gate is still that of 0.3.0");
+            cluster.agent_mut(0)?.stop(TIMEOUT)?;
+            ensure!(
+                cluster.host(0)?.ip_output(&["link", "show", "eth0"])?.contains("xdp"),
+                "the stop detached XDP"
+            );
+            cluster.start_agent(0)?;
+            cluster.wait_healthy()?;
+            let interface = cluster.interface(0, "eth0")?;
+            assert_eq!([&interface["receives"], &interface["receives_reason"]], ["generic", "inherited"]);
+            Ok(())
+        })
+    }
 }

@@ -12,7 +12,7 @@ use agent_tests::lab::postgresql::{Machines, NODES, SERVERS};
 use agent_tests::lab::routed::{
     Racks, Router, Routing, VIP, VIP_6, for_rack, guide_block, node_address, scenario,
 };
-use agent_tests::lab::upgrade::{copy_binary, upgrade_binary};
+use agent_tests::lab::upgrade::{last_release, replace_binary, upgrade_binary};
 use agent_tests::lab::{Spec, TIMEOUT, clock};
 use agent_tests::privileged;
 use anyhow::{Context as _, Result, ensure};
@@ -322,11 +322,19 @@ fn pings_and_doctor_reveal_a_holder_without_a_route_back() -> Result<()> {
     })
 }
 
+fn restart_servers(racks: &Racks, holder: usize) -> Result<()> {
+    for node in SERVERS {
+        racks.cluster.agent(node)?.cli(&["restart"])?;
+        ensure!(racks.wait_steady()? == holder, "the restart moved the group");
+    }
+    Ok(())
+}
+
 #[test]
-fn an_upgrade_and_a_reload_keep_the_session() -> Result<()> {
+fn an_upgrade_a_reload_and_a_rollback_keep_the_session() -> Result<()> {
     scenario(spec(), bird(), |racks| {
         let binary = racks.cluster.scratch().root().join("xbeat");
-        copy_binary(&binary)?;
+        replace_binary(&binary, &fs::read(last_release()?)?)?;
         for node in SERVERS {
             racks.cluster.agent_mut(node)?.set_binary(&binary);
         }
@@ -336,16 +344,17 @@ fn an_upgrade_and_a_reload_keep_the_session() -> Result<()> {
         let from_ns = clock::now_ns();
 
         upgrade_binary(&binary)?;
-        for node in SERVERS {
-            racks.cluster.agent(node)?.cli(&["restart"])?;
-            ensure!(racks.wait_steady()? == holder, "the upgrade moved the group");
-        }
+        restart_servers(racks, holder).context("upgrade")?;
         let added = format!("routed = true\n[[group.resource]]\naddress = '{VIP_6}'\nrouted = true");
         for node in 0..3 {
             racks.cluster.edit_config(node, |text| text.replace("routed = true", &added))?;
             racks.cluster.agent(node)?.cli(&["reload"])?;
         }
         clock::wait_until("the added route", || racks.fabric.has_route(VIP_6))?;
+        replace_binary(&binary, &fs::read(last_release()?)?)?;
+        restart_servers(racks, holder).context("rollback")?;
+        upgrade_binary(&binary)?;
+        restart_servers(racks, holder).context("second upgrade")?;
         racks.clients().try_for_each(|client| client.expect_no_loss(from_ns))?;
         for node in SERVERS {
             views[node].expect_unchanged(&routers[node], node)?;

@@ -75,8 +75,8 @@ pub(crate) enum Prerequisite {
     Agent,
     /// A Debian package of that binary.
     Package,
-    /// The binary of the last release, from the history.
-    LastRelease,
+    /// The binary of the release with this commit, from the history.
+    Release(&'static str),
     /// What `cargo xtask dist` makes.
     Dist,
 }

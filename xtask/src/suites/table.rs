@@ -4,10 +4,11 @@
 
 use super::{
     Load::{Alone, Compute, Percent},
-    Prerequisite::{self, Agent, Dist, Installed, LastRelease, Package, Root},
+    Prerequisite::{self, Agent, Dist, Installed, Package, Release, Root},
     Suite, Tier,
     Work::{Command, Tests},
 };
+use crate::old_releases::{LAST, V0_3};
 use crate::setup::Need::{
     Ansible, AnsibleNewest, AnsibleOldest, BpfLinker, Browser, Databases, EbpfRust, Haproxy, Mariadb11, Musl,
     Mysql, NetTools, Packagers, Peers, Postgresql17, Repositories, Routers, Services,
@@ -139,7 +140,7 @@ pub(crate) static SUITES: &[Suite] = &[
         about: "A rolling upgrade from the last release, and back",
         tier: Tier::Default,
         work: Tests(Percent(46), &["integration::release", "integration::probe_port::rollback"]),
-        needs: &[Root, Installed(NetTools), Agent, LastRelease],
+        needs: &[Root, Installed(NetTools), Agent, Release(LAST)],
         guards: &[],
         seconds: 20,
     },
@@ -225,7 +226,7 @@ pub(crate) static SUITES: &[Suite] = &[
         about: "Routed virtual IPs across racks, with BIRD and FRR",
         tier: Tier::Ci,
         work: Tests(Percent(35), &["integration::routed", "integration::routed_sessions"]),
-        needs: &[Root, Installed(NetTools), Installed(Routers), Agent],
+        needs: &[Root, Installed(NetTools), Installed(Routers), Agent, Release(LAST)],
         guards: &["agent/daemon/src/bgp/", "docs/guides/routed.md"],
         seconds: 60,
     },
@@ -433,7 +434,7 @@ pub(crate) static SUITES: &[Suite] = &[
             Percent(70),
             &["integration::mariadb_upgrade", "integration::redis_upgrade", "integration::release_databases"],
         ),
-        needs: &[Root, Installed(NetTools), Installed(Databases), Agent, LastRelease],
+        needs: &[Root, Installed(NetTools), Installed(Databases), Agent, Release(LAST)],
         guards: &[
             "agent/api/src/executor/",
             "agent/daemon/src/handover/",
@@ -487,7 +488,6 @@ pub(crate) static SUITES: &[Suite] = &[
             Installed(Repositories),
             Installed(Services),
             Package,
-            LastRelease,
         ],
         guards: &["ansible/", "agent/cli/src/change/"],
         seconds: 440,
@@ -506,7 +506,8 @@ pub(crate) static SUITES: &[Suite] = &[
             Installed(Repositories),
             Installed(Services),
             Package,
-            LastRelease,
+            Release(LAST),
+            Release(V0_3),
         ],
         guards: &["docs/ansible.md"],
         seconds: 600,
@@ -567,9 +568,28 @@ pub(crate) static SUITES: &[Suite] = &[
         about: "`push` to a node with the last release, and to a witness without root",
         tier: Tier::All,
         work: Tests(Percent(35), &["integration::push::mixed"]),
-        needs: &[Root, Installed(NetTools), Installed(Services), Agent, LastRelease],
+        needs: &[Root, Installed(NetTools), Installed(Services), Agent, Release(LAST)],
         guards: &["agent/cli/src/push", "agent/cli/src/user_directory.rs", "ansible/roles/xbeat/files/"],
         seconds: 50,
+    },
+    Suite {
+        name: "release-0.3",
+        about: "The migrations from 0.3.0, and the fallbacks for nodes that still run it",
+        tier: Tier::All,
+        work: Tests(
+            Percent(50),
+            &["integration::mariadb_upgrade::v0_3", "integration::push::v0_3", "integration::release::v0_3"],
+        ),
+        needs: &[Root, Installed(NetTools), Installed(Databases), Installed(Services), Agent, Release(V0_3)],
+        guards: &[
+            "ansible/roles/xbeat/files/",
+            "agent/api/src/legacy_status.rs",
+            "agent/daemon/src/control/problems/peer_reports.rs",
+            "agent/services/src/databases/mariadb/option_files.rs",
+            "docs/mariadb.md",
+            "tests/tests/integration/hosts.rs",
+        ],
+        seconds: 60,
     },
     Suite {
         name: "static-package",

@@ -10,7 +10,7 @@ use anyhow::{Result, anyhow};
 
 use super::{Inventory, Plan, Prepared, nextest};
 use crate::{
-    binaries, build_ebpf, dist, last_release,
+    binaries, build_ebpf, dist, old_releases,
     phases::Phases,
     privilege::Privilege,
     progress,
@@ -99,7 +99,7 @@ impl Machine {
                 Privilege::None => Err(anyhow!("needs root")),
             },
             Prerequisite::Installed(need) => need.ensure(workspace).map(drop),
-            Prerequisite::LastRelease => last_release::find(workspace),
+            Prerequisite::Release(commit) => old_releases::find(workspace, commit),
             Prerequisite::Agent | Prerequisite::Package | Prerequisite::Dist => Ok(()),
         };
         self.0.entry(prerequisite).or_insert_with(|| attempt().err().map(|error| format!("{error:#}")));
@@ -132,9 +132,11 @@ fn build_artifacts(workspace: &Workspace, suites: &[&Suite], phases: &mut Phases
         binaries::debug(workspace, &[("xbeat", "xbeat")])?;
         phases.end("agent");
     }
-    if is_needed(Prerequisite::LastRelease) {
-        last_release::build(workspace)?;
-        phases.end("last release");
+    for prerequisite in suites.iter().flat_map(|suite| suite.needs).collect::<BTreeSet<_>>() {
+        if let Prerequisite::Release(commit) = prerequisite {
+            old_releases::build(workspace, commit)?;
+            phases.end("earlier release");
+        }
     }
     Ok(())
 }

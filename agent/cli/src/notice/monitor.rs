@@ -319,7 +319,8 @@ mod tests {
             let again_at = serde_json::from_value(json["outbox"][RECEIVER]["again_at"].take()).unwrap();
             let mut state: PersistentState = serde_json::from_str(&text).unwrap();
             let notification = state.outbox.next(RECEIVER, again_at).unwrap();
-            assert!(notification.problems[0].starts_with("beta is dead"), "{release}: {notification:?}");
+            let queued = &json["outbox"][RECEIVER]["letters"][0];
+            assert_eq!(queued["problems"][0], notification.problems[0], "{release}");
         }
     }
 }

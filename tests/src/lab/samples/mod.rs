@@ -4,15 +4,17 @@
 //! Later releases must be able to read them (`agent/cli/tests/releases.rs`).
 
 mod databases;
+mod handover;
 mod machine;
 mod mariadb;
+mod routed;
 mod text;
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread;
@@ -20,10 +22,10 @@ use std::time::Duration;
 
 use agent_common::wire::{Names, TAG_LEN, at, decode};
 use anyhow::{Context as _, Result, ensure};
-use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
+use self::handover::Handover;
 use self::text::{hex, lines};
 use super::agent::xbeat_binary;
 use super::cluster::Cluster;
@@ -31,13 +33,10 @@ use super::config::{Cast, GROUP, LinkSpec, Policy, Spec, Xdp};
 use super::executor::ExecutorGuard;
 use super::frame::payload;
 use super::tap::{Side, Tap};
-use super::upgrade::{copy_binary, replace_binary};
+use super::upgrade::replace_binary;
 use super::{clock, network::Port};
 use crate::lab::TIMEOUT;
 
-const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
-/// The boot id in the samples, which replaces that of the recording machine.
-const SAMPLE_BOOT: &str = "5a3b1e00-0000-4000-8000-000000000000\n";
 /// Serves as an init script and as a Linux-HA heartbeat resource script. Its state file is named after the
 /// node's network namespace.
 const SCRIPT: &str = "#!/bin/sh\nfor action; do :; done\nstate=${0%/*}/runs-$(readlink /proc/self/ns/net)${2:+-$1}\n\
@@ -132,10 +131,12 @@ pub fn record(directory: &Path) -> Result<()> {
     for pair in Pair::ALL {
         pair.record(&mut samples, &mut frames)?;
     }
+    routed::record(&mut samples)?;
     databases::record(&mut samples)?;
     mariadb::record(&mut samples)?;
     samples.insert("heartbeats.hex".into(), lines(frames.values().map(|frame| hex(frame))));
     samples.insert("help.txt".into(), help(&[])?);
+    samples.insert("problem-codes.txt".into(), stdout(&["explain"])?);
     fs::create_dir_all(directory)?;
     for (name, text) in &samples {
         let path = directory.join(name);
@@ -145,11 +146,16 @@ pub fn record(directory: &Path) -> Result<()> {
     Ok(())
 }
 
+fn stdout(arguments: &[&str]) -> Result<String> {
+    let output = Command::new(xbeat_binary()?).args(arguments).output().context("cannot run xbeat")?;
+    ensure!(output.status.success(), "xbeat {} has failed: {output:?}", arguments.join(" "));
+    Ok(String::from_utf8(output.stdout)?)
+}
+
 /// Returns the `--help` of a command and of all its subcommands.
 fn help(path: &[&str]) -> Result<String> {
     let command: Vec<&str> = path.iter().copied().chain(["--help"]).collect();
-    let output = Command::new(xbeat_binary()?).args(&command).output().context("cannot run xbeat")?;
-    let stdout = String::from_utf8(output.stdout)?;
+    let stdout = stdout(&command)?;
     let mut text = format!("$ xbeat {}\n{stdout}", command.join(" "));
     // Commands are indented by two spaces, in the sections before the options.
     let listed = stdout.split_once("\nOptions:\n").map_or("", |(sections, _)| sections);
@@ -239,7 +245,7 @@ fn make_late(cluster: &Cluster, node: usize) -> Result<()> {
     events.wait(from_ns, &[("event", "late")], TIMEOUT).map(drop)
 }
 
-/// Creates the scripts that the clusters use, and replaces the boot id.
+/// Creates the scripts that the clusters use.
 fn prepare(root: &Path) -> Result<()> {
     let program = |name: &str, text: &str| replace_binary(&root.join(name), text.as_bytes());
     program("script", SCRIPT)?;
@@ -247,13 +253,7 @@ fn prepare(root: &Path) -> Result<()> {
     program(
         "hook",
         "#!/bin/sh\n[ -e ${0%/*}/hooked ] || { env | grep ^XBEAT_ | sort; cat; } >${0%/*}/hooked\n",
-    )?;
-    let boot = root.join("boot_id");
-    fs::write(&boot, SAMPLE_BOOT)?;
-    // Remove the previous cluster's mount, whose files are gone.
-    let _ = umount2(BOOT_ID, MntFlags::MNT_DETACH);
-    mount(Some(&boot), BOOT_ID, None::<&str>, MsFlags::MS_BIND, None::<&str>)
-        .context("cannot replace the boot id")
+    )
 }
 
 /// Adds a heartbeat of each kind that the nodes have sent. The kinds differ in state, flags, sections and length, and in whether maintenance is on.
@@ -271,43 +271,6 @@ fn collect(cluster: &Cluster, frames: &mut BTreeMap<Vec<u8>, Vec<u8>>) -> Result
         }
     }
     Ok(())
-}
-
-/// Captures the handover state that one agent process passes to the next at a restart.
-struct Handover {
-    binary: PathBuf,
-    copy: PathBuf,
-}
-
-impl Handover {
-    /// Makes the first agent run a copy of the binary.
-    fn prepare(cluster: &mut Cluster) -> Result<Self> {
-        let root = cluster.scratch().root();
-        let handover = Self { binary: root.join("xbeat"), copy: root.join("kept") };
-        copy_binary(&handover.binary)?;
-        cluster.agent_mut(0)?.set_binary(&handover.binary);
-        Ok(handover)
-    }
-
-    /// Restarts the agent through a wrapper that copies the state, and then executes the real binary.
-    fn record(&self, cluster: &Cluster, samples: &mut Samples, name: &str) -> Result<()> {
-        let state_file = cluster.agent(0)?.directory().join("state/carried");
-        let script = format!(
-            "#!/bin/sh\ncp {} {} 2>/dev/null\nexec {} \"$@\"\n",
-            state_file.display(),
-            self.copy.display(),
-            xbeat_binary()?.display()
-        );
-        replace_binary(&self.binary, script.as_bytes())?;
-        cluster.agent(0)?.cli(&["restart"])?;
-        let status = cluster.agent(0)?.status()?;
-        ensure!(
-            status["process"]["begun"] == "carried",
-            "the next process did not resume from the handover state: {status}"
-        );
-        samples.insert(name.to_owned(), fs::read_to_string(&self.copy).context("nothing was handed over")?);
-        Ok(())
-    }
 }
 
 /// A two-node cluster, by its tie-break. Each variant also has another kind of link, and other values in its

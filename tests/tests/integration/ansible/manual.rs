@@ -5,7 +5,7 @@ use std::path::Path;
 use agent_tests::lab::agent::xbeat_binary;
 use agent_tests::lab::clock;
 use agent_tests::lab::installation::package;
-use agent_tests::lab::upgrade::last_release;
+use agent_tests::lab::upgrade::{last_release, release_0_3};
 use agent_tests::privileged;
 use anyhow::{Context as _, Result, ensure};
 
@@ -118,7 +118,7 @@ impl Site {
 }
 
 #[test]
-fn the_oldest_ansible_runs_the_examples_from_git_with_the_last_release() -> Result<()> {
+fn the_oldest_ansible_runs_the_examples_from_git_with_the_oldest_supported_release() -> Result<()> {
     if privileged::skip() {
         return Ok(());
     }
@@ -127,20 +127,21 @@ fn the_oldest_ansible_runs_the_examples_from_git_with_the_last_release() -> Resu
         "rm -r roles; git init -q sources; cd sources; cp -r '{COLLECTION}' .; git add .; git -c user.name=a -c user.email=a@b commit -qm a"
     );
     site.lab.shell(&format!("({sources}); {}", command("REPOSITORY")?))?.expect_success()?;
-    site.add_package("0.3.0", &last_release()?)?;
+    site.add_package("0.3.0", &release_0_3()?)?;
     site.lab.write("group_vars/all.yml", "xbeat_version: 0.3.0")?;
     site.run_lifecycle(VERSION)
 }
 
 #[test]
-fn the_newest_ansible_runs_the_examples_from_the_archive() -> Result<()> {
+fn the_newest_ansible_runs_the_examples_from_the_archive_with_the_last_release() -> Result<()> {
     if privileged::skip() {
         return Ok(());
     }
     let site = Site::new("ansible-newest")?;
     let build = format!("rm -r roles; ansible-galaxy collection build '{COLLECTION}'");
     site.lab.shell(&format!("{build}; {}", command(".tar.gz")?))?.expect_success()?;
-    site.add_package(VERSION, &xbeat_binary()?)?;
+    // The package only has to be older than its upgrade.
+    site.add_package(VERSION, &last_release()?)?;
     site.run_lifecycle("99.0.1")
 }
 

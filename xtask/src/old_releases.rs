@@ -1,4 +1,4 @@
-//! Builds the last release's binary from git history, once, for the upgrade tests.
+//! Builds the binaries of earlier releases from git history, once, for the upgrade tests.
 
 use std::{
     collections::BTreeSet,
@@ -10,37 +10,34 @@ use anyhow::{Context, Result};
 
 use crate::{build_ebpf, git, progress, shell, workspace::Workspace};
 
-/// Its commit. Tests read the same file.
-const COMMIT: &str = include_str!("../../agent/tests/releases/last");
+/// The commit of the last release. Tests read the same file.
+pub(crate) const LAST: &str = include_str!("../../agent/tests/releases/last").trim_ascii();
+/// The commit of 0.3.0, for which the product still has migrations and fallbacks.
+pub(crate) const V0_3: &str = "1da74b548cd997caf3589c72fe9428973e7b59cb";
 /// Number of commit hash digits in a directory name.
 const NAME_LENGTH: usize = 7;
 const BINARY: &str = "xbeat";
 const EXAMPLE: &str = "none";
 
-/// Builds the binary unless it is there.
-pub(crate) fn build(workspace: &Workspace) -> Result<PathBuf> {
-    build_commit(workspace, COMMIT.trim())
-}
-
 /// Checks that the history has the commit, and fetches it into a shallow clone.
-pub(crate) fn find(workspace: &Workspace) -> Result<()> {
-    let commit = COMMIT.trim();
+pub(crate) fn find(workspace: &Workspace, commit: &str) -> Result<()> {
     if release_directory(workspace, commit).join(BINARY).exists() || git::resolve(workspace, commit).is_ok() {
         return Ok(());
     }
     let fetched = git::output(workspace, &["fetch", "--depth", "1", "origin", commit]);
     fetched
         .map(drop)
-        .with_context(|| format!("this checkout lacks the last release, {commit}: clone it with its history"))
+        .with_context(|| format!("this checkout lacks release {commit}: clone it with its history"))
 }
 
-/// Builds the binary of any release in the history.
-pub(crate) fn build_commit(workspace: &Workspace, commit: &str) -> Result<PathBuf> {
+/// Builds the binary of a release, unless it is there.
+pub(crate) fn build(workspace: &Workspace, commit: &str) -> Result<PathBuf> {
     let directory = release_directory(workspace, commit);
     let binary = directory.join(BINARY);
     if binary.exists() {
         return Ok(binary);
     }
+    find(workspace, commit)?;
     let source = directory.join("source");
     unpack(workspace, commit, &source)?;
     share_dependencies(workspace, &source)?;
@@ -67,7 +64,8 @@ fn unpack(workspace: &Workspace, commit: &str, source: &Path) -> Result<()> {
     fs::create_dir_all(source)?;
     let archive = source.with_extension("tar");
     shell::output(git::command(workspace).args(["archive", commit, "--output"]).arg(&archive))?;
-    shell::output(shell::command("tar").arg("-xf").arg(&archive).arg("-C").arg(source))?;
+    // With the commit's file times, cargo would reuse another release's `agent-common`, whose version is fixed.
+    shell::output(shell::command("tar").args(["--touch", "-xf"]).arg(&archive).arg("-C").arg(source))?;
     Ok(fs::remove_file(archive)?)
 }
 
