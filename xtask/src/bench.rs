@@ -1,6 +1,7 @@
 //! `cargo xtask bench NAME`: builds the benchmark and runs it, as root where that is possible.
 
 use std::{
+    collections::BTreeSet,
     ffi::{OsStr, OsString},
     process::Command,
 };
@@ -8,7 +9,8 @@ use std::{
 use anyhow::Result;
 
 use crate::{
-    binaries, build_ebpf,
+    arch::Arch,
+    binaries, build_ebpf, dist,
     privilege::Privilege,
     progress,
     setup::{self, Need},
@@ -61,16 +63,11 @@ pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
     build_ebpf::update_all(workspace)?;
     let mut command = if name == "guard" {
         guard_command(workspace)?
+    } else if name == "report" {
+        report_command(workspace, &args.benchmark)?
     } else {
         binaries::release(workspace, &[("xbeat", "xbeat"), (BENCH, BENCH)])?;
-        let mut needs = if name == "report" {
-            report_needs(workspace, &args.benchmark)?
-        } else {
-            benchmark_needs(&args.benchmark.join(OsStr::new(" ")).to_string_lossy())
-        };
-        needs.sort();
-        needs.dedup();
-        setup::ensure(workspace, &needs)?;
+        setup::ensure(workspace, &benchmark_needs(&args.benchmark.join(OsStr::new(" ")).to_string_lossy()))?;
         privilege().command_or_user(&workspace.release_binary(BENCH))
     };
     shell::exec(command.current_dir(workspace.root()).args(&args.benchmark))
@@ -92,11 +89,19 @@ fn benchmark_needs(command: &str) -> Vec<Need> {
     [&[Need::NetTools], images].concat()
 }
 
-/// Returns the prerequisites of the benchmarks that `bench report` will run.
-fn report_needs(workspace: &Workspace, words: &[OsString]) -> Result<Vec<Need>> {
-    if words.iter().any(|word| word == "--list" || word == "--help" || word == "-h") {
-        return Ok(Vec::new());
+/// Prepares `bench report`, which measures the packaged binary.
+fn report_command(workspace: &Workspace, words: &[OsString]) -> Result<Command> {
+    binaries::release(workspace, &[(BENCH, BENCH)])?;
+    let mut command = privilege().command_or_user(&workspace.release_binary(BENCH));
+    if !words.iter().any(|word| word == "--list" || word == "--help" || word == "-h") {
+        setup::ensure(workspace, &Vec::from_iter(report_needs(workspace, words)?))?;
+        command.env("XBEAT_BINARY", dist::build_packed(workspace, Arch::HOST)?);
     }
+    Ok(command)
+}
+
+/// Returns the prerequisites of the benchmarks that `bench report` will run.
+fn report_needs(workspace: &Workspace, words: &[OsString]) -> Result<BTreeSet<Need>> {
     let list = shell::output(shell::command(workspace.release_binary(BENCH)).args(words).arg("--list"))?;
     let commands = list.lines().filter_map(|line| line.split_once(": "));
     let peers = list.contains("--peers").then_some(Need::Peers);

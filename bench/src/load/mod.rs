@@ -74,6 +74,12 @@ pub fn run(args: &Args) -> Result<Report> {
          SCHED_FIFO threads for 50 ms of each second, also those that watch for stalls.",
         args.seconds
     ));
+    if args.peers {
+        report.note(
+            "The other products' results are not comparable: realtime loads starve the thread that reads their logs, \
+             their priorities differ from xbeat's, and a cut is shorter than heartbeat's failover.",
+        );
+    }
     let stalls = Stalls::watch()?;
     let mut progress = Progress::new("load", sources.len());
     let mut false_positives = vec![];

@@ -3,11 +3,13 @@
 mod regions;
 mod sections;
 
+use std::fs;
 use std::io::{self, Write as _};
 use std::path::Path;
-use std::{env, fs};
 
+use agent_tests::lab::agent::xbeat_binary;
 use agent_tests::lab::clock;
+use agent_tests::lab::installation::released_binary;
 use anyhow::{Context as _, Result, ensure};
 use clap::Parser as _;
 use clap::builder::PossibleValuesParser;
@@ -45,9 +47,11 @@ pub fn run(args: &Args, out: Option<&Path>) -> Result<()> {
             sections.map(|section| format!("{}: {}\n", section.name, section.command(args.scale))).collect();
         return Ok(io::stdout().write_all(lines.as_bytes())?);
     }
-    // The benchmarks run the xbeat that was built with them.
-    let is_release = !cfg!(debug_assertions) && env::var_os("XBEAT_BINARY").is_none();
-    ensure!(is_release, "{PATH} needs a release build: run `cargo xtask bench report`, without XBEAT_BINARY");
+    let is_packaged = xbeat_binary()?.canonicalize()? == released_binary()?.canonicalize()?;
+    ensure!(
+        is_packaged && !cfg!(debug_assertions),
+        "{PATH} needs the packaged binary: run `cargo xtask bench report`"
+    );
     check_page(&read_page()?, args, &report::machine())?;
     let mut failed = Vec::new();
     for section in sections {

@@ -13,10 +13,10 @@ const FAILOVER_DETAILS: &[&str] = &["p99", "reporting error", "GARP", "overlap"]
 
 /// In the order of the page. Each takes about ten minutes at most.
 pub(super) const SECTIONS: &[Section] = &[
-    Section { name: "failover", command: "failover --peers --fault cut --runs {10}", omit: FAILOVER_DETAILS },
+    Section { name: "failover", command: "failover --peers --fault cut --runs {20}", omit: FAILOVER_DETAILS },
     Section {
         name: "carrier",
-        command: "failover --peers --fault carrier --runs {10}",
+        command: "failover --peers --fault carrier --runs {20}",
         omit: FAILOVER_DETAILS,
     },
     Section {
@@ -59,7 +59,7 @@ pub(super) const SECTIONS: &[Section] = &[
     },
     Section {
         name: "load",
-        command: "load --peers --only fifo10,fifo50,fifo80,flood --seconds {15}",
+        command: "load --only fifo10,fifo50,fifo80,flood --seconds {15}",
         omit: &["Longest time between two heartbeats, ms", "The machine"],
     },
     Section { name: "xdp", command: "xdp --runs {9}", omit: &["p99"] },

@@ -18,6 +18,8 @@ const PRIORITY: i32 = 40;
 const LINES_MAX: usize = 200;
 /// Helpers of the rig's own scripts. They are idle while the software runs.
 const HELPERS: [&str; 5] = ["unshare", "sh", "bash", "cat", "chrt"];
+/// Keeps any daemon from waiting for a slow console, to which syslog(3) falls back with `LOG_CONS`.
+const HIDE_CONSOLE: &str = "[ ! -e /dev/console ] || mount --bind /dev/null /dev/console || exit";
 
 /// The meaning of a log line.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -56,7 +58,13 @@ impl Daemon {
     ) -> Result<Self> {
         let mut command = host.command("unshare");
         command.args(["--mount", "--uts", "--ipc", "--pid", "--fork", "--kill-child"]);
-        command.args(["--propagation", "private", "bash", "-c", &format!("exec 2>&1\n{script}")]);
+        command.args([
+            "--propagation",
+            "private",
+            "bash",
+            "-c",
+            &format!("exec 2>&1\n{HIDE_CONSOLE}\n{script}"),
+        ]);
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());
         // Some daemons kill their whole process group, so the benchmark must not be in it.
         command.process_group(0);

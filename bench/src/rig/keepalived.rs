@@ -27,10 +27,12 @@ pub(super) fn prepare(instance: &Instance<'_>) -> Result<String> {
         config = config.replace("interface eth0\n", "interface eth1\n track_interface {\n  eth0\n }\n");
     }
     fs::write(format!("{base}.conf"), config).context("cannot write keepalived's configuration")?;
+    // Without -G it also calls syslog(3), which writes to the console if no syslog daemon runs. On a serial
+    // console, that delays its gratuitous ARP by about 10 ms.
     // Pid files of a killed process would be taken for a running one.
     Ok(format!(
         "rm -f {base}.pid {base}.vrrp.pid\n\
-         keepalived -n -l -D -P -f {base}.conf -p {base}.pid -r {base}.vrrp.pid &\nwait\n"
+         keepalived -n -l -G -P -f {base}.conf -p {base}.pid -r {base}.vrrp.pid &\nwait\n"
     ))
 }
 
