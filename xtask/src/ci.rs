@@ -9,14 +9,12 @@ use std::{
 use anyhow::{Context, Result};
 
 use crate::{
-    bench, build_ebpf, docs,
-    full_run::{self, FullRun},
-    git, layers,
+    bench, build_ebpf, docs, git, layers,
     phases::Phases,
     progress,
     setup::Need,
     shell, skips,
-    suites::{self, SUITES, Selection, Suite, Tier},
+    suites::{self, Passes, SUITES, Selection, Tier, Tree, names},
     test::{self, Plan, Strictness},
     workspace::Workspace,
 };
@@ -38,7 +36,7 @@ pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
         .context("run: cargo fmt --all")?;
     layers::run(workspace)?;
     build_ebpf::require_current(workspace)?;
-    let mut selection = select_suites(workspace);
+    let mut selection = select_suites(workspace)?;
     phases.end("format and layers");
 
     let lints = "clippy --workspace --all-targets --keep-going -- -D warnings";
@@ -61,7 +59,7 @@ pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
     let dropped = selection.shrink_to(SUITES, minutes_left * 60.0);
     prepared.leave_out(&dropped);
 
-    let report = prepared.run(workspace, &mut phases)?;
+    let report = prepared.run(workspace, None, &mut phases)?;
     if !dropped.is_empty() {
         progress::warn(
             "no time for them after this build",
@@ -74,7 +72,7 @@ pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
             &format!("run: cargo xtask test --suite {}", names(&selection.postponed)),
         );
     }
-    if let Err(error) = full_run::require(workspace) {
+    if let Err(error) = suites::require_passes(workspace, SUITES) {
         progress::warn("before a release", &format!("{error:#}"));
     }
     let verdict = report.verdict(workspace, Strictness::NoUnlistedSkips);
@@ -82,18 +80,14 @@ pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
     verdict
 }
 
-/// Chooses the slow suites by the changes since all tests last passed. Without git, nothing counts as changed.
-fn select_suites(workspace: &Workspace) -> Selection<'static> {
-    let since = FullRun::read(workspace).map(|run| run.commit);
-    let changes = git::changes(workspace, since.as_deref()).unwrap_or_default();
-    let selection =
-        suites::select_for_ci(SUITES, &changes, &git::resolve(workspace, "HEAD").unwrap_or_default());
-    progress::found("slow suites of this run", &names(&selection.chosen));
-    selection
-}
-
-fn names(suites: &[&Suite]) -> String {
-    suites.iter().map(|suite| suite.name).collect::<Vec<_>>().join(",")
+/// Chooses the slow suites. Without git, no suite counts as passed.
+fn select_suites(workspace: &Workspace) -> Result<Selection<'static>> {
+    let tree = Tree::read(workspace).unwrap_or_default();
+    let changes = git::changes(workspace).unwrap_or_default();
+    let selection = suites::select_for_ci(SUITES, &Passes::read(workspace)?, &tree, &changes);
+    let chosen = if selection.chosen.is_empty() { "none".to_owned() } else { names(&selection.chosen) };
+    progress::found("slow suites of this run", &chosen);
+    Ok(selection)
 }
 
 /// Runs the checks that compile nothing.

@@ -22,20 +22,14 @@ pub(crate) fn resolve(workspace: &Workspace, revision: &str) -> Result<String> {
     output(workspace, &["rev-parse", "--verify", &format!("{revision}^{{commit}}")])
 }
 
-/// Returns the changed paths, newest first: those of the work tree, then those of each commit after `since`.
-/// Without `since`, or if the checkout lacks it, the list ends after some hundred commits.
-pub(crate) fn changes(workspace: &Workspace, since: Option<&str>) -> Result<Vec<Vec<String>>> {
+/// Returns the changed paths, newest first: those of the work tree, then those of some hundred commits.
+pub(crate) fn changes(workspace: &Workspace) -> Result<Vec<Vec<String>>> {
     const SEPARATOR: char = '\u{1e}';
     let paths =
         |text: &str| text.lines().filter(|line| !line.is_empty()).map(str::to_owned).collect::<Vec<_>>();
     let mut uncommitted = paths(&output(workspace, &["diff", "--name-only", "--no-renames", "HEAD"])?);
     uncommitted.extend(paths(&output(workspace, &["ls-files", "--others", "--exclude-standard"])?));
-    let since = since.and_then(|commit| resolve(workspace, commit).ok());
-    let range = since.map_or_else(|| "HEAD".to_owned(), |commit| format!("{commit}..HEAD"));
-    let log = output(
-        workspace,
-        &["log", "--max-count=300", "--name-only", "--no-renames", "--format=%x1e", &range],
-    )?;
+    let log = output(workspace, &["log", "--max-count=300", "--name-only", "--no-renames", "--format=%x1e"])?;
     Ok([uncommitted].into_iter().chain(log.split(SEPARATOR).skip(1).map(paths)).collect())
 }
 
@@ -92,15 +86,14 @@ mod tests {
     fn changes_are_listed_newest_first() {
         let repository = Repository::new();
         repository.write("old", "");
-        let since = repository.commit();
+        repository.commit();
         for path in ["a", "b"] {
             repository.write(path, "");
             repository.commit();
         }
         repository.write("old", "edited");
         repository.write("new", "");
-        let listed = |since| changes(&repository.workspace, since).unwrap();
-        assert_eq!(listed(Some(&since)), [&["old", "new"][..], &["b"], &["a"]]);
-        assert_eq!(listed(Some("0123456789abcdef")).last().unwrap(), &["tests/first"]);
+        let expected = [&["old", "new"][..], &["b"], &["a"], &["old"], &["tests/first"]];
+        assert_eq!(changes(&repository.workspace).unwrap(), expected);
     }
 }

@@ -11,7 +11,6 @@ mod ci;
 mod demo;
 mod dist;
 mod docs;
-mod full_run;
 mod git;
 mod layers;
 mod old_releases;

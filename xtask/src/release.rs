@@ -8,12 +8,13 @@ use std::{fs, path::PathBuf};
 use anyhow::{Context, Result};
 
 use crate::{
-    binaries, full_run, git,
+    binaries, git,
     old_releases::{self, name},
     privilege::Privilege,
     progress,
     setup::{self, Need},
     shell,
+    suites::{SUITES, require_passes},
     workspace::Workspace,
 };
 
@@ -67,17 +68,17 @@ enum Task {
 pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
     match &args.verb {
         Task::Samples { commit } => take_samples(workspace, commit),
-        Task::Check => full_run::require(workspace),
+        Task::Check => require_passes(workspace, SUITES),
         Task::Build => [old_releases::LAST, old_releases::V0_3]
             .into_iter()
             .try_for_each(|commit| old_releases::build(workspace, commit).map(drop)),
         Task::Notes { tag, url } => {
-            full_run::require(workspace)?;
+            require_passes(workspace, SUITES)?;
             println!("{}", publish::notes(workspace, tag, url.trim_end_matches('/'))?);
             Ok(())
         }
         Task::Complete { folder: directory } => {
-            full_run::require(workspace).and_then(|()| publish::complete(workspace, directory))
+            require_passes(workspace, SUITES).and_then(|()| publish::complete(workspace, directory))
         }
         Task::Sign { folder: directory } => publish::sign(directory),
         Task::Verify { folder: directory } => publish::verify(directory),
@@ -87,7 +88,7 @@ pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
 fn take_samples(workspace: &Workspace, commit: &str) -> Result<()> {
     let commit = git::resolve(workspace, commit)?;
     if commit == git::resolve(workspace, "HEAD")? {
-        full_run::require(workspace)?;
+        require_passes(workspace, SUITES)?;
     }
     let directory = workspace.root().join(RELEASES).join(name(&commit));
     setup::ensure(workspace, &[Need::NetTools, Need::Routers, Need::Databases])?;

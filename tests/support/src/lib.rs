@@ -9,13 +9,22 @@ use serde_json::Value;
 
 /// Prefix of the line that `cargo xtask test` looks for in the output of each test that passed.
 pub const SKIP_MARKER: &str = "SKIP: ";
+/// Names a file that a skip creates, since `cargo xtask test` sees the tests' output only after the last test.
+pub const SKIP_FILE_VARIABLE: &str = "XBEAT_SKIP_FILE";
 
 /// Reports that the calling test cannot run on this machine. The caller then returns.
 ///
 /// `cargo xtask test` counts the test as skipped, and `cargo xtask ci` fails unless `tests/allowed-skips.txt` lists it.
+///
+/// # Panics
+/// If the skip cannot be reported.
 pub fn skip(reason: impl Display) {
     // The test harness may have printed an unfinished line.
     println!("\n{SKIP_MARKER}{reason}");
+    if let Some(file) = std::env::var_os(SKIP_FILE_VARIABLE) {
+        let written = fs::write(file, "");
+        assert!(written.is_ok(), "cannot report the skip: {written:?}");
+    }
 }
 
 /// Returns the sample of this name from each release that has one, with the release's commit.

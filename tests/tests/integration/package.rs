@@ -12,10 +12,21 @@ use anyhow::{Result, ensure};
 
 #[test]
 fn a_package_is_installed_upgraded_and_removed() -> Result<()> {
-    install_upgrade_remove(&package()?)
+    install_upgrade_remove(&package()?, check_manual)
 }
 
-fn install_upgrade_remove(package: &Path) -> Result<()> {
+fn check_manual(systemd: &Systemd) -> Result<()> {
+    let render = "zcat /usr/share/man/man*/xbeat* | groff -man -Tutf8 -ww 2>&1 >/dev/null";
+    let warnings = systemd.exec(&["sh", "-c", render])?;
+    ensure!(warnings.is_empty(), "{warnings}");
+    let named = "zcat /usr/share/man/man*/xbeat* | sed 's/\\\\f.//g; s/\\\\//g' | grep -o '/usr/share/doc/xbeat[A-Za-z/._-]*[a-z]' | sort -u";
+    for path in systemd.exec(&["sh", "-c", named])?.lines() {
+        ensure!(systemd.path(path).exists(), "the manual names {path}, which is not in the package");
+    }
+    Ok(())
+}
+
+fn install_upgrade_remove(package: &Path, inspect: fn(&Systemd) -> Result<()>) -> Result<()> {
     if privileged::skip() {
         return Ok(());
     }
@@ -28,14 +39,8 @@ fn install_upgrade_remove(package: &Path) -> Result<()> {
             systemd.exec(&["systemctl", "show", "-p", "LoadState,ActiveState,UnitFileState", unit])?;
         ensure!(state == "LoadState=loaded\nActiveState=inactive\nUnitFileState=disabled", "{unit}: {state}");
     }
-    let render = "zcat /usr/share/man/man*/xbeat* | groff -man -Tutf8 -ww 2>&1 >/dev/null";
-    let warnings = systemd.exec(&["sh", "-c", render])?;
-    ensure!(warnings.is_empty(), "{warnings}");
     systemd.exec(&["env", "PATH=/usr/bin:/bin", "xbeat", "--version"])?;
-    let named = "zcat /usr/share/man/man*/xbeat* | sed 's/\\\\f.//g; s/\\\\//g' | grep -o '/usr/share/doc/xbeat[A-Za-z/._-]*[a-z]' | sort -u";
-    for path in systemd.exec(&["sh", "-c", named])?.lines() {
-        ensure!(systemd.path(path).exists(), "the manual names {path}, which is not in the package");
-    }
+    inspect(&systemd)?;
 
     configure(&systemd, &[ALONE, WEB, SLEEPER].concat())?;
     write_sleeper(&systemd)?;
@@ -73,7 +78,8 @@ mod released {
 
     #[test]
     fn the_released_package_is_installed_upgraded_and_removed() -> Result<()> {
-        install_upgrade_remove(&released_package()?)
+        // Both packages have the same manual, and an edit of it should not repeat this build.
+        install_upgrade_remove(&released_package()?, |_| Ok(()))
     }
 
     /// A new dependency can weigh megabytes. Raise the limit only for something that is worth it.

@@ -8,7 +8,7 @@ use agent_tests::simulator::{RunOptions, run};
 const FIXED: [u64; 8] = [1, 2, 3, 5, 8, 13, 21, 34];
 /// The length of a series of seeds. `cargo xtask sim` runs thousands.
 const SERIES: u64 = 60;
-/// Names the first seed of the series. Only `cargo xtask test --all` changes it.
+/// Names the first seed of the series. Only runs whose passes are recorded change it.
 const SEED_VARIABLE: &str = "XBEAT_TEST_SEED";
 
 fn threads() -> usize {

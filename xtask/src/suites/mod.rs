@@ -1,12 +1,16 @@
 //! Defines test suites. Every test belongs to exactly one suite, which determines when it runs, its
 //! prerequisites, and what may run concurrently.
 
+mod inputs;
+mod passes;
 mod selection;
 mod table;
 
 use anyhow::{Context as _, Result};
 
 pub(crate) use self::{
+    inputs::Tree,
+    passes::{Pass, Passes, require_passes},
     selection::{Selection, select_for_ci},
     table::SUITES,
 };
@@ -14,6 +18,8 @@ use crate::setup::Need;
 
 /// The source file that defines the suites.
 pub(crate) const TABLE: &str = "xtask/src/suites/table.rs";
+/// The record of their passes.
+pub(crate) const PASSES: &str = "tests/passed-suites.txt";
 /// Stands for the binary `agent-tests::integration` in the path of a test.
 pub(crate) const INTEGRATION: &str = "integration";
 pub(crate) const INTEGRATION_PACKAGE: &str = "agent-tests";
@@ -23,7 +29,7 @@ pub(crate) const INTEGRATION_PACKAGE: &str = "agent-tests";
 pub(crate) enum Tier {
     /// `cargo xtask test`.
     Default,
-    /// `cargo xtask ci`, if its paths have changed or the rotation selects it.
+    /// `cargo xtask ci`, if its paths have changed or its pass is among the oldest.
     Ci,
     /// `cargo xtask test --all`, and CI only if its paths have changed.
     All,
@@ -38,8 +44,8 @@ pub(crate) struct Suite {
     pub(crate) tier: Tier,
     pub(crate) work: Work,
     pub(crate) needs: &'static [Prerequisite],
-    /// Prefixes of the source paths whose changes make CI prefer this suite, unless another suite has a
-    /// longer match. The files of its own tests also count.
+    /// Prefixes of the paths that it tests or reads, its main subject first. `DIRECTORY/*` leaves out
+    /// subdirectories. A change there, or in the files of its own integration tests, makes CI prefer it.
     pub(crate) guards: &'static [&'static str],
     /// Estimated seconds that it adds to a run on two cores. Each run also prints the measured figure.
     pub(crate) seconds: u32,
@@ -120,6 +126,27 @@ impl Suite {
         let roots = self.modules().iter().filter_map(|module| module.split("::").next());
         roots.map(|root| if root == INTEGRATION { INTEGRATION_PACKAGE } else { root })
     }
+
+    /// Returns the index of the first guard that matches a path, or 0 for a file of the suite's own tests.
+    fn guard_rank(&self, path: &str) -> Option<usize> {
+        let file = path.strip_prefix("tests/tests/").and_then(|file| file.strip_suffix(".rs"));
+        let is_own = file.is_some_and(|file| {
+            self.modules().iter().any(|module| contains(&file.replace('/', "::"), module))
+        });
+        if is_own { Some(0) } else { self.guards.iter().position(|guard| guard_matches(guard, path)) }
+    }
+}
+
+fn guard_matches(guard: &str, path: &str) -> bool {
+    match guard.strip_suffix('*') {
+        Some(directory) => path.strip_prefix(directory).is_some_and(|name| !name.contains('/')),
+        None => path.starts_with(guard),
+    }
+}
+
+/// Returns whether `inner` is the module `outer`, or one of its submodules.
+fn contains(outer: &str, inner: &str) -> bool {
+    inner.strip_prefix(outer).is_some_and(|rest| rest.is_empty() || rest.starts_with("::"))
 }
 
 impl PartialEq for Suite {
@@ -130,18 +157,25 @@ impl PartialEq for Suite {
 
 /// Returns the suite of a module's tests, and its longest entry that contains the module.
 pub(crate) fn suite_of<'s>(suites: &'s [Suite], module: &str) -> Option<(&'s Suite, &'static str)> {
-    let contains = |entry: &str| {
-        module.strip_prefix(entry).is_some_and(|rest| rest.is_empty() || rest.starts_with("::"))
-    };
     let entries = suites.iter().flat_map(|suite| suite.modules().iter().map(move |entry| (suite, *entry)));
-    entries.filter(|(_, entry)| contains(entry)).max_by_key(|(_, entry)| entry.len())
+    entries.filter(|(_, entry)| contains(entry, module)).max_by_key(|(_, entry)| entry.len())
+}
+
+/// Returns a list for `--suite`.
+pub(crate) fn names(suites: &[&Suite]) -> String {
+    suites.iter().map(|suite| suite.name).collect::<Vec<_>>().join(",")
 }
 
 /// Prints the table for `cargo xtask test --list`.
-pub(crate) fn print_table() {
-    println!("{:<22} {:<8} {:>7}  tests", "suite", "tier", "minutes");
-    for Suite { name, tier, seconds, about, .. } in SUITES {
-        println!("{name:<22} {:<8} {:>7.1}  {about}", tier.name(), f64::from(*seconds) / 60.0);
+pub(crate) fn print_table(passes: &Passes, tree: &Tree) {
+    println!("{:<22} {:<8} {:>7}  {:<10}  tests", "suite", "tier", "minutes", "passed on");
+    for suite @ Suite { name, tier, seconds, about, .. } in SUITES {
+        let passed = match passes.last(suite) {
+            Some(_) if passes.is_current(suite, tree) => "this code",
+            Some(_) => "other code",
+            None => "-",
+        };
+        println!("{name:<22} {:<8} {:>7.1}  {passed:<10}  {about}", tier.name(), f64::from(*seconds) / 60.0);
     }
 }
 
@@ -189,11 +223,12 @@ mod tests {
     }
 
     #[test]
-    fn each_guard_matches_a_file() {
+    fn each_suite_has_guards_and_each_guard_matches_a_file() {
         let workspace = Workspace::locate().unwrap();
         for suite in SUITES {
+            assert!(!suite.guards.is_empty(), "{} guards nothing", suite.name);
             for guard in suite.guards {
-                let path = workspace.root().join(guard);
+                let path = workspace.root().join(guard.trim_end_matches('*'));
                 let siblings = path.parent().unwrap().read_dir().into_iter().flatten().flatten();
                 let mut paths = siblings.map(|entry| entry.path().display().to_string());
                 assert!(

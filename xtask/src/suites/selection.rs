@@ -1,10 +1,6 @@
 //! Selects the slow suites that fit into one CI run.
 
-use std::cmp::Reverse;
-
-use sha2::{Digest as _, Sha256};
-
-use super::{INTEGRATION, Suite, Tier};
+use super::{Suite, Tier, inputs::Tree, passes::Passes};
 
 /// What is left of CI's 30 minutes for suites beyond the default tier, with a reserve for a slow machine.
 const BUDGET_SECONDS: u32 = 540;
@@ -38,89 +34,106 @@ impl Selection<'_> {
     }
 }
 
-/// Chooses the suites for a commit: first those whose paths have changed, the newest change first, then others in an order that the
-/// commit's hash decides. `changes` lists paths by commit, newest first.
-pub(crate) fn select_for_ci<'s>(suites: &'s [Suite], changes: &[Vec<String>], commit: &str) -> Selection<'s> {
-    let changed: Vec<Vec<&Suite>> = changes
-        .iter()
-        .map(|paths| paths.iter().flat_map(|path| suites_guarding(suites, path)).collect())
-        .collect();
+/// The reason to run a suite that has not passed on this code, the most urgent first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Urgency {
+    /// Its guarded files have changed since its last pass: the last time `age` commits ago, under the guard
+    /// with the index `rank`.
+    Affected { age: usize, rank: usize },
+    /// Only other inputs have changed.
+    Outdated,
+}
+
+/// Chooses among the suites that have not passed on `tree`: by [`Urgency`], and then the oldest pass first.
+/// `changes` lists paths by commit, newest first.
+pub(crate) fn select_for_ci<'s>(
+    suites: &'s [Suite],
+    passes: &Passes,
+    tree: &Tree,
+    changes: &[Vec<String>],
+) -> Selection<'s> {
     let mut candidates = Vec::new();
-    for suite in suites {
-        let age = changed.iter().position(|suites| suites.contains(&suite));
-        let is_candidate = match suite.tier {
-            Tier::Ci => true,
-            Tier::All => age.is_some(),
-            Tier::Default | Tier::Long => false,
+    for suite in suites.iter().filter(|suite| !passes.is_current(suite, tree)) {
+        let pass = passes.last(suite);
+        let is_affected = pass.is_none_or(|pass| pass.fingerprint.guarded != tree.fingerprint(suite).guarded);
+        let urgency = match (suite.tier, is_affected) {
+            (Tier::Ci | Tier::All, true) => last_change(suite, changes),
+            (Tier::Ci, false) => Urgency::Outdated,
+            (Tier::All, false) | (Tier::Default | Tier::Long, _) => continue,
         };
-        candidates.extend(is_candidate.then_some((age, suite)));
+        candidates.push(((urgency, pass.map(|pass| &pass.time)), suite));
     }
-    // Among equals the later tier goes first, since it never runs without a change.
-    candidates.sort_by_cached_key(|(age, suite)| {
-        (age.unwrap_or(usize::MAX), Reverse(suite.tier), Sha256::digest(format!("{commit} {}", suite.name)))
-    });
-    let (mut selection, mut left) = (Selection { chosen: Vec::new(), postponed: Vec::new() }, BUDGET_SECONDS);
-    for (age, suite) in candidates {
+    candidates.sort_by(|(one, _), (other, _)| one.cmp(other));
+    let mut selection = Selection { chosen: Vec::new(), postponed: Vec::new() };
+    let mut left = BUDGET_SECONDS;
+    for ((urgency, _), suite) in candidates {
         if suite.seconds <= left {
             left -= suite.seconds;
             selection.chosen.push(suite);
-        } else if age.is_some() {
+        } else if urgency != Urgency::Outdated {
             selection.postponed.push(suite);
         }
     }
     selection
 }
 
-/// Returns the suites with the most specific guard that matches a path.
-fn suites_guarding<'s>(suites: &'s [Suite], path: &str) -> Vec<&'s Suite> {
-    let lengths: Vec<Option<usize>> = suites.iter().map(|suite| longest_match(suite, path)).collect();
-    let Some(longest) = lengths.iter().copied().max().flatten() else { return Vec::new() };
-    suites
-        .iter()
-        .zip(lengths)
-        .filter(|(_, length)| *length == Some(longest))
-        .map(|(suite, _)| suite)
-        .collect()
-}
-
-fn longest_match(suite: &Suite, path: &str) -> Option<usize> {
-    let is_own_file = suite.modules().iter().any(|module| test_file(module).as_deref() == Some(path));
-    let guards = suite.guards.iter().copied().filter(|guard| path.starts_with(guard));
-    guards.chain(is_own_file.then_some(path)).map(str::len).max()
-}
-
-/// Returns the file of a module of the integration tests.
-fn test_file(module: &str) -> Option<String> {
-    let file = module.strip_prefix(INTEGRATION)?.split("::").nth(1)?;
-    Some(format!("tests/tests/{INTEGRATION}/{file}.rs"))
+fn last_change(suite: &Suite, changes: &[Vec<String>]) -> Urgency {
+    for (age, paths) in changes.iter().enumerate() {
+        if let Some(rank) = paths.iter().filter_map(|path| suite.guard_rank(path)).min() {
+            return Urgency::Affected { age, rank };
+        }
+    }
+    Urgency::Affected { age: changes.len(), rank: 0 }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
-
     use super::*;
-    use crate::suites::{SUITES, tests::suite};
+    use crate::suites::{Pass, SUITES, names, tests::suite};
 
-    fn names(suites: &[Suite], changes: &[&[&str]], commit: &str) -> Vec<&'static str> {
-        let changes: Vec<Vec<String>> =
-            changes.iter().map(|paths| paths.iter().map(|path| (*path).to_owned()).collect()).collect();
-        select_for_ci(suites, &changes, commit).chosen.iter().map(|suite| suite.name).collect()
+    /// Selects suites after one commit for each path, newest first. All had passed before, the last one first.
+    fn select<'s>(suites: &'s [Suite], paths: &[&str]) -> Selection<'s> {
+        let mut passes = Passes::default();
+        for (time, suite) in suites.iter().rev().enumerate() {
+            let fingerprint = Tree::default().fingerprint(suite);
+            passes.0.insert(
+                suite.name.to_owned(),
+                Pass { time: format!("{time:03}"), fingerprint, seed: String::new() },
+            );
+        }
+        let tree = Tree(paths.iter().map(|path| ((*path).to_owned(), [0; 32])).collect());
+        let changes: Vec<_> = paths.iter().map(|path| vec![(*path).to_owned()]).collect();
+        select_for_ci(suites, &passes, &tree, &changes)
     }
 
     #[test]
-    fn the_newest_changes_come_first_and_the_most_specific_guard_decides() {
+    fn affected_suites_come_first_and_then_those_with_the_oldest_pass() {
         let seconds = BUDGET_SECONDS / 2;
         let suites = [
-            Suite { seconds, guards: &["src/"], ..suite("broad", &[]) },
-            Suite { seconds, guards: &["src/redis/"], ..suite("narrow", &[]) },
-            Suite { seconds, ..suite("own", &["integration::web::slow"]) },
+            Suite { seconds, guards: &["src/*"], ..suite("common", &[]) },
+            Suite { seconds, guards: &["src/redis/", "src/*"], ..suite("redis", &[]) },
+            Suite { seconds, ..suite("web", &["integration::web::slow"]) },
+            Suite { seconds, tier: Tier::All, guards: &["role/"], ..suite("role", &[]) },
         ];
-        let (redis, web) = ("src/redis/mod.rs", "tests/tests/integration/web.rs");
-        assert_eq!(names(&suites, &[&[], &[redis], &[web]], "c"), ["narrow", "own"]);
-        assert_eq!(names(&suites, &[&[web], &["src/lib.rs"], &[redis]], "c"), ["own", "broad"]);
-        let changes = [web, "src/lib.rs", redis].map(|path| vec![path.to_owned()]);
-        assert_eq!(select_for_ci(&suites, &changes, "c").postponed, [&suites[1]]);
+        let web = "tests/tests/integration/web.rs";
+        for (paths, chosen, postponed) in [
+            (&[][..], "", ""),
+            (&["docs/faq.md"], "", ""),
+            (&[web], "web", ""),
+            (&["Cargo.lock"], "web,redis", ""),
+            (&["src/redis/mod.rs"], "redis,web", ""),
+            (&["src/lib.rs"], "common,redis", ""),
+            (&["role/main.yml", web, "src/lib.rs"], "role,web", "common,redis"),
+        ] {
+            let selection = select(&suites, paths);
+            assert_eq!(
+                [names(&selection.chosen), names(&selection.postponed)],
+                [chosen, postponed],
+                "{paths:?}"
+            );
+        }
+        let without_passes = select_for_ci(&suites, &Passes::default(), &Tree::default(), &[]);
+        assert_eq!(names(&without_passes.postponed), "web,role");
     }
 
     #[test]
@@ -144,25 +157,18 @@ mod tests {
     }
 
     #[test]
-    fn without_changes_only_the_suites_of_the_tier_rotate() {
-        let chosen: BTreeSet<_> =
-            (0..50).flat_map(|commit| names(SUITES, &[], &commit.to_string())).collect();
-        let of_tier = SUITES.iter().filter(|suite| suite.tier == Tier::Ci).map(|suite| suite.name);
-        assert_eq!(chosen, of_tier.collect());
-    }
-
-    #[test]
-    fn changing_a_driver_or_the_role_always_selects_its_suites() {
+    fn changing_a_component_selects_its_suites() {
         for (path, expected) in [
             ("ansible/roles/xbeat/tasks/main.yml", &["ansible"][..]),
-            ("agent/services/src/databases/redis/mod.rs", &["redis"]),
+            ("agent/services/src/databases/redis/mod.rs", &["redis", "replication"]),
+            ("agent/core/src/replication/resync.rs", &["replication"]),
             ("agent/services/src/databases/mariadb/mod.rs", &["mariadb"]),
             ("agent/services/src/databases/postgresql/mod.rs", &["postgresql-driver", "postgresql"]),
             ("agent/core/src/lease/holding.rs", &["seeds"]),
         ] {
-            for commit in 0..20 {
-                let chosen = names(SUITES, &[&[path]], &commit.to_string());
-                assert!(expected.iter().all(|name| chosen.contains(name)), "{path}: {chosen:?}");
+            let chosen = select(SUITES, &[path]).chosen;
+            for name in expected {
+                assert!(chosen.contains(&Suite::named(name).unwrap()), "{path}: {}", names(&chosen));
             }
         }
     }

@@ -19,6 +19,15 @@ const DATABASES: &[Prerequisite] = &[Root, Installed(NetTools), Installed(Databa
 const HAPROXY: &[Prerequisite] = &[Root, Installed(NetTools), Installed(Haproxy), Agent];
 const SERVICES: &[Prerequisite] = &[Root, Installed(NetTools), Installed(Services), Agent];
 
+const EVERYTHING: &str = "";
+const CONTROLLER: &str = "agent/core/src/replication/";
+const ENGINES: &str = "agent/services/src/databases/";
+/// The code that all engines share.
+const RUNNER: &str = "agent/services/src/databases/*";
+const POSTGRESQL: &str = "agent/services/src/databases/postgresql/";
+const MARIADB: &str = "agent/services/src/databases/mariadb/";
+const REDIS: &str = "agent/services/src/databases/redis/";
+
 pub(crate) static SUITES: &[Suite] = &[
     Suite {
         name: "unit",
@@ -42,7 +51,7 @@ pub(crate) static SUITES: &[Suite] = &[
             ],
         ),
         needs: &[],
-        guards: &[],
+        guards: &[EVERYTHING],
         seconds: 35,
     },
     Suite {
@@ -51,7 +60,7 @@ pub(crate) static SUITES: &[Suite] = &[
         tier: Tier::Default,
         work: Tests(Compute, &["agent-tests::simulator", "integration::simulator"]),
         needs: &[],
-        guards: &[],
+        guards: &["agent/core/", "tests/src/simulator/"],
         seconds: 10,
     },
     Suite {
@@ -69,7 +78,7 @@ pub(crate) static SUITES: &[Suite] = &[
             ],
         ),
         needs: &[Root],
-        guards: &[],
+        guards: &["agent-ebpf/", "agent-common/"],
         seconds: 10,
     },
     Suite {
@@ -93,7 +102,7 @@ pub(crate) static SUITES: &[Suite] = &[
             ],
         ),
         needs: &[],
-        guards: &[],
+        guards: &["agent/"],
         seconds: 25,
     },
     Suite {
@@ -132,7 +141,7 @@ pub(crate) static SUITES: &[Suite] = &[
             ],
         ),
         needs: AGENTS,
-        guards: &[],
+        guards: &["agent/daemon/src/", "agent/kernel/", "agent/cli/src/"],
         seconds: 200,
     },
     Suite {
@@ -141,7 +150,12 @@ pub(crate) static SUITES: &[Suite] = &[
         tier: Tier::Default,
         work: Tests(Percent(46), &["integration::release", "integration::probe_port::rollback"]),
         needs: &[Root, Installed(NetTools), Agent, Release(LAST)],
-        guards: &[],
+        guards: &[
+            "agent/daemon/src/handover/",
+            "agent-common/",
+            "agent/api/",
+            "tests/tests/integration/hosts.rs",
+        ],
         seconds: 20,
     },
     Suite {
@@ -159,7 +173,7 @@ pub(crate) static SUITES: &[Suite] = &[
             ],
         ),
         needs: &[Root, Installed(NetTools), Installed(Databases), Package],
-        guards: &[],
+        guards: &["configs/", ENGINES, "docs/"],
         seconds: 65,
     },
     Suite {
@@ -227,7 +241,7 @@ pub(crate) static SUITES: &[Suite] = &[
         tier: Tier::Ci,
         work: Tests(Percent(35), &["integration::routed", "integration::routed_sessions"]),
         needs: &[Root, Installed(NetTools), Installed(Routers), Agent, Release(LAST)],
-        guards: &["agent/daemon/src/bgp/", "docs/guides/routed.md"],
+        guards: &["agent/daemon/src/bgp/", "docs/guides/routed.md", "tests/tests/integration/probe_port.rs"],
         seconds: 60,
     },
     Suite {
@@ -254,6 +268,7 @@ pub(crate) static SUITES: &[Suite] = &[
             "agent/daemon/src/connections/",
             "agent/services/src/group/checks/",
             "agent/services/src/sidecars/",
+            "docs/postgresql.md",
         ],
         seconds: 45,
     },
@@ -307,6 +322,8 @@ pub(crate) static SUITES: &[Suite] = &[
             "agent/services/src/sequence/",
             "agent/daemon/src/executor/",
             "configs/xbeat",
+            "docs/configuration.md",
+            "docs/services.md",
         ],
         seconds: 90,
     },
@@ -347,8 +364,10 @@ pub(crate) static SUITES: &[Suite] = &[
             "agent/cli/src/push",
             "agent/cli/src/reboot",
             "agent/config/src/import",
+            "docs/guides/firewall.md",
+            "docs/guides/updates.md",
+            "docs/guides/virtual-mac.md",
             "docs/migration.md",
-            "docs/guides/",
         ],
         seconds: 85,
     },
@@ -371,11 +390,11 @@ pub(crate) static SUITES: &[Suite] = &[
         ),
         needs: &[Root, Installed(Databases), Installed(Postgresql17)],
         guards: &[
-            "agent/services/src/databases/postgresql/",
+            POSTGRESQL,
             "agent/services/src/databases/owner/",
             "agent/services/src/databases/redis/tls.rs",
-            "agent/services/src/databases/",
-            "agent/core/src/replication/",
+            RUNNER,
+            CONTROLLER,
         ],
         seconds: 155,
     },
@@ -388,12 +407,7 @@ pub(crate) static SUITES: &[Suite] = &[
             &["integration::drill::machines", "integration::postgresql", "integration::replica"],
         ),
         needs: DATABASES,
-        guards: &[
-            "agent/services/src/databases/postgresql/",
-            "docs/postgresql.md",
-            "agent/services/src/databases/",
-            "agent/core/src/replication/",
-        ],
+        guards: &[POSTGRESQL, RUNNER, CONTROLLER, "docs/postgresql.md"],
         seconds: 215,
     },
     Suite {
@@ -405,12 +419,7 @@ pub(crate) static SUITES: &[Suite] = &[
             &["integration::mariadb", "integration::mariadb_backlog", "integration::mariadb_operations"],
         ),
         needs: DATABASES,
-        guards: &[
-            "agent/services/src/databases/mariadb/",
-            "docs/mariadb.md",
-            "agent/services/src/databases/",
-            "agent/core/src/replication/",
-        ],
+        guards: &[MARIADB, RUNNER, CONTROLLER, "docs/mariadb.md", "docs/mysql.md"],
         seconds: 160,
     },
     Suite {
@@ -419,11 +428,7 @@ pub(crate) static SUITES: &[Suite] = &[
         tier: Tier::Ci,
         work: Tests(Percent(35), &["integration::redis", "integration::redis_restart"]),
         needs: DATABASES,
-        guards: &[
-            "agent/services/src/databases/redis/",
-            "agent/services/src/databases/",
-            "agent/core/src/replication/",
-        ],
+        guards: &[REDIS, RUNNER, CONTROLLER],
         seconds: 95,
     },
     Suite {
@@ -440,6 +445,8 @@ pub(crate) static SUITES: &[Suite] = &[
             "agent/daemon/src/handover/",
             "agent/services/src/databases/state_file.rs",
             "agent/services/src/databases/mariadb/option_files.rs",
+            "docs/mariadb.md",
+            "docs/postgresql.md",
         ],
         seconds: 100,
     },
@@ -458,7 +465,7 @@ pub(crate) static SUITES: &[Suite] = &[
         tier: Tier::All,
         work: Command("sim --mutations"),
         needs: &[],
-        guards: &["tests/broken/", "tests/src/simulator/"],
+        guards: &["tests/broken/", "tests/src/simulator/", "agent/core/src/"],
         seconds: 250,
     },
     Suite {
@@ -467,12 +474,7 @@ pub(crate) static SUITES: &[Suite] = &[
         tier: Tier::All,
         work: Command("sim --first {seed} --seeds 1000"),
         needs: &[],
-        guards: &[
-            "agent/core/src/lease/",
-            "agent/core/src/node/",
-            "agent/core/src/peers/",
-            "agent/core/src/votes/",
-        ],
+        guards: &["agent/core/src/lease/", "agent/core/src/", "tests/src/simulator/"],
         seconds: 140,
     },
     Suite {
@@ -489,7 +491,13 @@ pub(crate) static SUITES: &[Suite] = &[
             Installed(Services),
             Package,
         ],
-        guards: &["ansible/", "agent/cli/src/change/"],
+        guards: &[
+            "ansible/",
+            "agent/cli/src/change/",
+            "tests/tests/integration/ansible/lab.rs",
+            "tests/tests/integration/push.rs",
+            "tests/tests/integration/repository.rs",
+        ],
         seconds: 440,
     },
     Suite {
@@ -509,7 +517,13 @@ pub(crate) static SUITES: &[Suite] = &[
             Release(LAST),
             Release(V0_3),
         ],
-        guards: &["docs/ansible.md"],
+        guards: &[
+            "docs/ansible.md",
+            "ansible/",
+            "tests/tests/integration/ansible/lab.rs",
+            "tests/tests/integration/push.rs",
+            "tests/tests/integration/repository.rs",
+        ],
         seconds: 600,
     },
     Suite {
@@ -518,7 +532,7 @@ pub(crate) static SUITES: &[Suite] = &[
         tier: Tier::All,
         work: Tests(Percent(50), &["integration::replication"]),
         needs: DATABASES,
-        guards: &[],
+        guards: &[CONTROLLER, ENGINES, "docs/mariadb.md", "docs/mysql.md", "docs/postgresql.md"],
         seconds: 300,
     },
     Suite {
@@ -534,6 +548,9 @@ pub(crate) static SUITES: &[Suite] = &[
             "agent/services/src/databases/mariadb/clone/",
             "agent/services/src/databases/mariadb/inspection/",
             "agent/services/src/databases/transfer/",
+            MARIADB,
+            "docs/mariadb.md",
+            "docs/mysql.md",
         ],
         seconds: 280,
     },
@@ -551,7 +568,7 @@ pub(crate) static SUITES: &[Suite] = &[
             ],
         ),
         needs: &[Root, Installed(NetTools), Installed(Mysql), Agent],
-        guards: &["agent/services/src/databases/mariadb/", "docs/mysql.md"],
+        guards: &[MARIADB, RUNNER, CONTROLLER, "docs/mariadb.md", "docs/mysql.md", "docs/postgresql.md"],
         seconds: 250,
     },
     Suite {
@@ -560,7 +577,12 @@ pub(crate) static SUITES: &[Suite] = &[
         tier: Tier::All,
         work: Tests(Percent(35), &["integration::push::tie_breaks"]),
         needs: SERVICES,
-        guards: &[],
+        guards: &[
+            "agent/cli/src/push",
+            "agent/cli/src/change/",
+            "agent/config/src/voters.rs",
+            "agent/core/src/votes/",
+        ],
         seconds: 20,
     },
     Suite {
@@ -569,7 +591,7 @@ pub(crate) static SUITES: &[Suite] = &[
         tier: Tier::All,
         work: Tests(Percent(35), &["integration::push::mixed"]),
         needs: &[Root, Installed(NetTools), Installed(Services), Agent, Release(LAST)],
-        guards: &["agent/cli/src/push", "agent/cli/src/user_directory.rs", "ansible/roles/xbeat/files/"],
+        guards: &["agent/cli/src/push", "agent/cli/src/user_directory.rs"],
         seconds: 50,
     },
     Suite {
@@ -597,7 +619,7 @@ pub(crate) static SUITES: &[Suite] = &[
         tier: Tier::All,
         work: Tests(Percent(70), &["integration::memory::released", "integration::package::released"]),
         needs: &[Root, Installed(NetTools), Installed(Packagers), Installed(Musl), Agent, Dist],
-        guards: &[],
+        guards: &["xtask/src/dist", "agent/cli/build.rs", "Cargo.toml", "Cargo.lock"],
         seconds: 600,
     },
     Suite {
@@ -606,7 +628,7 @@ pub(crate) static SUITES: &[Suite] = &[
         tier: Tier::Long,
         work: Tests(Alone, &["integration::hosts::large"]),
         needs: AGENTS,
-        guards: &[],
+        guards: &["agent/kernel/src/net/", "agent/kernel/src/xdp/"],
         seconds: 150,
     },
     Suite {
@@ -615,7 +637,19 @@ pub(crate) static SUITES: &[Suite] = &[
         tier: Tier::Long,
         work: Command("XBEAT_TIME_SCALE=1 test --suite monitoring,why"),
         needs: &[Root],
-        guards: &[],
+        guards: &[
+            "agent/daemon/src/control/",
+            "agent/cli/src/notice/",
+            "tests/tests/integration/checks.rs",
+            "tests/tests/integration/clients.rs",
+            "tests/tests/integration/state_directory.rs",
+            "tests/tests/integration/drill.rs",
+            "tests/tests/integration/notice.rs",
+            "tests/tests/integration/probes.rs",
+            "tests/tests/integration/ready.rs",
+            "tests/tests/integration/why.rs",
+            "docs/postgresql.md",
+        ],
         seconds: 400,
     },
     Suite {
@@ -624,7 +658,7 @@ pub(crate) static SUITES: &[Suite] = &[
         tier: Tier::Long,
         work: Command("XBEAT_POSTGRESQL_17=1 test --suite postgresql-driver"),
         needs: &[Root],
-        guards: &[],
+        guards: &[POSTGRESQL],
         seconds: 150,
     },
     Suite {
@@ -633,7 +667,7 @@ pub(crate) static SUITES: &[Suite] = &[
         tier: Tier::Long,
         work: Command("XBEAT_MARIADB_11=1 test --suite mariadb,mariadb-operations"),
         needs: &[Root, Installed(NetTools), Installed(Mariadb11)],
-        guards: &[],
+        guards: &[MARIADB, "tests/tests/integration/mariadb", "docs/mariadb.md", "docs/mysql.md"],
         seconds: 600,
     },
     Suite {
@@ -642,7 +676,11 @@ pub(crate) static SUITES: &[Suite] = &[
         tier: Tier::Long,
         work: Tests(Alone, &["integration::mariadb_clone::large"]),
         needs: DATABASES,
-        guards: &[],
+        guards: &[
+            "agent/services/src/databases/mariadb/clone/",
+            "agent/services/src/databases/transfer/",
+            "docs/mariadb.md",
+        ],
         seconds: 200,
     },
     Suite {
@@ -651,7 +689,22 @@ pub(crate) static SUITES: &[Suite] = &[
         tier: Tier::Long,
         work: Command("XBEAT_FAULTS=10 test --suite fencing,stalls,postgresql,mysql"),
         needs: &[Root],
-        guards: &[],
+        guards: &[
+            "agent/services/src/fencing/",
+            CONTROLLER,
+            ENGINES,
+            "tests/tests/integration/fabric.rs",
+            "tests/tests/integration/fence.rs",
+            "tests/tests/integration/stall.rs",
+            "tests/tests/integration/tune.rs",
+            "tests/tests/integration/drill.rs",
+            "tests/tests/integration/postgresql.rs",
+            "tests/tests/integration/replica",
+            "tests/tests/integration/mariadb",
+            "docs/mariadb.md",
+            "docs/mysql.md",
+            "docs/postgresql.md",
+        ],
         seconds: 1800,
     },
     Suite {
@@ -660,7 +713,7 @@ pub(crate) static SUITES: &[Suite] = &[
         tier: Tier::Long,
         work: Command("chaos --minutes 60 --seed {seed} --database postgresql"),
         needs: &[Root],
-        guards: &[],
+        guards: &[CONTROLLER, POSTGRESQL, "bench/", "docs/postgresql.md"],
         seconds: 3900,
     },
     Suite {
@@ -669,7 +722,7 @@ pub(crate) static SUITES: &[Suite] = &[
         tier: Tier::Long,
         work: Command("chaos --minutes 20 --seed {seed} --database postgresql --routed"),
         needs: &[Root],
-        guards: &[],
+        guards: &["agent/daemon/src/bgp/", "bench/", "docs/guides/routed.md", "docs/postgresql.md"],
         seconds: 1500,
     },
     Suite {
@@ -678,7 +731,7 @@ pub(crate) static SUITES: &[Suite] = &[
         tier: Tier::Long,
         work: Command("chaos --minutes 60 --seed {seed} --database redis"),
         needs: &[Root],
-        guards: &[],
+        guards: &[CONTROLLER, REDIS, "bench/"],
         seconds: 3900,
     },
     Suite {
@@ -687,7 +740,7 @@ pub(crate) static SUITES: &[Suite] = &[
         tier: Tier::Long,
         work: Command("chaos --minutes 60 --seed {seed} --database mariadb"),
         needs: &[Root],
-        guards: &[],
+        guards: &[CONTROLLER, MARIADB, "bench/", "docs/mariadb.md"],
         seconds: 3900,
     },
     Suite {
@@ -696,7 +749,7 @@ pub(crate) static SUITES: &[Suite] = &[
         tier: Tier::Long,
         work: Command("chaos --minutes 20 --seed {seed} --database mariadb11"),
         needs: &[Root],
-        guards: &[],
+        guards: &[CONTROLLER, MARIADB, "bench/", "docs/mariadb.md"],
         seconds: 1500,
     },
     Suite {
@@ -705,7 +758,7 @@ pub(crate) static SUITES: &[Suite] = &[
         tier: Tier::Long,
         work: Command("chaos --minutes 20 --seed {seed} --database mysql"),
         needs: &[Root],
-        guards: &[],
+        guards: &[CONTROLLER, MARIADB, "bench/", "docs/mysql.md"],
         seconds: 1500,
     },
     Suite {
@@ -714,7 +767,7 @@ pub(crate) static SUITES: &[Suite] = &[
         tier: Tier::Long,
         work: Command("bench soak --minutes 60 --seed {seed}"),
         needs: &[Root],
-        guards: &[],
+        guards: &["agent/daemon/src/", "agent/core/src/", "bench/"],
         seconds: 4200,
     },
     Suite {
@@ -723,7 +776,7 @@ pub(crate) static SUITES: &[Suite] = &[
         tier: Tier::Long,
         work: Tests(Alone, &["integration::probe_port::haproxy::long"]),
         needs: HAPROXY,
-        guards: &[],
+        guards: &["agent/daemon/src/probe_ports/", "docs/guides/cloud-load-balancer.md"],
         seconds: 150,
     },
     Suite {
@@ -732,7 +785,7 @@ pub(crate) static SUITES: &[Suite] = &[
         tier: Tier::Long,
         work: Command("sim --first {seed} --seeds 50000"),
         needs: &[],
-        guards: &[],
+        guards: &["agent/core/src/", "tests/src/simulator/"],
         seconds: 3000,
     },
     Suite {
@@ -741,7 +794,13 @@ pub(crate) static SUITES: &[Suite] = &[
         tier: Tier::Long,
         work: Command("test --vm"),
         needs: &[],
-        guards: &[],
+        guards: &[
+            "agent/kernel/",
+            "agent-ebpf/",
+            "tests/src/vm/",
+            "tests/tests/integration/gate_verdict.rs",
+            "tests/tests/integration/xdp_",
+        ],
         seconds: 3600,
     },
     Suite {
@@ -750,7 +809,7 @@ pub(crate) static SUITES: &[Suite] = &[
         tier: Tier::Long,
         work: Tests(Percent(35), &["bench::competitors"]),
         needs: &[Root, Installed(NetTools), Installed(Peers), Agent],
-        guards: &[],
+        guards: &["bench/"],
         seconds: 30,
     },
 ];

@@ -5,9 +5,11 @@ mod inventory;
 mod junit;
 mod nextest;
 mod prepare;
+mod recorder;
 mod report;
 
 use std::{
+    collections::BTreeMap,
     env,
     ffi::OsString,
     hash::{BuildHasher as _, RandomState},
@@ -16,14 +18,17 @@ use std::{
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 
-use self::{inventory::Inventory, report::Report};
+use self::{
+    inventory::Inventory,
+    recorder::{Recorder, Verdict},
+    report::Report,
+};
 pub(crate) use self::{prepare::prepare, report::Strictness};
 use crate::{
-    dist,
-    full_run::FullRun,
+    build_ebpf, dist,
     phases::Phases,
     progress, skips,
-    suites::{self, Prerequisite, SUITES, Suite, Tier, Work},
+    suites::{self, PASSES, Passes, Prerequisite, SUITES, Suite, Tier, Tree, Work},
     vm,
     workspace::Workspace,
 };
@@ -31,19 +36,24 @@ use crate::{
 /// Replays the property tests and the simulator's series of an earlier run.
 const SEED_VARIABLE: &str = "XBEAT_TEST_SEED";
 const FIXED_SEED: u64 = 1000;
+/// The variables `XBEAT_*` that do not change what a suite tests, unlike `XBEAT_BINARY` for example.
+const NEUTRAL_VARIABLES: [&str; 2] = [SEED_VARIABLE, "XBEAT_DEBIAN_MIRROR"];
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// Run everything but the long tier, with fresh seeds. A green run is recorded in the tree, and a release needs that
-    #[arg(long, group = "choice", conflicts_with_all = ["filters", "filterset", "packages"])]
+    /// Run the suites that have not passed on this code yet, except the long tier. Each pass is recorded in the tree, and a release needs them all
+    #[arg(long, groups = ["choice", "tier"], conflicts_with_all = ["filters", "filterset", "packages"])]
     all: bool,
-    /// Run the long tier: soak, chaos, virtual machines, other server versions. Takes hours
-    #[arg(long, group = "choice", conflicts_with_all = ["filters", "filterset", "packages"])]
+    /// The same for the long tier: soak, chaos, virtual machines, other server versions. Takes hours
+    #[arg(long, groups = ["choice", "tier"], conflicts_with_all = ["filters", "filterset", "packages"])]
     long: bool,
-    /// Run these suites, whatever their tier
+    /// With --all or --long: also run the suites that have passed on this code
+    #[arg(long, requires = "tier")]
+    again: bool,
+    /// Run these suites, whatever their tier, and record their passes
     #[arg(long = "suite", value_name = "NAME", value_delimiter = ',', group = "choice")]
     suites: Vec<String>,
-    /// Only print the suites
+    /// Only print the suites, and whether they have passed
     #[arg(long, group = "choice")]
     list: bool,
     /// Build and run only the tests of this package
@@ -78,6 +88,8 @@ pub(crate) struct Plan {
     filters: Vec<String>,
     runner_options: Vec<OsString>,
     seed: u64,
+    /// Set if whole suites run with their usual options, so that their passes count.
+    is_recorded: bool,
 }
 
 /// A plan whose tests are built, and whose suites have all that they need.
@@ -94,20 +106,55 @@ pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
         return vm::run(workspace, &args.vm);
     }
     if args.list {
-        suites::print_table();
+        suites::print_table(&Passes::read(workspace)?, &Tree::read(workspace).unwrap_or_default());
         return Ok(());
     }
     let mut phases = Phases::start();
-    let prepared = prepare(workspace, Plan::from_args(args)?, &[], || Ok(()), &mut phases)?;
-    // After the build, which may have updated the eBPF objects in the tree.
-    let full_run = args.all.then(|| FullRun::begin(workspace)).transpose()?;
-    let report = prepared.run(workspace, &mut phases)?;
+    let mut plan = Plan::from_args(args)?;
+    let tree = if plan.is_recorded { tree_to_record(workspace)? } else { None };
+    let resumes = (args.all || args.long) && !args.again;
+    if let Some(tree) = tree.as_ref().filter(|_| resumes) {
+        plan.leave_out_passed(&Passes::read(workspace)?, tree);
+        if plan.suites.is_empty() {
+            progress::found("nothing to run", &format!("see {PASSES}; --again repeats the suites"));
+            return Ok(());
+        }
+    }
+    let prepared = prepare(workspace, plan, &[], || Ok(()), &mut phases)?;
+    let must_complete_record = args.all && tree.is_some();
+    let report = prepared.run(workspace, tree, &mut phases)?;
     let strictness = if args.all { Strictness::NoUnlistedSkips } else { Strictness::SkipsAllowed };
-    let verdict = report
-        .verdict(workspace, strictness)
-        .and_then(|()| full_run.map_or(Ok(()), |run| run.write(workspace)));
+    let verdict = report.verdict(workspace, strictness);
     report.print(&phases);
-    verdict
+    verdict?;
+    if must_complete_record { suites::require_passes(workspace, SUITES) } else { Ok(()) }
+}
+
+/// Returns the files that are about to be tested, or warns that no pass can be recorded for them.
+fn tree_to_record(workspace: &Workspace) -> Result<Option<Tree>> {
+    let mut variables = env::vars_os().filter_map(|(name, _)| name.into_string().ok());
+    if let Some(name) =
+        variables.find(|name| name.starts_with("XBEAT_") && !NEUTRAL_VARIABLES.contains(&&**name))
+    {
+        progress::warn("no pass is recorded", &format!("{name} is set"));
+        return Ok(None);
+    }
+    // This may write to the tree.
+    build_ebpf::update_all(workspace)?;
+    Ok(Tree::read(workspace)
+        .inspect_err(|error| progress::warn("no pass is recorded", &format!("{error:#}")))
+        .ok())
+}
+
+impl Args {
+    /// Returns whether each chosen suite runs once, and with all its tests.
+    const fn runs_whole_suites(&self) -> bool {
+        let is_filtered = !self.filters.is_empty() || self.filterset.is_some() || !self.packages.is_empty();
+        // Without captured output, a skip goes unnoticed.
+        let has_runner_options =
+            self.stress_count.is_some() || self.no_capture || !self.runner_options.is_empty();
+        !is_filtered && !has_runner_options
+    }
 }
 
 impl Plan {
@@ -122,6 +169,7 @@ impl Plan {
             filters: Vec::new(),
             runner_options: Vec::new(),
             seed: FIXED_SEED,
+            is_recorded: false,
         }
     }
 
@@ -162,16 +210,25 @@ impl Plan {
         }
         packages.sort();
         packages.dedup();
-        let is_whole_tier =
-            named.is_empty() && filters.is_empty() && packages.is_empty() && args.stress_count.is_none();
+        let is_whole_tier = named.is_empty() && args.runs_whole_suites();
+        let is_recorded = (tier >= Tier::All || !named.is_empty()) && args.runs_whole_suites();
         Ok(Self {
             tier: is_whole_tier.then_some(tier),
             suites,
             packages,
             filters,
             runner_options,
-            seed: seed(tier)?,
+            seed: seed(is_recorded)?,
+            is_recorded,
         })
+    }
+
+    fn leave_out_passed(&mut self, passes: &Passes, tree: &Tree) {
+        let passed: Vec<&Suite> =
+            self.suites.extract_if(.., |suite| passes.is_current(suite, tree)).collect();
+        if !passed.is_empty() {
+            progress::found("passed on this code", &suites::names(&passed));
+        }
     }
 
     fn has_tests(&self) -> bool {
@@ -179,13 +236,13 @@ impl Plan {
     }
 }
 
-fn seed(tier: Tier) -> Result<u64> {
+fn seed(is_fresh: bool) -> Result<u64> {
     if let Ok(text) = env::var(SEED_VARIABLE) {
         return text.parse().with_context(|| format!("{SEED_VARIABLE} is {text:?}, and not a number"));
     }
     // The simulator counts upwards from it.
     let fresh = RandomState::new().hash_one(0) >> 16;
-    Ok(if tier >= Tier::All { fresh } else { FIXED_SEED })
+    Ok(if is_fresh { fresh } else { FIXED_SEED })
 }
 
 impl Prepared {
@@ -194,14 +251,22 @@ impl Prepared {
         self.ready.retain(|suite| !names.contains(&suite.name));
     }
 
-    /// Runs the suites that are xtask commands, then all others in one nextest run.
-    pub(crate) fn run(self, workspace: &Workspace, phases: &mut Phases) -> Result<Report> {
+    /// Runs the suites that are xtask commands, then all others in one nextest run. With the `tree` from
+    /// before the build, records their passes.
+    pub(crate) fn run(
+        self,
+        workspace: &Workspace,
+        tree: Option<Tree>,
+        phases: &mut Phases,
+    ) -> Result<Report> {
+        let mut recorder =
+            tree.map(|tree| Recorder::new(tree, self.plan.seed, self.suites_by_test())).unwrap_or_default();
         let needs_dist = self.ready.iter().any(|suite| suite.needs.contains(&Prerequisite::Dist));
         let failed_commands = thread::scope(|scope| {
             // The static build ends with minutes on one CPU, and the commands of its tier do not depend on
             // real time.
             let packer = needs_dist.then(|| scope.spawn(|| dist::run(workspace, &dist::Args::default())));
-            let failed_commands = self.run_commands(workspace, phases);
+            let failed_commands = self.run_commands(workspace, &mut recorder, phases);
             if let Some(packer) = packer {
                 packer.join().map_err(|_| anyhow!("the static build has panicked"))??;
                 phases.end("rest of the static build");
@@ -209,28 +274,41 @@ impl Prepared {
             anyhow::Ok(failed_commands)
         })?;
         let has_tests = self.ready.iter().any(|suite| !suite.modules().is_empty());
-        let tested = has_tests.then(|| nextest::run(workspace, &self, phases)).transpose()?;
+        let tested = has_tests.then(|| nextest::run(workspace, &self, &mut recorder, phases)).transpose()?;
         Report::new(workspace, self, failed_commands, tested)
     }
 
+    fn suites_by_test(&self) -> BTreeMap<String, &'static Suite> {
+        let commands = self.ready.iter().filter(|suite| matches!(suite.work, Work::Command(_)));
+        let tests = self.ready.iter().flat_map(|suite| self.inventory.selected_in(suite));
+        let tests = tests.map(|test| (inventory::path(&test.binary, &test.name), test.suite));
+        commands.map(|suite| (suite.name.to_owned(), *suite)).chain(tests).collect()
+    }
+
     /// Returns the names of those that failed.
-    fn run_commands(&self, workspace: &Workspace, phases: &mut Phases) -> Vec<&'static str> {
+    fn run_commands(
+        &self,
+        workspace: &Workspace,
+        recorder: &mut Recorder,
+        phases: &mut Phases,
+    ) -> Vec<&'static str> {
         let mut failed = Vec::new();
         for suite in &self.ready {
             let Work::Command(line) = suite.work else { continue };
-            if let Err(error) =
-                run_command(workspace, suite.name, &line.replace("{seed}", &self.plan.seed.to_string()))
-            {
+            let line = line.replace("{seed}", &self.plan.seed.to_string());
+            let verdict = run_command(workspace, suite.name, &line).unwrap_or_else(|error| {
                 progress::warn(suite.name, &format!("{error:#}"));
                 failed.push(suite.name);
-            }
+                Verdict::Failed
+            });
+            recorder.observe(workspace, suite.name, verdict);
             phases.end(suite.name);
         }
         failed
     }
 }
 
-fn run_command(workspace: &Workspace, name: &str, line: &str) -> Result<()> {
+fn run_command(workspace: &Workspace, name: &str, line: &str) -> Result<Verdict> {
     let mut command = workspace.cargo();
     command.arg("xtask");
     for word in line.split(' ') {
@@ -239,7 +317,8 @@ fn run_command(workspace: &Workspace, name: &str, line: &str) -> Result<()> {
             None => command.arg(word),
         };
     }
-    skips::run_and_record(name, command)
+    skips::run_and_record(name, command)?;
+    Verdict::from_skips(workspace, name)
 }
 
 #[cfg(test)]
@@ -291,6 +370,20 @@ mod tests {
             "--all -- --skip a",
         ] {
             assert!(plan(line).is_err(), "{line}");
+        }
+        for (line, expected) in [
+            ("", false),
+            ("--all", true),
+            ("--long --again", true),
+            ("--suite unit,redis", true),
+            ("--suite unit a_name", false),
+            ("--suite unit -E all()", false),
+            ("--suite unit -p agent-core", false),
+            ("--suite unit --no-capture", false),
+            ("--suite unit --stress-count 2", false),
+            ("--suite unit -- --skip a", false),
+        ] {
+            assert_eq!(plan(line).unwrap().is_recorded, expected, "{line}");
         }
     }
 }

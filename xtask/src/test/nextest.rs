@@ -11,14 +11,20 @@ use std::{
 };
 
 use anyhow::{Context as _, Result};
+use test_support::SKIP_FILE_VARIABLE;
 
-use super::{Inventory, Plan, Prepared, SEED_VARIABLE, junit};
+use super::{
+    Inventory, Plan, Prepared, SEED_VARIABLE,
+    inventory::path,
+    junit::{self, Outcome},
+    recorder::{Recorder, Verdict},
+};
 use crate::{
     binaries::FEATURES,
     phases::Phases,
     privilege::Privilege,
     setup::Need,
-    shell,
+    shell, skips,
     suites::{Load, SUITES, Suite, Work},
     workspace::Workspace,
 };
@@ -76,9 +82,15 @@ pub(super) fn list(workspace: &Workspace, plan: &Plan) -> Result<Inventory> {
     Inventory::parse(&listing, SUITES)
 }
 
-pub(super) fn run(workspace: &Workspace, prepared: &Prepared, phases: &mut Phases) -> Result<RunResults> {
+pub(super) fn run(
+    workspace: &Workspace,
+    prepared: &Prepared,
+    recorder: &mut Recorder,
+    phases: &mut Phases,
+) -> Result<RunResults> {
     let directory = RunDirectory(workspace.target().join(format!("test-run-{}", process::id())));
-    let [config, results, logs] = ["nextest.toml", "junit.xml", "logs"].map(|name| directory.0.join(name));
+    let [config, results, logs, skip_file] =
+        ["nextest.toml", "junit.xml", "logs", "skipped"].map(|name| directory.0.join(name));
     fs::create_dir_all(&logs)?;
     let common = fs::read_to_string(workspace.root().join(".config/nextest.toml"))?;
     fs::write(&config, common + &profile(prepared, &results, capacity())?)?;
@@ -90,6 +102,7 @@ pub(super) fn run(workspace: &Workspace, prepared: &Prepared, phases: &mut Phase
         .arg(config)
         .args(&prepared.plan.runner_options);
     command.env(SEED_VARIABLE, &seed).env("PROPTEST_RNG_SEED", &seed).env("XBEAT_LOG_DIR", &logs);
+    command.env(SKIP_FILE_VARIABLE, &skip_file);
     if Privilege::detect() == Privilege::Sudo {
         command.env(runner_variable()?, "sudo -E");
     }
@@ -100,15 +113,50 @@ pub(super) fn run(workspace: &Workspace, prepared: &Prepared, phases: &mut Phase
         let line = String::from_utf8_lossy(&line?).into_owned();
         if line.trim_start().starts_with(SUMMARY) {
             summary = Some(line);
-        } else {
-            stages.observe(&line, phases);
-            eprintln!("{line}");
+            continue;
+        }
+        eprintln!("{line}");
+        if let Some((test, verdict)) = parse_status(&line) {
+            stages.count_result(phases);
+            // nextest shows a skip as a pass. After one, only the final results can tell them apart.
+            if verdict == Verdict::Failed || !skip_file.exists() {
+                recorder.observe(workspace, &test, verdict);
+            }
         }
     }
     let succeeded = runner.wait()?.success();
     phases.end(stages.name());
     let results = fs::read_to_string(&results).context("nextest has left no results: see its error above")?;
-    Ok(RunResults { succeeded, cases: junit::parse(&results)?, summary, logs, _directory: directory })
+    let cases = junit::parse(&results)?;
+    cases.iter().try_for_each(|case| record(workspace, case, recorder))?;
+    Ok(RunResults { succeeded, cases, summary, logs, _directory: directory })
+}
+
+/// Returns the path and the result of the test whose end nextest reports in this line.
+fn parse_status(line: &str) -> Option<(String, Verdict)> {
+    let (status, rest) = line.trim_start().split_once(" [")?;
+    let verdict = match status {
+        "PASS" | "LEAK" => Verdict::Passed,
+        "FAIL" | "TIMEOUT" => Verdict::Failed,
+        _ => return None,
+    };
+    let mut words = rest.rsplit(' ');
+    let name = words.next()?;
+    Some((path(words.next()?, name), verdict))
+}
+
+fn record(workspace: &Workspace, case: &junit::Case, recorder: &mut Recorder) -> Result<()> {
+    let test = path(&case.binary, &case.name);
+    let verdict = match &case.outcome {
+        Outcome::Passed => Verdict::Passed,
+        Outcome::Skipped(reason) => {
+            skips::record(&test, reason);
+            Verdict::from_skips(workspace, &test)?
+        }
+        Outcome::Failed(_) => Verdict::Failed,
+    };
+    recorder.observe(workspace, &test, verdict);
+    Ok(())
 }
 
 /// Ends a phase when the tests that do not depend on real time have finished, since only the others need idle
@@ -127,9 +175,8 @@ impl Stages {
         Self { computing, has_others: prepared.ready.iter().map(count).sum::<usize>() > computing }
     }
 
-    fn observe(&mut self, line: &str, phases: &mut Phases) {
-        let is_result = ["PASS [", "FAIL [", "LEAK ["].iter().any(|word| line.trim_start().starts_with(word));
-        if !is_result || self.computing == 0 || !self.has_others {
+    fn count_result(&mut self, phases: &mut Phases) {
+        if self.computing == 0 || !self.has_others {
             return;
         }
         if self.computing == 1 {
@@ -216,4 +263,28 @@ fn runner_variable() -> Result<String> {
     let host =
         version.lines().find_map(|line| line.strip_prefix("host: ")).context("rustc -vV names no host")?;
     Ok(format!("CARGO_TARGET_{}_RUNNER", host.to_uppercase().replace('-', "_")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Verdict, parse_status};
+
+    #[test]
+    fn only_the_end_of_a_test_is_a_result() {
+        for (line, expected) in [
+            (
+                "   PASS [   0.012s] (  7/90) agent-tests::integration web::a",
+                Some(("integration::web::a", Verdict::Passed)),
+            ),
+            ("   FAIL [   1.500s] agent-core lease::a", Some(("agent-core::lease::a", Verdict::Failed))),
+            ("   SLOW [> 60.000s] (-------) agent-core lease::a", None),
+            ("test lease::a ... ok", None),
+        ] {
+            assert_eq!(
+                parse_status(line),
+                expected.map(|(test, verdict)| (test.to_owned(), verdict)),
+                "{line}"
+            );
+        }
+    }
 }

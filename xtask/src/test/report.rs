@@ -48,7 +48,7 @@ struct Failure {
 }
 
 impl Report {
-    /// Records the skips of tests, and keeps the logs of those that failed.
+    /// Keeps the logs of the tests that failed.
     pub(super) fn new(
         workspace: &Workspace,
         prepared: Prepared,
@@ -61,8 +61,7 @@ impl Report {
         {
             let test = path(&case.binary, &case.name);
             match &case.outcome {
-                Outcome::Passed => {}
-                Outcome::Skipped(reason) => skips::record(&test, reason),
+                Outcome::Passed | Outcome::Skipped(_) => {}
                 Outcome::Failed(output) => {
                     let logs =
                         workspace.target().join("failures").join(test.replace("::", ".").replace('/', "."));
