@@ -97,13 +97,12 @@ impl Tier {
         }
     }
 
-    /// Returns the tier's time budget on two cores, in minutes.
+    /// Returns the tier's time budget on two cores, in minutes. The tiers that resume have none.
     pub(crate) const fn budget(self) -> Option<f64> {
         match self {
             Self::Default => Some(15.0),
             Self::Ci => Some(30.0),
-            Self::All => Some(50.0),
-            Self::Long => None,
+            Self::All | Self::Long => None,
         }
     }
 }
