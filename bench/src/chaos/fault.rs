@@ -3,7 +3,7 @@
 use std::process::{Child, Stdio};
 use std::time::Duration;
 
-use agent_tests::lab::postgresql::{NODES, SERVERS};
+use agent_tests::lab::machines::{NODES, SERVERS};
 use agent_tests::lab::replicated::{self, Pair, Partition};
 use agent_tests::rng::Rng;
 use anyhow::Result;

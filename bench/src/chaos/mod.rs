@@ -12,8 +12,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use agent_tests::lab::clock;
+use agent_tests::lab::machines::{NODES, SERVERS};
 use agent_tests::lab::mariadb::Server;
-use agent_tests::lab::postgresql::{ADDRESS, NODES, SERVERS};
+use agent_tests::lab::postgresql::ADDRESS;
 use agent_tests::lab::replicated::{self, Clients, Pair};
 use agent_tests::rng::Rng;
 use anyhow::{Result, ensure};

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::Duration;
 
-use agent_tests::lab::postgresql::{NODES, SERVERS};
+use agent_tests::lab::machines::{NODES, SERVERS};
 use agent_tests::lab::replicated::{Pair, has_no_problems};
 use agent_tests::lab::worker::Workers;
 use agent_tests::lab::{clock, control};

@@ -2,8 +2,9 @@
 //! virtual IP to one of the first two, and is notified immediately when the server there becomes unusable.
 
 use agent_tests::lab::clock;
+use agent_tests::lab::machines::{Machines, NODES, SERVERS};
 use agent_tests::lab::mariadb::{Server, create_table, query};
-use agent_tests::lab::postgresql::{ADDRESS, Machines, NODES, SERVERS};
+use agent_tests::lab::postgresql::ADDRESS;
 use anyhow::Result;
 
 use super::{Manager, POLL_INTERVAL, RECOVERY_TIMEOUT};

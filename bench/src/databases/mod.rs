@@ -12,8 +12,9 @@ use std::thread;
 use std::time::Duration;
 
 use agent_tests::lab::clock;
+use agent_tests::lab::machines::{Machines, NODES};
 use agent_tests::lab::mariadb::{self, Server};
-use agent_tests::lab::postgresql::{self, ADDRESS, Machines, NODES, Writers};
+use agent_tests::lab::postgresql::{self, ADDRESS, Writers};
 use agent_tests::lab::systemd::Systemd;
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::ValueEnum;

@@ -4,7 +4,8 @@
 use std::time::Duration;
 
 use agent_tests::lab::clock;
-use agent_tests::lab::postgresql::{ADDRESS, Machines, NODES, SERVERS, create_table, query, replicas};
+use agent_tests::lab::machines::{Machines, NODES, SERVERS};
+use agent_tests::lab::postgresql::{ADDRESS, create_table, query, replicas};
 use anyhow::Result;
 
 use super::{Manager, POLL_INTERVAL, RECOVERY_TIMEOUT, Timeouts};

@@ -1,7 +1,8 @@
 //! Runs xbeat for the databases benchmark, with `type = "postgresql"`, `"mariadb"` or `"mysql"`.
 
+use agent_tests::lab::machines::{Machines, SERVERS};
 use agent_tests::lab::mariadb::{Cluster, Server};
-use agent_tests::lab::postgresql::{Databases, GROUP, Machines, SERVERS, Settings};
+use agent_tests::lab::postgresql::{Databases, GROUP, Settings};
 use anyhow::Result;
 
 use super::Manager;

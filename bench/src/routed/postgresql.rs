@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use agent_tests::lab::postgresql::{self, ADDRESS, Databases, Machines, NODES, SERVERS, Settings, Writers};
+use agent_tests::lab::machines::{Machines, NODES, SERVERS};
+use agent_tests::lab::postgresql::{self, ADDRESS, Databases, Settings, Writers};
 use agent_tests::lab::{TIMEOUT, clock};
 use anyhow::{Context as _, Result};
 use serde_json::Value;

@@ -20,6 +20,7 @@ use super::events::Events;
 use super::metrics::Metrics;
 use super::netns::Netns;
 use super::network::{Network, Port};
+use super::nodes::Nodes;
 use super::observer::Observer;
 use super::scratch::Scratch;
 use super::serial::Cable;
@@ -44,6 +45,12 @@ impl Drop for Cluster {
         if std::thread::panicking() {
             self.print_logs();
         }
+    }
+}
+
+impl Nodes for Cluster {
+    fn socket(&self, node: usize) -> Result<PathBuf> {
+        Ok(self.agent(node)?.socket())
     }
 }
 

@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, Result};
+use anyhow::Result;
 use serde_json::Value;
 
 use super::agent::xbeat_binary;
@@ -109,16 +109,6 @@ pub fn wait_for_group(machine: &Systemd, what: &str, predicate: impl Fn(&Value) 
         let status = machine.status();
         Ok((status.is_object() && predicate(&status["groups"][0])).then_some(status))
     })
-}
-
-/// Waits until the machine reports a problem with this code. Returns the problem.
-pub fn wait_for_problem(machine: &Systemd, code: &str) -> Result<Value> {
-    let found = clock::wait_for(code, clock::TIMEOUT, || {
-        let status = machine.status();
-        let mut problems = status["problem_details"].as_array().into_iter().flatten();
-        Ok(problems.find(|problem| problem["code"] == code).cloned())
-    });
-    found.with_context(|| machine.status()["problems"].to_string())
 }
 
 /// Waits until the machine serves the first group, and its services run. Returns the status.

@@ -4,11 +4,14 @@ use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
+use agent_api::problem_status::ProblemStatus;
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 
+use super::machines::{Machines, NODES, SERVERS};
+use super::nodes::{Code, Nodes as _};
 use super::postgresql::doc_commands;
-use super::postgresql::{ADDRESS, Database, GROUP, Machines, NODES, SERVERS, Settings, TABLE, USER, Writers};
+use super::postgresql::{ADDRESS, Database, GROUP, Settings, TABLE, USER, Writers};
 use super::systemd::Systemd;
 use super::{TIMEOUT, clock, installation};
 
@@ -307,8 +310,8 @@ synchronous = {synchronous}
     }
 
     /// Waits until a node reports a problem with this code. Returns the problem.
-    pub fn wait_for_problem(&self, node: usize, code: &str) -> Result<Value> {
-        installation::wait_for_problem(self.machines.get(node)?, code).with_context(|| self.describe())
+    pub fn wait_for_problem(&self, node: usize, code: Code) -> Result<ProblemStatus> {
+        self.machines.wait_problem(node, code).with_context(|| self.describe())
     }
 
     /// Waits until a query on a node's server returns `answer`.

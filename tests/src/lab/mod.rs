@@ -6,7 +6,8 @@
 //! |---|---|
 //! | [`network`], [`remote`] | hosts, bridges and routers |
 //! | [`routed`] | racks with BGP routers |
-//! | [`cluster`] | the agents |
+//! | [`cluster`] | agents without systemd |
+//! | [`machines`] | machines with systemd |
 //! | [`client`], [`echo`] | a UDP service and its client |
 //! | [`connections`] | a TCP service and its clients |
 //! | [`capture`], [`inject`] | frames on the network |
@@ -40,11 +41,13 @@ pub mod inject;
 pub mod installation;
 mod logs;
 pub mod loss;
+pub mod machines;
 pub mod mariadb;
 pub mod mariadb_client;
 pub mod metrics;
 pub mod netns;
 pub mod network;
+mod nodes;
 pub mod observer;
 pub mod postgresql;
 pub mod process;
@@ -71,6 +74,7 @@ pub use clock::TIMEOUT;
 pub use cluster::{Cluster, scenario};
 pub use config::{Cast, GROUP, LinkSpec, PingSpec, Policy, Spec, Xdp};
 pub use network::Port;
+pub use nodes::{Code, Nodes};
 
 /// Returns how often each fault is repeated: `XBEAT_FAULTS` times, or once.
 pub fn rounds() -> Result<usize> {

@@ -7,6 +7,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::os::fd::{AsRawFd as _, OwnedFd};
 
 use anyhow::{Context as _, Result, anyhow};
+use nix::net::if_::if_nametoindex;
 use nix::sys::socket::{AddressFamily, SockFlag, SockType, SockaddrIn, SockaddrLike as _, socket};
 
 use super::netns::Netns;
@@ -38,16 +39,27 @@ impl Network {
             );
         }
         switch.ip(&lines)?;
-        let mut hosts = Vec::new();
-        for (number, name) in names.iter().enumerate() {
-            let host = Netns::new(name)?;
-            let ports = (0..bridges).map(|bridge| Port { host: number, bridge });
-            switch.ip(&ports.clone().map(|port| port.plug(&host, "")).collect::<String>())?;
-            host.ip(&ports.map(Port::addresses).collect::<String>())?;
-            hosts.push(host);
-        }
         let control = switch.run(datagram_socket)?;
-        Ok(Self { switch, hosts, bridges, control })
+        let mut network = Self { switch, hosts: Vec::new(), bridges, control };
+        names.iter().try_for_each(|name| network.add_host(name).map(drop))?;
+        Ok(network)
+    }
+
+    /// Adds a host on all bridges. Returns its number.
+    pub fn add_host(&mut self, name: &str) -> Result<usize> {
+        let number = self.hosts.len();
+        let host = Netns::new(name)?;
+        let ports = (0..self.bridges).map(|bridge| Port { host: number, bridge });
+        self.switch.ip(&ports.clone().map(|port| port.plug(&host, "")).collect::<String>())?;
+        host.ip(&ports.map(Port::addresses).collect::<String>())?;
+        self.hosts.push(host);
+        Ok(number)
+    }
+
+    /// Returns the ports of a host that are not unplugged.
+    pub fn ports(&self, host: usize) -> Result<Vec<Port>> {
+        let ports = (0..self.bridges).map(|bridge| Port { host, bridge });
+        self.switch.run(|| Ok(ports.filter(|port| if_nametoindex(port.name().as_str()).is_ok()).collect()))
     }
 
     pub fn switch(&self) -> &Netns {
@@ -88,7 +100,7 @@ impl Network {
     pub fn interface(&self, port: Port) -> Result<(u32, String)> {
         let interface = port.interface();
         self.host(port.host)?.run(|| {
-            let index = nix::net::if_::if_nametoindex(interface.as_str()).unwrap_or(0);
+            let index = if_nametoindex(interface.as_str()).unwrap_or(0);
             Ok((index, mac(&interface).unwrap_or_default().map(|byte| format!("{byte:02x}")).join(":")))
         })
     }

@@ -14,7 +14,8 @@ use nix::sched::{CloneFlags, setns};
 use serde_json::Value;
 
 use super::agent::xbeat_binary;
-use super::postgresql::{ADDRESS, Databases, Machines, NODES, SERVERS};
+use super::machines::{Machines, NODES, SERVERS};
+use super::postgresql::{ADDRESS, Databases};
 use super::systemd::Systemd;
 use super::worker::{Stop, Workers};
 use super::write_rate::WriteRate;

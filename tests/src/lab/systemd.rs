@@ -150,6 +150,15 @@ impl Systemd {
         self.init_pid
     }
 
+    /// Returns whether PID 1 has exited, as it does for a reboot too.
+    pub fn has_shut_down(&self) -> bool {
+        !Path::new(&format!("/proc/{}", self.init_pid)).exists()
+    }
+
+    pub fn socket(&self) -> PathBuf {
+        self.path(SOCKET)
+    }
+
     /// Returns the path at which this process sees a file of the machine.
     pub fn path(&self, path: &str) -> PathBuf {
         PathBuf::from(format!("/proc/{}/root{path}", self.init_pid))
@@ -157,7 +166,7 @@ impl Systemd {
 
     /// Returns what `xbeat status --json` would print, or null while no agent answers.
     pub fn status(&self) -> Value {
-        control::status(&self.path(SOCKET)).unwrap_or_default()
+        control::status(&self.socket()).unwrap_or_default()
     }
 
     /// Copies a file from the host into the machine, with its mode.

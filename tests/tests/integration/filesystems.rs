@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use agent_tests::lab::clock;
 use agent_tests::lab::executor::{Executor, service};
-use agent_tests::lab::installation::{ALONE, install, wait_for_group, wait_for_problem};
-use agent_tests::lab::network::Network;
+use agent_tests::lab::installation::{ALONE, install, wait_for_group};
+use agent_tests::lab::machines::Machines;
 use agent_tests::lab::systemd::Systemd;
+use agent_tests::lab::{Code, Nodes as _};
 use agent_tests::privileged;
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};
@@ -282,9 +283,8 @@ fn a_standby_with_another_disk_at_the_same_path_is_not_fenced() -> Result<()> {
         return Ok(());
     }
     let _disks = Disks;
-    let network = Network::new(&["alpha", "beta"], 1)?;
-    let machines = [Systemd::boot_bare_on(network.host(0)?)?, Systemd::boot_bare_on(network.host(1)?)?];
-    for machine in &machines {
+    let machines = Machines::pair(None)?;
+    for machine in machines.running() {
         install(machine, PAIR)?;
         machine.write("/usr/local/sbin/off", OFF)?;
         let disk = disk(machine, "sdb1")?;
@@ -292,9 +292,9 @@ fn a_standby_with_another_disk_at_the_same_path_is_not_fenced() -> Result<()> {
         // systemd does this at boot, except in a container.
         shell(machine, "mount --make-rshared /; chmod +x /usr/local/sbin/off; touch /srv/shots")?;
     }
-    let [alpha, beta] = &machines;
+    let [alpha, beta] = machines.all()?;
     let user = shell(beta, "mount /dev/sdb1 /backup; cd /backup; setsid sleep 7000 >used 2>&1 & echo $!")?;
-    for machine in &machines {
+    for machine in machines.running() {
         shell(machine, "systemctl start xbeat-executor xbeat")?;
     }
     let warning =
@@ -303,7 +303,7 @@ fn a_standby_with_another_disk_at_the_same_path_is_not_fenced() -> Result<()> {
         group["services"]["reason"].as_str().is_some_and(|reason| reason.contains(warning))
     })?;
     clock::pause(FENCING_WAIT)?;
-    for machine in &machines {
+    for machine in machines.running() {
         println!("{}", shell(machine, "xbeat status || true")?);
         ensure!(shell(machine, "cat /srv/shots")?.is_empty(), "a node was fenced");
     }
@@ -333,13 +333,13 @@ fn a_node_that_lacks_the_disk_reports_it_before_a_failover() -> Result<()> {
     if privileged::skip() {
         return Ok(());
     }
-    let network = Network::new(&["alpha", "beta"], 1)?;
-    let beta = Systemd::boot_bare_on(network.host(1)?)?;
+    let machines = Machines::pair(None)?;
+    let beta = machines.get(1)?;
     beta.write("/usr/local/sbin/off", OFF)?;
-    shell(&beta, "chmod +x /usr/local/sbin/off")?;
+    shell(beta, "chmod +x /usr/local/sbin/off")?;
     let config = PAIR.replace("/dev/sdb1", "LABEL=absent").replace("[cluster]", "[cluster]\nnode = \"beta\"");
-    install(&beta, &config)?;
+    install(beta, &config)?;
     beta.exec(&["systemctl", "start", "xbeat"])?;
-    assert_eq!(wait_for_problem(&beta, "disk_missing")?["details"]["device"], "LABEL=absent");
+    assert_eq!(machines.wait_problem(1, Code::DiskMissing)?.details["device"], "LABEL=absent");
     Ok(())
 }

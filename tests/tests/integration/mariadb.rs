@@ -4,8 +4,9 @@
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
+use agent_tests::lab::machines::NODES;
 use agent_tests::lab::mariadb::{Cluster, Server, numbers};
-use agent_tests::lab::postgresql::{ADDRESS, GROUP, NODES, Writers};
+use agent_tests::lab::postgresql::{ADDRESS, GROUP, Writers};
 use agent_tests::lab::{self, TIMEOUT, clock};
 use agent_tests::privileged;
 use anyhow::{Context as _, Result, bail, ensure};

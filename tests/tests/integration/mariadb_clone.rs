@@ -1,6 +1,7 @@
 //! Tests how a MariaDB replica is cloned: with `mariadb-backup`, or else by a logical dump that is either
 //! exact or refused.
 
+use agent_tests::lab::Code;
 use agent_tests::lab::mariadb::{Cluster, Server};
 use agent_tests::lab::replicated::Partition;
 use agent_tests::privileged;
@@ -94,7 +95,7 @@ fn undumpable_tables_are_reported_until_mariadb_backup_is_installed() -> Result<
             "{check}"
         );
 
-        cluster.wait_for_problem(2, "mysql_backup_missing")?;
+        cluster.wait_for_problem(2, Code::MysqlBackupMissing)?;
         (0..2).try_for_each(|node| cluster.set_backup_installed(node, true))?;
         cluster.wait_healthy(Some(0))?;
         cluster.expect_same_tables()

@@ -1,9 +1,9 @@
 //! Tests a MariaDB or MySQL pair under everyday operations: reports, scheduled events, changed settings,
 //! backups and full disks.
 
-use agent_tests::lab::TIMEOUT;
 use agent_tests::lab::mariadb::{Cluster, Server, numbers};
 use agent_tests::lab::postgresql::GROUP;
+use agent_tests::lab::{Code, TIMEOUT};
 use agent_tests::privileged;
 use anyhow::{Context as _, Result, ensure};
 
@@ -49,7 +49,7 @@ fn take_over_from_users(server: Server) -> Result<()> {
     )?;
     cluster.query_in_background(1, "backup", "LOCK TABLES shop.written READ; DO SLEEP(600)")?;
     cluster.wait_status_text(0, "in applying them")?;
-    cluster.wait_for_problem(2, "mysql_apply_stalled")?;
+    cluster.wait_for_problem(2, Code::MysqlApplyStalled)?;
     ensure!(cluster.group(0)?["reserved"].is_null(), "a report loses no row: {}", cluster.describe());
     if server == Server::Mariadb {
         // A switchover is not urgent, so it is refused and the backup continues.
@@ -133,13 +133,13 @@ fn check_reports_unsafe_settings_with_remedies() -> Result<()> {
     // A new executor inspects the server at once.
     cluster.sh(0, "systemctl restart xbeat-executor")?;
     let codes = [
-        "mysql_memory_tables",
-        "mysql_non_transactional_tables",
-        "mysql_tables_without_key",
-        "mysql_replica_writers",
+        Code::MysqlMemoryTables,
+        Code::MysqlNonTransactionalTables,
+        Code::MysqlTablesWithoutKey,
+        Code::MysqlReplicaWriters,
     ];
     for code in codes {
-        let remedy = cluster.wait_for_problem(2, code)?["remedy"].as_str().unwrap_or_default().to_owned();
+        let remedy = cluster.wait_for_problem(2, code)?.remedy;
         ensure!(output.contains(remedy.trim_start_matches("Run: ")), "{remedy} is missing: {output}");
         cluster.query(0, remedy.trim_start_matches("Run: "))?;
     }
@@ -158,7 +158,7 @@ fn check_reports_unsafe_settings_with_remedies() -> Result<()> {
         0,
         "systemd-run --unit crowd sh -c 'for _ in 0 1 2 3 4 5 6 7 8 9; do sleep 600 | mysql & done; wait'",
     )?;
-    cluster.wait_for_problem(2, "mysql_connections_exhausted")?;
+    cluster.wait_for_problem(2, Code::MysqlConnectionsExhausted)?;
     cluster.sh(0, "systemctl stop crowd")?;
     cluster.wait_answer(0, "SET GLOBAL max_connections = 100; SELECT 1", "1")?;
 
@@ -306,8 +306,8 @@ mod mysql {
         let cluster = Cluster::prepared(Server::Mysql("8.4"))?;
         cluster.query(0, "SET PERSIST sync_binlog = 0")?;
         cluster.join()?;
-        let problem = cluster.wait_for_problem(2, "mysql_persisted_variables")?;
-        ensure!(problem["remedy"].to_string().contains("RESET PERSIST sync_binlog"), "{problem}");
+        let problem = cluster.wait_for_problem(2, Code::MysqlPersistedVariables)?;
+        ensure!(problem.remedy.contains("RESET PERSIST sync_binlog"), "{problem:?}");
         Ok(())
     }
 }

@@ -1,8 +1,8 @@
 //! Tests MariaDB and MySQL settings that change at run time, and servers that run out of threads or
 //! connections.
 
-use agent_tests::lab::TIMEOUT;
 use agent_tests::lab::mariadb::{Cluster, Server};
+use agent_tests::lab::{Code, TIMEOUT};
 use agent_tests::privileged;
 use anyhow::{Context as _, Result, ensure};
 
@@ -32,7 +32,7 @@ fn wait_for_sessions(cluster: &Cluster, node: usize, condition: &str, count: u32
 
 fn change_while_running(cluster: &mut Cluster) -> Result<()> {
     cluster.query(0, "ALTER USER xbeat IDENTIFIED BY 'new-Password-7'")?;
-    cluster.wait_for_problem(2, "mysql_login_unusable")?;
+    cluster.wait_for_problem(2, Code::MysqlLoginUnusable)?;
     cluster.sh(1, &format!("systemctl restart {}", cluster.server.name()))?;
     cluster.wait_status_text(2, "it is not replicating (error 1045")?;
     (0..2).try_for_each(|node| {
@@ -112,7 +112,7 @@ fn a_primary_without_a_free_connection_is_switched_over() -> Result<()> {
     run(Server::Mariadb, "max_connections = 10", |cluster| {
         let load = "for _ in 0 1 2 3 4 5 6 7 8 9; do until mysql -u shop -e 'DO SLEEP(600)'; do sleep 0.3; done & done 2>/dev/null; wait";
         cluster.machines.get(0)?.exec(&["systemd-run", "--unit", "crowd", "sh", "-c", load])?;
-        cluster.wait_for_problem(0, "mysql_connections_exhausted")?;
+        cluster.wait_for_problem(0, Code::MysqlConnectionsExhausted)?;
         // Root takes the extra connection for administrators, as a monitoring agent would.
         cluster.sh(0, "systemd-run --unit agent sh -c \"until mysql -nNe 'SELECT 1; DO SLEEP(600)' >/run/agent; do sleep 0.3; done\"")?;
         cluster.wait("the last connection", || Ok(cluster.sh(0, "test -s /run/agent").is_ok()))?;
@@ -173,7 +173,7 @@ mod mysql {
     #[test]
     fn a_new_password_a_filter_and_a_row_format_are_noticed_without_a_restart() -> Result<()> {
         run(Server::Mysql("8.4"), "", |cluster| {
-            cluster.wait_for_problem(1, "mysql_certificate_unnamed")?;
+            cluster.wait_for_problem(1, Code::MysqlCertificateUnnamed)?;
             change_while_running(cluster)
         })
     }

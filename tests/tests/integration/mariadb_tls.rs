@@ -1,5 +1,6 @@
 //! Tests a MariaDB pair whose account may log in only over TLS, with a client certificate.
 
+use agent_tests::lab::Code;
 use agent_tests::lab::mariadb::{Cluster, Server};
 use agent_tests::privileged;
 use anyhow::{Context as _, Result, ensure};
@@ -43,14 +44,14 @@ fn all_connections_use_tls_and_check_reports_the_required_certificate() -> Resul
         check.contains("X.509 version 3") && check.contains("subjectAltName=IP:10.77.0.1,IP:10.77.0.2"),
         "{check}"
     );
-    cluster.wait_for_problem(2, "mysql_certificate_unusable")?;
+    cluster.wait_for_problem(2, Code::MysqlCertificateUnusable)?;
 
     // Such a certificate worked in 0.3.0.
     replace_certificate(&cluster, FOR_A_HOST_NAME)?;
     cluster.wait_healthy(Some(0))?;
     let writers = cluster.writers()?;
-    let problem = cluster.wait_for_problem(2, "mysql_tls_not_enforced")?;
-    replace_certificate(&cluster, problem["details"]["sign"].as_str().context("no command")?)?;
+    let problem = cluster.wait_for_problem(2, Code::MysqlTlsNotEnforced)?;
+    replace_certificate(&cluster, problem.details["sign"].as_str().context("no command")?)?;
     cluster.query(1, "FLUSH LOCAL SSL")?;
     wait_for_receiver(&cluster, 1, "Master_SSL_Verify_Server_Cert: Yes")?;
     cluster.wait_healthy(Some(0))?;

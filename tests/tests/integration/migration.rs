@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use agent_tests::lab::client::{Client, MEDIUM};
 use agent_tests::lab::echo::Echo;
-use agent_tests::lab::network::{Network, Port};
+use agent_tests::lab::machines::Machines;
+use agent_tests::lab::network::Port;
 use agent_tests::lab::systemd::Systemd;
 use agent_tests::lab::{TIMEOUT, clock, installation};
 use agent_tests::privileged;
@@ -25,23 +26,21 @@ const FAILBACK_WAIT: Duration = Duration::from_secs(5);
 struct Pair {
     client: Client,
     _echoes: Vec<Echo>,
-    machines: Vec<Systemd>,
-    _network: Network,
+    machines: Machines,
 }
 
 impl Pair {
     fn boot() -> Result<Self> {
-        let network = Network::new(&[NODES[0], NODES[1], "client"], 1)?;
-        let (mut echoes, mut machines) = (Vec::new(), Vec::new());
+        let machines = Machines::pair(Some("services"))?;
+        let mut echoes = Vec::new();
         for node in 0..2u8 {
-            let host = network.host(node.into())?;
-            let machine = Systemd::boot_with_services_on(host)?;
-            installation::install_package(&machine)?;
-            machines.push(machine);
+            let host = machines.host(node.into())?;
+            let machine = machines.get(node.into())?;
+            installation::install_package(machine)?;
             echoes.push(Echo::start(host, node, ADDRESS.into())?);
         }
-        let client = Client::start(network.host(2)?, ADDRESS.into(), MEDIUM)?;
-        Ok(Self { client, _echoes: echoes, machines, _network: network })
+        let client = Client::start(machines.client()?, ADDRESS.into(), MEDIUM)?;
+        Ok(Self { client, _echoes: echoes, machines })
     }
 
     /// Runs the commands of a section of the page for this software, and returns the client's downtime in ms.
@@ -67,15 +66,16 @@ impl Pair {
         match command.strip_prefix("scp ") {
             Some(rest) => self.copy(node, rest.trim_start_matches(['-', 'p', 'r', ' '])),
             None if command == "xbeat status" => self.wait_whole(node),
-            None => self.machines[node].exec(&["sh", "-ec", command]).map(drop),
+            None => self.machines.get(node)?.exec(&["sh", "-ec", command]).map(drop),
         }
     }
 
     /// The machines have no ssh.
     fn copy(&self, node: usize, from_to: &str) -> Result<()> {
+        let (own, other) = (self.machines.get(node)?, self.machines.get(1 - node)?);
         let resolve = |path: &str| match path.split_once(':') {
-            Some((_, path)) => self.machines[1 - node].path(path),
-            None => self.machines[node].path(path),
+            Some((_, path)) => other.path(path),
+            None => own.path(path),
         };
         let (from, to) = from_to.split_once(' ').context("scp wants two paths")?;
         let copy = format!("cp -pr {} {}", resolve(from).display(), resolve(to).display());
@@ -87,7 +87,7 @@ impl Pair {
     fn wait_whole(&self, node: usize) -> Result<()> {
         clock::wait_for("both nodes", TIMEOUT, || {
             let status: Value =
-                serde_json::from_str(&self.machines[node].exec(&["xbeat", "status", "--json"])?)?;
+                serde_json::from_str(&self.machines.get(node)?.exec(&["xbeat", "status", "--json"])?)?;
             let (nodes, groups) = (status["nodes"].as_array(), status["groups"].as_array());
             let are_up = nodes.context("no nodes")?.iter().all(|node| node["state"] == "up");
             Ok((are_up && groups.context("no groups")?.iter().all(|group| group["owner"].is_string()))
@@ -97,7 +97,7 @@ impl Pair {
 
     /// Prints the end of both machines' journals.
     fn print_logs(&self) {
-        for machine in &self.machines {
+        for machine in self.machines.running() {
             let log = machine.exec(&["journalctl", "-q", "-o", "short-precise", "-n", "100"]);
             eprintln!("{}\n", log.unwrap_or_default());
         }
@@ -170,14 +170,14 @@ fn test_migration(old: Old) -> Result<()> {
 }
 
 fn migrate_and_roll_back(pair: &Pair, old: Old) -> Result<()> {
-    for (node, machine) in pair.machines.iter().enumerate() {
+    for (node, machine) in pair.machines.running().enumerate() {
         old.configure(machine, node)?;
         machine.exec(&["systemctl", "enable", "--now", old.name()])?;
     }
     pair.wait_served_by(0)?;
     let migration_ms = pair.follow("Migrate", old)?;
     pair.wait_served_by(0)?;
-    let addresses = pair.machines[0].exec(&["ip", "-o", "address"])?;
+    let addresses = pair.machines.get(0)?.exec(&["ip", "-o", "address"])?;
     ensure!(addresses.contains(&format!("{ADDRESS}/32")), "xbeat has not added the address:\n{addresses}");
     ensure!(!addresses.contains(&format!("{ADDRESS}/24")), "the old address is still there:\n{addresses}");
     let rollback_ms = pair.follow("Roll back", old)?;

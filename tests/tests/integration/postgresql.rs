@@ -4,9 +4,10 @@
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
+use agent_tests::lab::machines::NODES;
 use agent_tests::lab::postgresql::privilege_separation::{CLONE, REWIND, RootSnapshot, SWITCHOVER};
 use agent_tests::lab::postgresql::{
-    ADDRESS, Databases, GROUP, Impostor, NODES, Settings, Writers, numbers, postmaster_pid, query,
+    ADDRESS, Databases, GROUP, Impostor, Settings, Writers, numbers, postmaster_pid, query,
 };
 use agent_tests::lab::upgrade::upgrade_binary;
 use agent_tests::lab::{self, TIMEOUT, clock};

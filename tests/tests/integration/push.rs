@@ -5,7 +5,7 @@ use agent_tests::lab::client::{Client, MEDIUM};
 use agent_tests::lab::clock;
 use agent_tests::lab::echo::Echo;
 use agent_tests::lab::installation::{install, wait_for_group};
-use agent_tests::lab::network::Network;
+use agent_tests::lab::machines::Machines;
 use agent_tests::lab::systemd::Systemd;
 use agent_tests::privileged;
 use anyhow::{Context as _, Result, ensure};
@@ -61,18 +61,22 @@ pub(crate) const SSHD: &str = "rm -f /run/nologin
     systemctl stop ssh.socket ssh || :
     systemd-run --unit test-sshd /usr/sbin/sshd -D -p 2222";
 
-fn boot(network: &Network, index: usize) -> Result<Systemd> {
-    let machine = Systemd::boot_with_services_on(network.host(index)?)?;
-    let hosts = NAMES.iter().zip(1..).map(|(name, last)| format!("10.77.0.{last} {name}\n"));
-    machine.write("/etc/hosts", &format!("127.0.0.1 localhost\n{}", hosts.collect::<String>()))?;
-    install(&machine, CONFIG)?;
-    machine.exec(&["systemctl", "start", "xbeat"])?;
-    Ok(machine)
+fn boot() -> Result<Machines> {
+    let machines = Machines::boot_all([Some("services"); 3])?;
+    let hosts: String =
+        NAMES.iter().zip(1..).map(|(name, last)| format!("10.77.0.{last} {name}\n")).collect();
+    for machine in machines.running() {
+        machine.write("/etc/hosts", &format!("127.0.0.1 localhost\n{hosts}"))?;
+        install(machine, CONFIG)?;
+        machine.exec(&["systemctl", "start", "xbeat"])?;
+    }
+    open_ssh(&machines)?;
+    Ok(machines)
 }
 
 /// alpha's administrator gets a key that the others accept.
-fn open_ssh(machines: &[Systemd]) -> Result<()> {
-    let [alpha, others @ ..] = machines else { return Ok(()) };
+fn open_ssh(machines: &Machines) -> Result<()> {
+    let [alpha, others @ ..] = machines.all::<3>()?;
     let make =
         "rm -rf /root/.ssh; mkdir -m 700 /root/.ssh; ssh-keygen -q -t ed25519 -N '' -f /root/.ssh/id_ed25519";
     alpha.exec(&["sh", "-ec", make])?;
@@ -95,12 +99,12 @@ fn push(machine: &Systemd, options: &[&str]) -> Result<(bool, String)> {
 }
 
 /// Returns the start time of each agent.
-fn started(machines: &[Systemd]) -> Result<Vec<Value>> {
+fn started(machines: &Machines) -> Result<Vec<Value>> {
     let started = |machine: &Systemd| -> Result<Value> {
         let status: Value = serde_json::from_str(&machine.exec(&["xbeat", "status", "--json"])?)?;
         Ok(status["process"]["started_ns"].clone())
     };
-    machines.iter().map(started).collect()
+    machines.running().map(started).collect()
 }
 
 #[test]
@@ -108,23 +112,21 @@ fn a_push_is_atomic_and_loses_no_request() -> Result<()> {
     if privileged::skip() {
         return Ok(());
     }
-    let network = Network::new(&["alpha", "beta", "gamma", "client"], 1)?;
-    let machines = [boot(&network, 0)?, boot(&network, 1)?, boot(&network, 2)?];
-    let [alpha, beta, gamma] = &machines;
-    open_ssh(&machines)?;
+    let machines = boot()?;
+    let [alpha, beta, gamma] = machines.all()?;
     wait_for_group(alpha, "alpha to serve", |group| {
         group["state"] == "serving" && group["ready"][0] == "beta"
     })?;
     let address = "10.77.0.100".parse()?;
-    let _echoes = [Echo::start(network.host(0)?, 0, address)?, Echo::start(network.host(1)?, 1, address)?];
-    let client = Client::start(network.host(3)?, address, MEDIUM)?;
+    let _echoes = [Echo::start(machines.host(0)?, 0, address)?, Echo::start(machines.host(1)?, 1, address)?];
+    let client = Client::start(machines.client()?, address, MEDIUM)?;
     clock::wait_for("an answer", TIMEOUT, || Ok(client.newest_answer(TIMEOUT)))?;
 
     // The configuration refers to a local file that is invalid on gamma.
     let start_ns = clock::now_ns();
     let fence = "[[fence]]\nnode = \"beta\"\nagent = \"/usr/sbin/fence_ipmilan\"\nsecrets = \"bmc.toml\"\n";
     let wrong = CONFIG.replace("deadtime = \"1s\"", "deadtime = \"900ms\"") + fence;
-    for machine in &machines {
+    for machine in machines.running() {
         machine.write("/etc/xbeat/bmc.toml", "ip = \"10.77.0.9\"\npassword = \"x\"\n")?;
         machine.exec(&["chmod", "600", "/etc/xbeat/bmc.toml"])?;
     }
@@ -158,18 +160,18 @@ fn a_push_is_atomic_and_loses_no_request() -> Result<()> {
 }
 
 /// The configuration passes all checks, but the new service never starts.
-fn expect_rollback_if_unserved(machines: &[Systemd]) -> Result<()> {
-    for machine in machines {
+fn expect_rollback_if_unserved(machines: &Machines) -> Result<()> {
+    for machine in machines.running() {
         machine.write("/etc/systemd/system/broken.service", BROKEN_UNIT)?;
         machine.exec(&["systemctl", "daemon-reload"])?;
     }
-    let [alpha, ..] = machines else { return Ok(()) };
+    let alpha = machines.get(0)?;
     let broken = CONFIG.to_owned() + BROKEN;
     alpha.write(FILE, &broken)?;
     let (is_done, printed) = push(alpha, &[])?;
     ensure!(!is_done && printed.contains("web is not served") && printed.contains("broken"), "{printed}");
     ensure!(alpha.exec(&["cat", &format!("{FILE}.new")])? == broken.trim(), "the new file is lost");
-    for machine in machines {
+    for machine in machines.running() {
         ensure!(machine.exec(&["cat", FILE])? == CONFIG.trim(), "a node has the new file");
     }
     wait_for_group(alpha, "the group to be served again", |group| {
@@ -186,10 +188,8 @@ fn a_push_rolls_back_if_a_group_is_no_longer_served() -> Result<()> {
     if privileged::skip() {
         return Ok(());
     }
-    let network = Network::new(&["alpha", "beta", "gamma"], 1)?;
-    let machines = [boot(&network, 0)?, boot(&network, 1)?, boot(&network, 2)?];
-    let [alpha, ..] = &machines;
-    open_ssh(&machines)?;
+    let machines = boot()?;
+    let alpha = machines.get(0)?;
     wait_for_group(alpha, "alpha to serve", |group| {
         group["state"] == "serving" && group["ready"][0] == "beta"
     })?;
@@ -226,13 +226,11 @@ fn grow(cases: &[(&str, &str, Rollout)]) -> Result<()> {
     if privileged::skip() {
         return Ok(());
     }
-    let network = Network::new(&["alpha", "beta", "gamma", "client"], 1)?;
-    let machines = [boot(&network, 0)?, boot(&network, 1)?, boot(&network, 2)?];
-    open_ssh(&machines)?;
-    machines[2].exec(&["sh", "-c", START_ETCD])?;
+    let machines = boot()?;
+    machines.get(2)?.exec(&["sh", "-c", START_ETCD])?;
     let address = "10.77.0.100".parse()?;
-    let _echoes = [Echo::start(network.host(0)?, 0, address)?, Echo::start(network.host(1)?, 1, address)?];
-    let client = Client::start(network.host(3)?, address, MEDIUM)?;
+    let _echoes = [Echo::start(machines.host(0)?, 0, address)?, Echo::start(machines.host(1)?, 1, address)?];
+    let client = Client::start(machines.client()?, address, MEDIUM)?;
     let config = CONFIG.replace("initdead = \"6s\"", "initdead = \"2s\"");
     let two = config
         .replace(", gamma = \"10.77.0.3\"", "")
@@ -242,7 +240,7 @@ fn grow(cases: &[(&str, &str, Rollout)]) -> Result<()> {
         start_pair(&machines, &format!("{two}{quorum}policy = \"two-node\"\n{tables}"))?;
         let start_ns = client.wait_answer()?.sent_ns;
         let kept = if tie_break == "etcd" { quorum.as_str() } else { "" };
-        add_third(&machines, &format!("{config}{kept}{tables}"), rollout)
+        add_third(machines.all()?, &format!("{config}{kept}{tables}"), rollout)
             .with_context(|| format!("{tie_break}, {rollout:?}"))?;
         client.expect_no_loss(start_ns).with_context(|| format!("{tie_break}, {rollout:?}"))?;
     }
@@ -250,22 +248,22 @@ fn grow(cases: &[(&str, &str, Rollout)]) -> Result<()> {
 }
 
 /// Restarts alpha and beta from scratch with this file, and stops gamma's agent.
-fn start_pair(machines: &[Systemd; 3], file: &str) -> Result<()> {
-    for machine in machines {
+fn start_pair(machines: &Machines, file: &str) -> Result<()> {
+    for machine in machines.running() {
         let forget =
             "systemctl reset-failed; systemctl stop xbeat xbeat-executor; rm -f /var/lib/xbeat/voters.toml";
         machine.exec(&["sh", "-ec", forget])?;
     }
-    for machine in &machines[..2] {
+    for machine in machines.running().take(2) {
         machine.write(FILE, file)?;
         machine.exec(&["systemctl", "start", "xbeat"])?;
     }
     let is_whole = |group: &Value| group["progress"] == "serving" && group["ready"][0].is_string();
-    wait_for_group(&machines[0], "one to serve, and the other to be ready", is_whole).map(drop)
+    wait_for_group(machines.get(0)?, "one to serve, and the other to be ready", is_whole).map(drop)
 }
 
 /// Distributes the three-node configuration, starts gamma's agent, and waits until it votes.
-fn add_third([alpha, beta, gamma]: &[Systemd; 3], file: &str, rollout: Rollout) -> Result<()> {
+fn add_third([alpha, beta, gamma]: [&Systemd; 3], file: &str, rollout: Rollout) -> Result<()> {
     alpha.write(FILE, file)?;
     match rollout {
         Rollout::Push => {
@@ -317,10 +315,8 @@ mod mixed {
         if privileged::skip() {
             return Ok(());
         }
-        let network = Network::new(&NAMES, 1)?;
-        let machines = [boot(&network, 0)?, boot(&network, 1)?, boot(&network, 2)?];
-        let [alpha, beta, _] = &machines;
-        open_ssh(&machines)?;
+        let machines = boot()?;
+        let [alpha, beta, _] = machines.all()?;
         let is_whole = |group: &Value| group["state"] == "serving" && group["ready"][0] == "beta";
         wait_for_group(alpha, "alpha to serve", is_whole)?;
         beta.copy(old, "/usr/sbin/xbeat.new")?;
@@ -343,10 +339,8 @@ mod mixed {
         if privileged::skip() {
             return Ok(());
         }
-        let network = Network::new(&["alpha", "beta", "gamma", "client"], 1)?;
-        let machines = [boot(&network, 0)?, boot(&network, 1)?, boot(&network, 2)?];
-        let [alpha, _, gamma] = &machines;
-        open_ssh(&machines)?;
+        let machines = boot()?;
+        let [alpha, _, gamma] = machines.all()?;
         let three = CONFIG.replace("\"6s\"", "\"2s\"").replace("peers", "port = 1694\npeers");
         let two = three
             .replace(", gamma = \"10.77.0.3\"", "")
@@ -355,8 +349,8 @@ mod mixed {
         gamma.exec(&["rm", "-r", "/etc/xbeat"])?;
         let address = "10.77.0.100".parse()?;
         let _echoes =
-            [Echo::start(network.host(0)?, 0, address)?, Echo::start(network.host(1)?, 1, address)?];
-        let client = Client::start(network.host(3)?, address, MEDIUM)?;
+            [Echo::start(machines.host(0)?, 0, address)?, Echo::start(machines.host(1)?, 1, address)?];
+        let client = Client::start(machines.client()?, address, MEDIUM)?;
         let start_ns = client.wait_answer()?.sent_ns;
 
         alpha.write(FILE, &three)?;

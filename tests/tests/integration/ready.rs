@@ -4,10 +4,9 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use agent_tests::lab::echo::Echo;
-use agent_tests::lab::installation::{ALONE, WEB, install, wait_for_group, wait_for_problem};
-use agent_tests::lab::network::Network;
-use agent_tests::lab::systemd::Systemd;
-use agent_tests::lab::{Cluster, GROUP, Spec, TIMEOUT, clock, scenario};
+use agent_tests::lab::installation::{ALONE, WEB, install, wait_for_group};
+use agent_tests::lab::machines::Machines;
+use agent_tests::lab::{Cluster, Code, GROUP, Nodes as _, Spec, TIMEOUT, clock, scenario};
 use agent_tests::privileged;
 use anyhow::{Context as _, Result, ensure};
 
@@ -118,25 +117,24 @@ mod machines {
         if privileged::skip() {
             return Ok(());
         }
-        let network = Network::new(&["alpha", "beta"], 1)?;
+        let machines = Machines::pair(None)?;
         let config = [ALONE, WEB, SERVICE, CHECK].concat().replace("10.0.0.", "10.77.0.");
-        let (mut echoes, mut machines) = (Vec::new(), Vec::new());
+        let mut echoes = Vec::new();
         for (node, name) in [(0, "alpha"), (1, "beta")] {
-            let host = network.host(node)?;
+            let host = machines.host(node)?;
             echoes.push(Echo::start(host, u8::try_from(node)?, ADDRESS.into())?);
-            let machine = Systemd::boot_bare_on(host)?;
+            let machine = machines.get(node)?;
             if name == "alpha" {
                 machine.exec(&ADD_CHECK)?;
                 machine.write("/etc/systemd/system/web.service", "[Service]\nExecStart=sleep infinity\n")?;
             }
-            install(&machine, &config.replace("node = \"alpha\"", &format!("node = \"{name}\"")))?;
+            install(machine, &config.replace("node = \"alpha\"", &format!("node = \"{name}\"")))?;
             machine.exec(&["systemctl", "start", "xbeat"])?;
-            machines.push(machine);
             if name == "alpha" {
-                wait_for_group(&machines[0], "alpha to serve", |group| group["state"] == "serving")?;
+                machines.wait_served_by(0)?;
             }
         }
-        let [alpha, beta] = &machines[..] else { return Ok(()) };
+        let [alpha, beta] = machines.all()?;
         let reports = |group: &serde_json::Value, words: &str| {
             let problem = group["remarks"][0]["obstacle"].as_str();
             group["ready"].as_array().is_some_and(Vec::is_empty)
@@ -145,7 +143,7 @@ mod machines {
         wait_for_group(alpha, "beta's missing unit to be reported", |group| {
             reports(group, "no unit web.service")
         })?;
-        wait_for_problem(alpha, "unit_missing")?;
+        machines.wait_problem(0, Code::UnitMissing)?;
         let status = String::from_utf8(alpha.run(&["xbeat", "status"])?.stdout)?;
         ensure!(status.contains("systemd has no unit web.service"), "{status}");
         ensure!(
@@ -154,18 +152,18 @@ mod machines {
         );
 
         for (unit, code) in [
-            ("", "unit_masked"),
-            ("[Service]\nType=oneshot\nExecStart=true\n", "unit_oneshot"),
-            ("[Unit]\nConditionPathExists=/srv/key\n[Service]\nExecStart=true\n", "unit_condition_unmet"),
+            ("", Code::UnitMasked),
+            ("[Service]\nType=oneshot\nExecStart=true\n", Code::UnitOneshot),
+            ("[Unit]\nConditionPathExists=/srv/key\n[Service]\nExecStart=true\n", Code::UnitConditionUnmet),
         ] {
             beta.write("/etc/systemd/system/web.service", unit)?;
             beta.exec(&["systemctl", "daemon-reload"])?;
-            assert_eq!(wait_for_problem(alpha, code)?["subject"]["node"], "beta");
+            assert_eq!(machines.wait_problem(0, code)?.subject.node.as_deref(), Some("beta"));
         }
 
         beta.write("/etc/systemd/system/web.service", "[Service]\nExecStart=sleep infinity\n")?;
         beta.exec(&["systemctl", "daemon-reload"])?;
-        assert_eq!(wait_for_problem(alpha, "program_missing")?["subject"]["node"], "beta");
+        assert_eq!(machines.wait_problem(0, Code::ProgramMissing)?.subject.node.as_deref(), Some("beta"));
         beta.exec(&ADD_CHECK)?;
         let is_ready =
             |group: &serde_json::Value| group["ready"][0] == "beta" && group["remarks"][0].is_null();

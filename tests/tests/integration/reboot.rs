@@ -1,6 +1,5 @@
 //! Tests `xbeat reboot` with machines that all want to reboot at once, under continuous client requests.
 
-use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
@@ -8,10 +7,10 @@ use agent_tests::lab::agent::xbeat_binary;
 use agent_tests::lab::client::{Client, MEDIUM};
 use agent_tests::lab::clock;
 use agent_tests::lab::echo::Echo;
-use agent_tests::lab::installation::{install, wait_for_group};
-use agent_tests::lab::network::Network;
-use agent_tests::lab::systemd::{Disk, Systemd};
-use agent_tests::lab::{Cluster, Spec, TIMEOUT, scenario};
+use agent_tests::lab::installation::install;
+use agent_tests::lab::machines::{Machines, NODES};
+use agent_tests::lab::systemd::Systemd;
+use agent_tests::lab::{Cluster, Nodes as _, Spec, TIMEOUT, scenario};
 use agent_tests::privileged;
 use anyhow::{Context as _, Result, ensure};
 use serde_json::{Value, json};
@@ -49,37 +48,10 @@ address = "10.77.0.100/24"
 interface = "eth0"
 "#;
 
-struct Machine {
-    disk: Disk,
-    /// `None` while it is off.
-    running: Option<Systemd>,
-}
-
-impl Machine {
-    fn boot(&mut self, network: &Network, index: usize) -> Result<&Systemd> {
-        // Drop the stopped machine first.
-        self.running = None;
-        Ok(self.running.insert(Systemd::boot_from(&self.disk, None, network.host(index)?)?))
-    }
-
-    fn is_off(&self) -> bool {
-        self.running
-            .as_ref()
-            .is_none_or(|machine| !Path::new(&format!("/proc/{}", machine.init_pid())).exists())
-    }
-
-    fn status(&self) -> Result<Value> {
-        let Some(machine) = &self.running else { return Ok(Value::Null) };
-        let output = machine.run(&["xbeat", "status", "--json"])?;
-        Ok(serde_json::from_slice(&output.stdout).unwrap_or_default())
-    }
-
-    /// Finishes an automatic update that requires a reboot.
-    fn wants_reboot(&self) -> Result<()> {
-        let Some(machine) = &self.running else { return Ok(()) };
-        machine.write("/run/reboot-required", "")?;
-        machine.exec(&["systemctl", "start", "--no-block", "apt-daily-upgrade"]).map(drop)
-    }
+/// Finishes an automatic update that requires a reboot.
+fn require_reboot(machine: &Systemd) -> Result<()> {
+    machine.write("/run/reboot-required", "")?;
+    machine.exec(&["systemctl", "start", "--no-block", "apt-daily-upgrade"]).map(drop)
 }
 
 /// Configures automatic updates as documented.
@@ -91,19 +63,18 @@ fn set_up_updates(machine: &Systemd) -> Result<()> {
 }
 
 /// Describes what keeps the machines from rebooting, for the failure message.
-fn describe(machines: &[Machine]) -> String {
+fn describe(machines: &Machines) -> String {
     let commands: [&[&str]; 3] =
         [&["journalctl", "--no-pager", "-n", "40"], &["systemctl", "list-jobs"], &["xbeat", "status"]];
-    let running =
-        machines.iter().filter(|machine| !machine.is_off()).filter_map(|machine| machine.running.as_ref());
-    let printed =
-        running.flat_map(|machine| commands.map(|command| machine.exec(command).unwrap_or_default()));
+    let printed = machines
+        .running()
+        .flat_map(|machine| commands.map(|command| machine.exec(command).unwrap_or_default()));
     printed.collect::<Vec<_>>().join("\n\n")
 }
 
 /// The machines that are off.
-fn off(machines: &[Machine]) -> Vec<usize> {
-    (0..machines.len()).filter(|index| machines[*index].is_off()).collect()
+fn off(machines: &Machines) -> Vec<usize> {
+    (0..NODES.len()).filter(|node| !machines.is_on(*node)).collect()
 }
 
 /// Waits until `node` counts as ready for the group again.
@@ -160,8 +131,8 @@ fn a_cancelled_reboot_releases_the_reboot_lock() -> Result<()> {
     })
 }
 
-fn expect_only_switchovers(machines: &[Machine]) -> Result<()> {
-    for machine in machines.iter().filter_map(|machine| machine.running.as_ref()) {
+fn expect_only_switchovers(machines: &Machines) -> Result<()> {
+    for machine in machines.running() {
         let moves = machine.exec(&["xbeat", "why", "web", "--json"])?;
         ensure!(!moves.contains(r#""cause":"silent""#), "a reboot was a failover: {moves}");
     }
@@ -173,30 +144,23 @@ fn machines_reboot_one_at_a_time_and_wait_for_one_that_stays_down() -> Result<()
     if privileged::skip() {
         return Ok(());
     }
-    let network = Network::new(&["alpha", "beta", "gamma", "client"], 1)?;
-    let mut machines = Vec::new();
-    for index in 0..3 {
-        let mut machine = Machine { disk: Disk::new()?, running: None };
-        let booted = machine.boot(&network, index)?;
-        set_up_updates(booted)?;
-        install(booted, CONFIG)?;
-        booted.exec(&["systemctl", "start", "xbeat"])?;
-        machines.push(machine);
+    let mut machines = Machines::boot_all([None; 3])?;
+    for machine in machines.running() {
+        set_up_updates(machine)?;
+        install(machine, CONFIG)?;
+        machine.exec(&["systemctl", "start", "xbeat"])?;
     }
-    if let Some(alpha) = &machines[0].running {
-        wait_for_group(alpha, "alpha to serve", |group| {
-            group["state"] == "serving" && group["ready"][0] == "beta"
-        })?;
-    }
+    machines.wait_served_by(0)?;
+    machines.wait_ready(0, 1)?;
     let address = "10.77.0.100".parse()?;
-    let _echoes = [Echo::start(network.host(0)?, 0, address)?, Echo::start(network.host(1)?, 1, address)?];
-    let client = Client::start(network.host(3)?, address, MEDIUM)?;
+    let _echoes = [Echo::start(machines.host(0)?, 0, address)?, Echo::start(machines.host(1)?, 1, address)?];
+    let client = Client::start(machines.client()?, address, MEDIUM)?;
     clock::wait_for("an answer", TIMEOUT, || Ok(client.newest_answer(TIMEOUT)))?;
 
     let start_ns = clock::now_ns();
-    machines.iter().try_for_each(Machine::wants_reboot)?;
+    machines.running().try_for_each(require_reboot)?;
     let mut rebooted = Vec::new();
-    while rebooted.len() < machines.len() {
+    while rebooted.len() < NODES.len() {
         let next =
             clock::wait_for("the next machine to reboot", TIMEOUT, || Ok(off(&machines).first().copied()));
         let index = next.with_context(|| describe(&machines))?;
@@ -206,44 +170,40 @@ fn machines_reboot_one_at_a_time_and_wait_for_one_that_stays_down() -> Result<()
         ensure!(!rebooted.contains(&index), "machine {index} reboots again");
         rebooted.push(index);
         // These machines boot without what `systemctl enable` has started.
-        machines[index].boot(&network, index)?.exec(&["systemctl", "start", "xbeat"])?;
+        machines.boot(index)?;
+        machines.sh(index, "systemctl start xbeat")?;
     }
-    clock::wait_for("the last one to be back", TIMEOUT, || {
-        Ok(machines[0].status()?["reboots"].is_null().then_some(()))
-    })?;
+    machines
+        .wait_status(0, "the last one to be back", |status| status.reboot_lock.is_none().then_some(()))?;
     let (sent, lost) = client.lost(start_ns, clock::now_ns() - clock::ns(Duration::from_millis(200)));
     let gap = client.longest_gap(start_ns).map(|gap| gap.ms());
     println!("in the order {rebooted:?}; {lost} of {sent} requests were lost, longest gap {gap:?} ms");
     expect_only_switchovers(&machines)?;
 
     // gamma never comes back.
-    machines[2].wants_reboot()?;
-    clock::wait_for("gamma to shut down", TIMEOUT, || Ok(machines[2].is_off().then_some(())))?;
-    machines[..2].iter().try_for_each(Machine::wants_reboot)?;
+    require_reboot(machines.get(2)?)?;
+    clock::wait_until("gamma to shut down", || Ok(!machines.is_on(2)))?;
+    machines.running().try_for_each(require_reboot)?;
     clock::pause(DECISION_TIME)?;
     ensure!(off(&machines) == [2], "{:?} are off", off(&machines));
-    let status = machines[0].status()?;
+    let status = machines.status(0)?;
     ensure!(
-        status["reboots"] == "gamma" && status["problems"].to_string().contains("--without gamma"),
-        "{status}"
+        status.reboot_lock.as_deref() == Some("gamma")
+            && status.problems.concat().contains("--without gamma"),
+        "{status:?}"
     );
     ensure!(client.newest_answer(Duration::from_secs(1)).is_some(), "no node answers");
     // The operator knows that gamma is gone for good.
-    if let Some(alpha) = &machines[0].running {
-        alpha.exec(&["xbeat", "maintenance", "off", "--without", "gamma", "--powered-off"])?;
-    }
-    let next = clock::wait_for("another node to get the reboot lock", TIMEOUT, || {
-        let next = machines[0].status()?["reboots"].clone();
-        Ok(["alpha", "beta"].iter().position(|name| next == *name))
+    machines.sh(0, "xbeat maintenance off --without gamma --powered-off")?;
+    let next = machines.wait_status(0, "another node to get the reboot lock", |status| {
+        NODES[..2].iter().position(|name| status.reboot_lock.as_deref() == Some(name))
     })?;
     clock::pause(Duration::from_secs(3))?;
     ensure!(off(&machines) == [2], "without gamma, no node would serve while another reboots");
-    if let Some(machine) = &machines[next].running {
-        machine.exec(&["xbeat", "reboot", "--cancel"])?;
-        let updates = machine.run(&["systemctl", "is-active", "apt-daily-upgrade"])?;
-        ensure!(!updates.stdout.starts_with(b"activating"), "the reboot still waits");
-    }
-    clock::wait_for("the last node to get the reboot lock", TIMEOUT, || {
-        Ok((machines[0].status()?["reboots"] == ["beta", "alpha"][next]).then_some(()))
+    machines.sh(next, "xbeat reboot --cancel")?;
+    let updates = machines.get(next)?.run(&["systemctl", "is-active", "apt-daily-upgrade"])?;
+    ensure!(!updates.stdout.starts_with(b"activating"), "the reboot still waits");
+    machines.wait_status(0, "the last node to get the reboot lock", |status| {
+        (status.reboot_lock? == NODES[1 - next]).then_some(())
     })
 }

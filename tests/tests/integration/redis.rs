@@ -2,7 +2,8 @@
 
 use agent_tests::lab::TIMEOUT;
 use agent_tests::lab::clock;
-use agent_tests::lab::postgresql::{GROUP, NODES, SERVERS};
+use agent_tests::lab::machines::{NODES, SERVERS};
+use agent_tests::lab::postgresql::GROUP;
 use agent_tests::lab::redis::{Cluster, PORT, Writer, expect_keys};
 use agent_tests::privileged;
 use anyhow::{Context as _, Result, ensure};

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use agent_tests::lab::TIMEOUT;
 use agent_tests::lab::clock;
-use agent_tests::lab::postgresql::{Machines, SERVERS};
+use agent_tests::lab::machines::{Machines, SERVERS};
 use agent_tests::lab::redis::{Cluster, PORT, Writer, expect_keys};
 use agent_tests::privileged;
 use anyhow::{Context as _, Result, ensure};

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use agent_tests::lab::machines::NODES;
 use agent_tests::lab::mariadb::Server;
-use agent_tests::lab::postgresql::NODES;
 use agent_tests::lab::replicated::{Clients, Kind, Pair, Partition, has_no_problems};
 use agent_tests::lab::{TIMEOUT, clock};
 use agent_tests::privileged;

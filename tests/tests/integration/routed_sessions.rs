@@ -8,12 +8,12 @@ use std::os::unix::fs::PermissionsExt as _;
 use agent_tests::lab::agent::xbeat_binary;
 use agent_tests::lab::connections::{PORT, Service};
 use agent_tests::lab::installation::install;
-use agent_tests::lab::postgresql::{Machines, NODES, SERVERS};
+use agent_tests::lab::machines::{Machines, NODES, SERVERS};
 use agent_tests::lab::routed::{
     Racks, Router, Routing, VIP, VIP_6, for_rack, guide_block, node_address, scenario,
 };
 use agent_tests::lab::upgrade::{last_release, replace_binary, upgrade_binary};
-use agent_tests::lab::{Spec, TIMEOUT, clock};
+use agent_tests::lab::{Code, Nodes as _, Spec, TIMEOUT, clock};
 use agent_tests::privileged;
 use anyhow::{Context as _, Result, ensure};
 use nix::sys::signal::Signal;
@@ -59,10 +59,6 @@ fn has_problem(racks: &Racks, node: usize, code: &str) -> Result<bool> {
     Ok(status["problem_details"].as_array().into_iter().flatten().any(|problem| problem["code"] == code))
 }
 
-fn wait_problem(racks: &Racks, node: usize, code: &str) -> Result<()> {
-    clock::wait_until(code, || has_problem(racks, node, code))
-}
-
 /// Returns the statuses of the findings of `xbeat doctor` that name the node's router.
 fn doctor(racks: &Racks, node: usize) -> Result<Vec<Value>> {
     let mut command = racks.cluster.host(node)?.command(xbeat_binary()?);
@@ -98,8 +94,8 @@ fn a_standby_without_a_session_is_reported_and_not_ready() -> Result<()> {
         racks.fabric.routers[standby].cli("disable xbeat")?;
         events.wait(from_ns, &[("event", "bgp"), ("to", "idle")], TIMEOUT)?;
         clock::wait_until("the standby not to be ready", || Ok(!racks.is_ready(holder, standby)?))?;
-        wait_problem(racks, holder, "bgp_session_down")?;
-        wait_problem(racks, holder, "vip_not_routable")?;
+        racks.cluster.wait_problem(holder, Code::BgpSessionDown)?;
+        racks.cluster.wait_problem(holder, Code::VipNotRoutable)?;
         assert_eq!(metrics(racks, standby)?, [0.0, 0.0, 1.0]);
         ensure!(doctor(racks, standby)?.iter().any(|status| status != "ok"), "doctor finds nothing");
         let refusal =
@@ -122,7 +118,7 @@ fn a_holder_without_a_session_switches_over_once_another_node_has_one() -> Resul
         racks.fabric.routers[standby].cli("disable xbeat")?;
         clock::wait_until("the standby not to be ready", || Ok(!racks.is_ready(holder, standby)?))?;
         racks.fabric.routers[holder].cli("disable xbeat")?;
-        wait_problem(racks, standby, "vip_not_announced")?;
+        racks.cluster.wait_problem(standby, Code::VipNotAnnounced)?;
         ensure!(racks.cluster.nodes_with_vip()? == [holder], "the group left the holder");
         racks.fabric.routers[standby].cli("enable xbeat")?;
         racks.wait_served_by(standby)
@@ -167,7 +163,7 @@ fn stopping_the_holders_agent_in_maintenance_is_reported_as_an_outage() -> Resul
         let holder = racks.start()?;
         racks.cluster.agent(holder)?.cli(&["maintenance", "on"])?;
         racks.cluster.agent_mut(holder)?.stop(TIMEOUT)?;
-        wait_problem(racks, 1 - holder, "group_needs_agent")?;
+        racks.cluster.wait_problem(1 - holder, Code::GroupNeedsAgent)?;
         racks.cluster.start_agent(holder)?;
         racks.wait_served_by(holder)
     })
@@ -180,7 +176,7 @@ fn check_and_doctor_find_mistakes_that_depend_on_the_machine() -> Result<()> {
         const UNGATED: &str = "has no gate: a hung holder";
         const FOREIGN_HOP: &str = "does not have 10.2.0.2, its `next_hop`";
         racks.cluster.start()?;
-        wait_problem(racks, 0, "bgp_session_down")?;
+        racks.cluster.wait_problem(0, Code::BgpSessionDown)?;
         let report = run(racks, 0, &["doctor", "--json"])?;
         ensure!(report.contains("this machine's own address") && !report.contains(UNGATED), "{report}");
         ensure!(!run(racks, 0, &["check"])?.contains(IN_SUBNET));
@@ -255,7 +251,7 @@ fn a_wrong_md5_password_is_corrected_by_a_reload() -> Result<()> {
         racks.wait_served_by(0)?;
         let beta = racks.cluster.agent(1)?;
         beta.wait_listening()?;
-        wait_problem(racks, 1, "bgp_session_down")?;
+        racks.cluster.wait_problem(1, Code::BgpSessionDown)?;
         ensure!(racks.session(1, 0)?["established_count"] == 0, "the wrong password was accepted");
         ensure!(
             !beta.has_logged("barley") && !beta.status()?.to_string().contains("barley"),
@@ -267,7 +263,7 @@ fn a_wrong_md5_password_is_corrected_by_a_reload() -> Result<()> {
         ensure!(!has_problem(racks, 1, "file_not_reloaded")?, "the reload went unnoticed");
         racks.wait_steady()?;
         fs::remove_file(&files[1])?;
-        wait_problem(racks, 0, "file_invalid")
+        racks.cluster.wait_problem(0, Code::FileInvalid).map(drop)
     })
 }
 
@@ -292,7 +288,7 @@ fn probes_reveal_that_a_router_has_begun_to_filter_the_route() -> Result<()> {
             for_rack(holder, guide_block("bird")?).replace("import filter vips4", "import none"),
         )?;
         racks.fabric.routers[holder].cli(&format!("configure \"{}\"", file.display()))?;
-        wait_problem(racks, holder, "port_unreachable")?;
+        racks.cluster.wait_problem(holder, Code::PortUnreachable)?;
         ensure!(racks.session(holder, 0)?["established_count"] == 1, "the route refresh reset the session");
         Ok(())
     })
@@ -315,7 +311,7 @@ fn pings_and_doctor_reveal_a_holder_without_a_route_back() -> Result<()> {
         })?;
         ensure!(!run(racks, holder, &["doctor"])?.contains(NO_DEFAULT));
         racks.cluster.host(holder)?.ip("route del ::/0")?;
-        wait_problem(racks, holder, "vip_unreachable")?;
+        racks.cluster.wait_problem(holder, Code::VipUnreachable)?;
         let report = run(racks, holder, &["doctor", "--json"])?;
         ensure!(report.contains(NO_DEFAULT), "{report}");
         Ok(())

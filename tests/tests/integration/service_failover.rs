@@ -7,8 +7,7 @@ use std::time::Duration;
 
 use agent_tests::lab::clock;
 use agent_tests::lab::installation::{install, wait_for_group};
-use agent_tests::lab::network::Network;
-use agent_tests::lab::systemd::Systemd;
+use agent_tests::lab::machines::Machines;
 use agent_tests::privileged;
 use anyhow::{Context as _, Result, ensure};
 use nix::sys::signal::Signal;
@@ -16,7 +15,6 @@ use nix::sys::signal::Signal;
 const NODES: [&str; 2] = ["alpha", "beta"];
 const ALPHA: usize = 0;
 const BETA: usize = 1;
-const CLIENT: usize = 2;
 const ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 100);
 /// Below the timeouts that clients must not have to wait for: 15, 31 and 122 seconds.
 const LIMIT: Duration = Duration::from_secs(14);
@@ -53,41 +51,34 @@ const OTHER_PORT: &str = "sed -i 's/80 default/8081 default/' /etc/nginx/sites-a
 const USUAL_PORT: &str = "sed -i 's/8081 default/80 default/' /etc/nginx/sites-available/default";
 
 struct Pair {
-    machines: Vec<Systemd>,
-    network: Network,
+    machines: Machines,
 }
 
 impl Pair {
     fn boot() -> Result<Self> {
-        let network = Network::new(&[NODES[ALPHA], NODES[BETA], "client"], 1)?;
+        let machines = Machines::pair(Some("services"))?;
         let check = MANUAL.split("```toml\n").find(|text| text.starts_with("[[group.check]]"));
         let check = check.and_then(|text| text.split("```").next()).context("the manual has no check")?;
-        let mut machines = Vec::new();
         for (node, name) in NODES.iter().enumerate() {
-            let machine = Systemd::boot_with_services_on(network.host(node)?)?;
-            install(&machine, &[CONFIG, check].concat())?;
+            let machine = machines.get(node)?;
+            install(machine, &[CONFIG, check].concat())?;
             machine.write("/var/www/html/index.html", name)?;
             machine.exec(&["systemctl", "start", "xbeat"])?;
-            machines.push(machine);
         }
-        Ok(Self { machines, network })
-    }
-
-    fn shell(&self, node: usize, script: &str) -> Result<String> {
-        self.machines[node].exec(&["sh", "-ec", script])
+        Ok(Self { machines })
     }
 
     /// Makes `node` the holder, with the other node ready to take over.
     fn make_holder(&self, node: usize) -> Result<()> {
-        for machine in &self.machines {
+        for machine in self.machines.running() {
             machine.exec(&["xbeat", "cleanup", "web"])?;
         }
-        wait_for_group(&self.machines[node], "both nodes to be ready", |group| {
+        wait_for_group(self.machines.get(node)?, "both nodes to be ready", |group| {
             group["progress"] == "serving" && group["ready"].as_array().is_some_and(|ready| !ready.is_empty())
         })?;
-        self.shell(node, "xbeat takeover web")?;
+        self.machines.sh(node, "xbeat takeover web")?;
         self.wait_served(node)?;
-        wait_for_group(&self.machines[node], "the other node to be ready", |group| {
+        wait_for_group(self.machines.get(node)?, "the other node to be ready", |group| {
             group["ready"][0] == NODES[1 - node]
         })?;
         Ok(())
@@ -96,7 +87,7 @@ impl Pair {
     /// Waits until a client gets the page from `node`, and prints how long that took.
     fn wait_served(&self, node: usize) -> Result<()> {
         let start_ns = clock::now_ns();
-        self.network.host(CLIENT)?.run(|| {
+        self.machines.client()?.run(|| {
             clock::wait_for(&format!("the page of {}", NODES[node]), LIMIT, || {
                 Ok(page().filter(|page| page.ends_with(NODES[node])).map(drop))
             })
@@ -126,42 +117,42 @@ fn a_web_server_that_does_not_recover_fails_over() -> Result<()> {
 
     // A typo, and a restart by hand.
     pair.make_holder(ALPHA)?;
-    pair.machines[ALPHA].write(TYPO, "lisen 80;\n")?;
-    ensure!(pair.shell(ALPHA, "systemctl restart nginx").is_err(), "nginx starts with a typo");
+    pair.machines.get(ALPHA)?.write(TYPO, "lisen 80;\n")?;
+    ensure!(pair.machines.sh(ALPHA, "systemctl restart nginx").is_err(), "nginx starts with a typo");
     pair.wait_served(BETA)?;
-    let why = pair.shell(BETA, "xbeat why")?;
+    let why = pair.machines.sh(BETA, "xbeat why")?;
     // On a busy machine, alpha may have tried once more.
     ensure!(why.contains("nginx failed") && why.contains("on alpha: its ExecStartPre="), "{why}");
-    pair.shell(ALPHA, &format!("rm {TYPO}"))?;
+    pair.machines.sh(ALPHA, &format!("rm {TYPO}"))?;
 
     // The restarted nginx runs, and its check does not pass.
     pair.make_holder(ALPHA)?;
-    pair.shell(ALPHA, &format!("{OTHER_PORT}; systemctl restart nginx"))?;
+    pair.machines.sh(ALPHA, &format!("{OTHER_PORT}; systemctl restart nginx"))?;
     pair.wait_served(BETA)?;
-    let why = pair.shell(BETA, "xbeat why")?;
+    let why = pair.machines.sh(BETA, "xbeat why")?;
     ensure!(why.contains("on alpha: http://127.0.0.1/: connection refused"), "{why}");
 
     // The same fault on the new holder.
-    pair.shell(ALPHA, "xbeat cleanup web; xbeat takeover web >/dev/null 2>&1 &")?;
+    pair.machines.sh(ALPHA, "xbeat cleanup web; xbeat takeover web >/dev/null 2>&1 &")?;
     let left = |group: &serde_json::Value| group["owner"] == "alpha";
-    wait_for_group(&pair.machines[BETA], "alpha to take the group", left)?;
+    wait_for_group(pair.machines.get(BETA)?, "alpha to take the group", left)?;
     pair.wait_served(BETA)?;
-    pair.shell(ALPHA, USUAL_PORT)?;
+    pair.machines.sh(ALPHA, USUAL_PORT)?;
 
     // An operator stops it. That is not a failure, so the node can serve again at once.
     pair.make_holder(ALPHA)?;
-    pair.shell(ALPHA, "systemctl stop nginx")?;
+    pair.machines.sh(ALPHA, "systemctl stop nginx")?;
     pair.wait_served(BETA)?;
-    let why = pair.shell(BETA, "xbeat why")?;
+    let why = pair.machines.sh(BETA, "xbeat why")?;
     ensure!(why.contains("nginx failed on alpha: it was stopped or restarted externally"), "{why}");
-    wait_for_group(&pair.machines[BETA], "alpha to be ready", |group| group["ready"][0] == "alpha")?;
+    wait_for_group(pair.machines.get(BETA)?, "alpha to be ready", |group| group["ready"][0] == "alpha")?;
 
     // A signal stops it, and no check probes it. A restart is enough.
-    for machine in &pair.machines {
+    for machine in pair.machines.running() {
         machine.write("/etc/xbeat/xbeat.toml", CONFIG)?;
         machine.exec(&["xbeat", "reload"])?;
     }
     pair.make_holder(BETA)?;
-    pair.machines[BETA].signal("nginx", Signal::SIGSTOP)?;
+    pair.machines.get(BETA)?.signal("nginx", Signal::SIGSTOP)?;
     pair.wait_served(BETA)
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use agent_tests::lab::TIMEOUT;
 use agent_tests::lab::clock;
 use agent_tests::lab::installation::{ALONE, WEB, install, wait_for_group};
-use agent_tests::lab::network::Network;
+use agent_tests::lab::machines::Machines;
 use agent_tests::lab::systemd::Systemd;
 use agent_tests::privileged;
 use anyhow::{Result, ensure};
@@ -317,19 +317,19 @@ mod smoke {
         if privileged::skip() {
             return Ok(());
         }
-        let network = Network::new(&["alpha", "beta"], 1)?;
+        let machines = Machines::pair(None)?;
         let config = [ALONE, WEB, RESOURCE].concat().replace("10.0.0.", "10.77.0.");
-        let boot = |host, name: &str| -> Result<Systemd> {
-            let machine = Systemd::boot_bare_on(network.host(host)?)?;
-            prepare(&machine, &config.replace("node = \"alpha\"", &format!("node = \"{name}\"")))?;
+        let start = |node, name: &str| -> Result<&Systemd> {
+            let machine = machines.get(node)?;
+            prepare(machine, &config.replace("node = \"alpha\"", &format!("node = \"{name}\"")))?;
             machine.exec(&["systemctl", "start", "xbeat"])?;
             Ok(machine)
         };
-        let alpha = boot(0, "alpha")?;
-        wait_running(&alpha)?;
-        let beta = boot(1, "beta")?;
-        wait_for_group(&alpha, "a second node", |group| group["ready"][0] == "beta")?;
-        wait_shown(&beta, "stopped", "")?;
+        let alpha = start(0, "alpha")?;
+        wait_running(alpha)?;
+        let beta = start(1, "beta")?;
+        wait_for_group(alpha, "a second node", |group| group["ready"][0] == "beta")?;
+        wait_shown(beta, "stopped", "")?;
 
         let here = |machine: &Systemd, other: &Systemd| -> Result<()> {
             wait_running(machine)?;
@@ -337,45 +337,45 @@ mod smoke {
             ensure!(states(other)? == "inactive inactive inactive" && !listens(other)?, "{}", states(other)?);
             Ok(())
         };
-        here(&alpha, &beta)?;
-        pack(&beta, "2")?;
-        shell(&beta, &format!("{START}; dpkg --install /srv/web.deb; systemctl restart {UNITS}"))?;
-        here(&alpha, &beta)?;
+        here(alpha, beta)?;
+        pack(beta, "2")?;
+        shell(beta, &format!("{START}; dpkg --install /srv/web.deb; systemctl restart {UNITS}"))?;
+        here(alpha, beta)?;
 
         alpha.exec(&["xbeat", "standby", "web"])?;
-        here(&beta, &alpha)?;
+        here(beta, alpha)?;
         alpha.exec(&["xbeat", "takeover", "web"])?;
-        here(&alpha, &beta)?;
+        here(alpha, beta)?;
 
         // In maintenance mode operators may start anything, and it is reported afterwards. xbeat restarts
         // nothing, so systemd does.
         let restart = "systemctl show --value -p Restart web";
-        ensure!(shell(&alpha, restart)? == "no", "systemd hides failures");
+        ensure!(shell(alpha, restart)? == "no", "systemd hides failures");
         alpha.exec(&["xbeat", "maintenance", "on"])?;
         clock::wait_for("systemd to restart it", TIMEOUT, || {
-            Ok((shell(&alpha, restart)? == "always").then_some(()))
+            Ok((shell(alpha, restart)? == "always").then_some(()))
         })?;
-        shell(&alpha, "systemctl kill -s KILL web")?;
+        shell(alpha, "systemctl kill -s KILL web")?;
         clock::wait_for("the service to run again", TIMEOUT, || {
-            let restarts = shell(&alpha, "systemctl show --value -p NRestarts -p ActiveState web | xargs")?;
+            let restarts = shell(alpha, "systemctl show --value -p NRestarts -p ActiveState web | xargs")?;
             Ok((restarts == "1 active").then_some(()))
         })?;
         clock::wait_for("beta to allow it", TIMEOUT, || {
-            shell(&beta, "systemctl start web")?;
-            Ok(states(&beta)?.starts_with("active").then_some(()))
+            shell(beta, "systemctl start web")?;
+            Ok(states(beta)?.starts_with("active").then_some(()))
         })?;
         let remedy = "Run `systemctl stop web.service`";
-        wait_shown(&beta, "running", remedy)?;
+        wait_shown(beta, "running", remedy)?;
         alpha.exec(&["xbeat", "maintenance", "off"])?;
-        wait_running(&alpha)?;
+        wait_running(alpha)?;
         clock::wait_for("xbeat to restart it", TIMEOUT, || {
-            Ok((shell(&alpha, restart)? == "no").then_some(()))
+            Ok((shell(alpha, restart)? == "no").then_some(()))
         })?;
-        wait_shown(&beta, "running", remedy)?;
+        wait_shown(beta, "running", remedy)?;
         let status = beta.exec(&["xbeat", "status"])?;
         ensure!(status.contains(remedy), "{status}");
-        shell(&beta, "systemctl stop web")?;
-        wait_shown(&beta, "stopped", "")?;
-        here(&alpha, &beta)
+        shell(beta, "systemctl stop web")?;
+        wait_shown(beta, "stopped", "")?;
+        here(alpha, beta)
     }
 }

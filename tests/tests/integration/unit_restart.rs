@@ -4,16 +4,15 @@
 
 use std::net::Ipv4Addr;
 
-use agent_tests::lab::TIMEOUT;
+use agent_api::status::Status;
 use agent_tests::lab::client::{Client, MEDIUM};
 use agent_tests::lab::clock;
 use agent_tests::lab::echo::Echo;
-use agent_tests::lab::installation::{ALONE, WEB, install, wait_for_group};
-use agent_tests::lab::network::Network;
-use agent_tests::lab::systemd::Systemd;
+use agent_tests::lab::installation::{ALONE, WEB, install};
+use agent_tests::lab::machines::Machines;
+use agent_tests::lab::{Nodes as _, TIMEOUT};
 use agent_tests::privileged;
 use anyhow::{Context as _, Result, ensure};
-use serde_json::Value;
 
 const NODES: [&str; 2] = ["alpha", "beta"];
 const ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 100);
@@ -31,44 +30,38 @@ exclusive = false
 struct Pair {
     client: Client,
     _echoes: Vec<Echo>,
-    machines: Vec<Systemd>,
-    _network: Network,
+    machines: Machines,
 }
 
 impl Pair {
     /// Two machines that run xbeat. Alpha serves.
     fn boot() -> Result<Self> {
-        let network = Network::new(&[NODES[0], NODES[1], "client"], 1)?;
+        let machines = Machines::pair(None)?;
         let config = [ALONE, WEB, SERVICE]
             .concat()
             .replace("10.0.0.", "10.77.0.")
             .replace("initdead = \"2s\"", INITDEAD);
-        let (mut echoes, mut machines) = (Vec::new(), Vec::new());
+        let mut echoes = Vec::new();
         for node in 0..2u8 {
-            let host = network.host(node.into())?;
+            let host = machines.host(node.into())?;
             echoes.push(Echo::start(host, node, ADDRESS.into())?);
-            let machine = Systemd::boot_bare_on(host)?;
+            let machine = machines.get(node.into())?;
             machine.write("/etc/systemd/system/web.service", "[Service]\nExecStart=sleep infinity\n")?;
             let name = NODES[usize::from(node)];
-            install(&machine, &config.replace("node = \"alpha\"", &format!("node = \"{name}\"")))?;
+            install(machine, &config.replace("node = \"alpha\"", &format!("node = \"{name}\"")))?;
             machine.exec(&["systemctl", "start", "xbeat"])?;
-            machines.push(machine);
             if node == 0 {
-                wait_for_group(&machines[0], "alpha to serve", |group| group["state"] == "serving")?;
+                machines.wait_served_by(0)?;
             }
         }
-        wait_for_group(&machines[0], "a second node", |group| group["ready"][0] == "beta")?;
-        let client = Client::start(network.host(2)?, ADDRESS.into(), MEDIUM)?;
+        machines.wait_ready(0, 1)?;
+        let client = Client::start(machines.client()?, ADDRESS.into(), MEDIUM)?;
         client.wait_answer()?;
-        Ok(Self { client, _echoes: echoes, machines, _network: network })
+        Ok(Self { client, _echoes: echoes, machines })
     }
 
-    fn status(&self, node: usize) -> Result<Value> {
-        // An agent that has just started may not answer yet.
-        clock::wait_for("the agent to answer", TIMEOUT, || {
-            let output = self.machines[node].run(&["xbeat", "status", "--json"])?;
-            Ok(serde_json::from_slice(&output.stdout).ok())
-        })
+    fn status(&self, node: usize) -> Result<Status> {
+        self.machines.wait_status(node, "the agent to answer", Some)
     }
 }
 
@@ -78,7 +71,7 @@ fn a_restart_by_systemd_causes_no_switchover_and_a_stop_after_it_does() -> Resul
         return Ok(());
     }
     let pair = Pair::boot()?;
-    let alpha = &pair.machines[0];
+    let alpha = pair.machines.get(0)?;
     let before = pair.status(0)?;
     let service = ["systemctl", "show", "--value", "-p", "MainPID", "web"];
     let served_by = alpha.exec(&service)?;
@@ -91,15 +84,15 @@ fn a_restart_by_systemd_causes_no_switchover_and_a_stop_after_it_does() -> Resul
     ];
     for restart in restarts {
         alpha.exec(&["sh", "-c", restart])?;
-        let process = &pair.status(0)?["process"];
-        println!("{restart}: the last pause took {} us", process["pause_us"]);
-        ensure!(process["begun"] == "carried" || process["restarts"] == 0, "{process}");
+        let process = pair.status(0)?.process;
+        println!("{restart}: the last pause took {:?} us", process.pause_us);
+        ensure!(process.start_mode == "carried" || process.restarts == 0, "{process:?}");
     }
     let after = pair.status(0)?;
-    ensure!(after["process"]["restarts"] == 3 && after["process"]["failures"] == 0, "{after}");
-    ensure!(after["process"]["pid"] != before["process"]["pid"], "positive control: {after}");
+    ensure!(after.process.restarts == 3 && after.process.failures == 0, "{after:?}");
+    ensure!(after.process.pid != before.process.pid, "positive control: {after:?}");
     for now in [&after, &pair.status(1)?] {
-        ensure!(now["groups"][0]["epoch"] == before["groups"][0]["epoch"], "another epoch: {now}");
+        ensure!(now.groups[0].epoch == before.groups[0].epoch, "another epoch: {now:?}");
     }
     ensure!(alpha.exec(&service)? == served_by, "the service was restarted");
     pair.client.expect_no_loss(from_ns)?;
@@ -107,7 +100,7 @@ fn a_restart_by_systemd_causes_no_switchover_and_a_stop_after_it_does() -> Resul
     // No process starts to resume from the one that exits.
     let from_ns = clock::now_ns();
     alpha.exec(&["sh", "-c", "systemctl restart --no-block xbeat; systemctl stop xbeat"])?;
-    wait_for_group(&pair.machines[1], "beta to serve", |group| group["state"] == "serving")?;
+    pair.machines.wait_served_by(1)?;
     clock::wait_for("an answer from beta", TIMEOUT, || {
         Ok(Some(pair.client.wait_answer()?).filter(|answer| answer.node == 1))
     })?;
@@ -125,11 +118,11 @@ fn a_restart_by_systemd_causes_no_switchover_and_a_stop_after_it_does() -> Resul
     let other_file = format!("sed -i 's/{INITDEAD}/initdead = \"7s\"/' /etc/xbeat/xbeat.toml");
     alpha.exec(&["systemctl", "start", "xbeat"])?;
     for (node, change) in [(1, limit), (0, &other_file)] {
-        let [machine, other] = [node, 1 - node].map(|node| &pair.machines[node]);
-        wait_for_group(machine, "a node that is ready", |group| group["ready"][0] == NODES[1 - node])?;
+        let machine = pair.machines.get(node)?;
+        pair.machines.wait_ready(node, 1 - node)?;
         machine.exec(&["sh", "-ec", change])?;
         machine.exec(&["systemctl", "restart", "xbeat"])?;
-        wait_for_group(other, "the other node to serve", |group| group["state"] == "serving")?;
+        pair.machines.wait_served_by(1 - node)?;
     }
     Ok(())
 }

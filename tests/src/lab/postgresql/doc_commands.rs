@@ -6,8 +6,8 @@ use std::sync::mpsc::{Receiver, channel};
 
 use anyhow::{Context as _, Result, ensure};
 
-use super::{Machines, NODES};
 use crate::lab::clock::TIMEOUT;
+use crate::lab::machines::{Machines, NODES};
 use crate::lab::systemd::Systemd;
 
 /// The marker that the shell prints after each command, followed by its exit code.

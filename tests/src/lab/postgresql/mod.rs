@@ -3,7 +3,6 @@
 
 pub(super) mod doc_commands;
 mod impostor;
-mod machines;
 pub mod privilege_separation;
 mod writers;
 
@@ -17,11 +16,11 @@ use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 
 pub use self::impostor::Impostor;
-pub use self::machines::{Machines, NODES, Partition, SERVERS};
 pub use self::writers::{Database, Row, TABLE, USER, Writers};
 use super::agent::xbeat_binary;
 use super::clock::{self, TIMEOUT};
 use super::installation;
+use super::machines::{Machines, NODES};
 use super::routed::Routing;
 use super::systemd::Systemd;
 
@@ -137,18 +136,8 @@ impl Databases {
 
     /// Like [`Databases::join`], with another release.
     pub fn join_with(&self, program: &Path) -> Result<()> {
-        let alpha = self.machines.get(0)?;
-        query(alpha, ROLE)?;
-        let access = if self.machines.fabric().is_some() { ROUTED_ACCESS } else { ACCESS };
-        alpha.exec(&["sh", "-ec", access])?;
-        for node in 1..self.count {
-            let machine = self.machines.get(node)?;
-            machine.exec(&["sh", "-ec", SERVER, USER])?;
-            machine.exec(&["sh", "-ec", "rm -r /var/lib/postgresql/*/main"])?;
-            machine.exec(&["sh", "-ec", access])?;
-        }
-        alpha.exec(&["systemctl", "reload", "postgresql"])?;
-        let mut config = self.configuration(&data_directory(alpha)?);
+        prepare_replication(&self.machines, self.count)?;
+        let mut config = self.configuration(&data_directory(self.machines.get(0)?)?);
         if let Some(fabric) = self.machines.fabric() {
             config = fabric.routing.convert(&config, self.count);
         }
@@ -290,6 +279,21 @@ pub fn single_server(machine: &Systemd) -> Result<()> {
     create_table(machine)
 }
 
+/// Admits replicas to alpha's server, and empties the data directory on the rest of the first `count` machines.
+pub fn prepare_replication(machines: &Machines, count: usize) -> Result<()> {
+    let alpha = machines.get(0)?;
+    query(alpha, ROLE)?;
+    let access = if machines.fabric().is_some() { ROUTED_ACCESS } else { ACCESS };
+    alpha.exec(&["sh", "-ec", access])?;
+    for node in 1..count {
+        let machine = machines.get(node)?;
+        machine.exec(&["sh", "-ec", SERVER, USER])?;
+        machine.exec(&["sh", "-ec", "rm -r /var/lib/postgresql/*/main"])?;
+        machine.exec(&["sh", "-ec", access])?;
+    }
+    alpha.exec(&["systemctl", "reload", "postgresql"]).map(drop)
+}
+
 /// Creates the table and the role of [`Writers`].
 pub fn create_table(machine: &Systemd) -> Result<()> {
     let script = format!(
@@ -327,7 +331,7 @@ pub fn query(machine: &Systemd, sql: &str) -> Result<String> {
 }
 
 /// Returns Debian's data directory.
-fn data_directory(machine: &Systemd) -> Result<String> {
+pub fn data_directory(machine: &Systemd) -> Result<String> {
     let found = machine.exec(&["sh", "-c", "echo /var/lib/postgresql/*/main"])?;
     ensure!(!found.contains([' ', '*']), "expected one server, found {found}");
     Ok(found)

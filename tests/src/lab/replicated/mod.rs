@@ -16,8 +16,9 @@ use serde_json::Value;
 pub use self::clients::{Clients, Write};
 use super::agent::xbeat_binary;
 use super::clock::{self, TIMEOUT};
+use super::machines::{Machines, NODES, SERVERS};
 use super::mariadb::{self, Server};
-use super::postgresql::{self, Databases, Machines, NODES, SERVERS, Settings, TABLE, USER};
+use super::postgresql::{self, Databases, Settings, TABLE, USER};
 use super::redis;
 use super::routed::Routing;
 
@@ -286,4 +287,4 @@ pub fn has_no_problems(status: &Value) -> bool {
     status["problems"].as_array().is_some_and(Vec::is_empty)
 }
 
-pub use postgresql::Partition;
+pub use super::machines::Partition;

@@ -101,7 +101,7 @@ pub fn reset_node(network: &Network, node: usize) -> Result<()> {
 }
 
 /// Adds a host to the rack of `node`. `host` and `gateway` are the last numbers of their addresses.
-pub(super) fn add_host(network: &Network, node: usize, host: usize, gateway: usize) -> Result<Netns> {
+pub fn add_host(network: &Network, node: usize, host: usize, gateway: usize) -> Result<Netns> {
     let rack = node + 1;
     let netns = Netns::new(&format!("host{rack}-{host}"))?;
     plug(network, &netns, "eth0", rack, host)?;

@@ -1,86 +1,132 @@
-//! Provides three systemd machines and a client host on one network, and injects power losses and partitions.
-//! The disks survive a power loss.
+//! Provides systemd machines and a client host on the network of a [`Spec`], and injects power losses and
+//! partitions. The disks survive a power loss.
 
 use std::net::Ipv4Addr;
+use std::path::PathBuf;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, anyhow};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use crate::lab::capture::Capture;
-use crate::lab::clock;
-use crate::lab::netns::Netns;
-use crate::lab::network::{Network, Port};
-use crate::lab::routed::{self, Fabric, Routing, node_address};
-use crate::lab::systemd::{Disk, Systemd};
-use crate::lab::volume::Volume;
+use super::capture::Capture;
+use super::clock;
+use super::config::{NODE_NAMES, Spec};
+use super::netns::Netns;
+use super::network::{Network, Port};
+use super::nodes::Nodes;
+use super::routed::{self, Fabric, Routing, node_address};
+use super::systemd::{Disk, Systemd};
+use super::volume::Volume;
 
+/// The nodes of [`Spec::with_witness`].
 pub const NODES: [&str; 3] = ["alpha", "beta", "gamma"];
-/// The nodes with a database.
+/// Those of them that may serve.
 pub const SERVERS: [usize; 2] = [0, 1];
-const CLIENT: usize = NODES.len();
+
+/// The image from `cargo xtask setup` that a machine overlays on the host's files, if any.
+pub type Layer = Option<&'static str>;
 
 /// The fields are dropped in order, so the machines stop before their network is removed.
 pub struct Machines {
-    volumes: [Vec<Volume>; 3],
-    /// `None` if the machine has no power.
-    running: [Option<Systemd>; 3],
-    disks: [Disk; 3],
-    /// The image that each machine overlays on the host's files.
-    layers: [Option<&'static str>; 3],
+    nodes: Vec<Machine>,
     fabric: Option<Fabric>,
     network: Network,
 }
 
-impl Machines {
-    /// Boots all machines.
-    pub fn boot_all(layers: [Option<&'static str>; 3]) -> Result<Self> {
-        Self::boot_with(layers, None)
-    }
+struct Machine {
+    volumes: Vec<Volume>,
+    /// `None` if the machine has no power.
+    running: Option<Systemd>,
+    disk: Disk,
+    layer: Layer,
+}
 
-    /// Boots all machines. With `routing`, each is in its own rack, and the client is behind the spine.
-    pub fn boot_with(layers: [Option<&'static str>; 3], routing: Option<Routing>) -> Result<Self> {
-        let network = Network::new(&[NODES[0], NODES[1], NODES[2], "client"], 1)?;
-        let fabric =
-            routing.map(|routing| Fabric::new(&network, NODES.len(), SERVERS.len(), routing)).transpose()?;
-        let disks = [Disk::new()?, Disk::new()?, Disk::new()?];
-        let mut machines =
-            Self { volumes: Default::default(), running: [None, None, None], disks, layers, fabric, network };
-        (0..NODES.len()).try_for_each(|node| machines.boot(node))?;
+impl Nodes for Machines {
+    fn socket(&self, node: usize) -> Result<PathBuf> {
+        Ok(self.get(node)?.socket())
+    }
+}
+
+impl Machines {
+    /// Boots a machine for each node of `spec`, on its bridges. Nodes beyond `layers` have none. With
+    /// `routing`, each is in its own rack, and the client is behind the spine.
+    pub fn new(spec: &Spec, layers: &[Layer], routing: Option<Routing>) -> Result<Self> {
+        let network = Network::new(&[spec.names(), &["client"]].concat(), spec.bridges())?;
+        let fabric = routing.map(|routing| Fabric::new(&network, spec.nodes, spec.eligible_nodes(), routing));
+        let mut machines = Self { nodes: Vec::new(), fabric: fabric.transpose()?, network };
+        for node in 0..spec.nodes {
+            let layer = layers.get(node).copied().flatten();
+            machines.nodes.push(Machine { volumes: Vec::new(), running: None, disk: Disk::new()?, layer });
+            machines.boot(node)?;
+        }
         Ok(machines)
     }
 
-    /// Boots a machine from its disk, for example after [`Machines::cut_power`].
+    pub fn pair(layer: Layer) -> Result<Self> {
+        Self::new(&Spec::default(), &[layer; 2], None)
+    }
+
+    /// Boots the machines of [`NODES`].
+    pub fn boot_all(layers: [Layer; 3]) -> Result<Self> {
+        Self::boot_with(layers, None)
+    }
+
+    pub fn boot_with(layers: [Layer; 3], routing: Option<Routing>) -> Result<Self> {
+        Self::new(&Spec::with_witness(), &layers, routing)
+    }
+
+    /// Boots a machine from its disk, after [`Machines::cut_power`] or a shutdown.
     pub fn boot(&mut self, node: usize) -> Result<()> {
         if self.fabric.is_some() {
             routed::reset_node(&self.network, node)?;
         }
-        let host = self.network.host(node)?;
-        let machine =
-            self.running[node].insert(Systemd::boot_from(&self.disks[node], self.layers[node], host)?);
-        self.volumes[node].iter_mut().try_for_each(|volume| volume.mount(machine))
+        let Machine { volumes, running, disk, layer } = &mut self.nodes[node];
+        *running = None;
+        let machine = running.insert(Systemd::boot_from(disk, *layer, self.network.host(node)?)?);
+        volumes.iter_mut().try_for_each(|volume| volume.mount(machine))
+    }
+
+    /// Adds a host without systemd. Returns its number in the network.
+    pub fn add_host(&mut self, name: &str) -> Result<usize> {
+        self.network.add_host(name)
     }
 
     /// Moves a directory of a machine onto a file system of its own.
     pub fn add_volume(&mut self, node: usize, directory: &'static str, megabytes: u32) -> Result<()> {
         let volume = Volume::create(self.get(node)?, directory, megabytes)?;
-        self.volumes[node].push(volume);
+        self.nodes[node].volumes.push(volume);
         Ok(())
     }
 
     pub fn volume(&self, node: usize, directory: &str) -> Result<&Volume> {
-        self.volumes[node]
-            .iter()
-            .find(|volume| volume.directory == directory)
-            .with_context(|| format!("{directory} is not a volume"))
+        let found = self.nodes[node].volumes.iter().find(|volume| volume.directory == directory);
+        found.with_context(|| format!("{directory} is not a volume"))
     }
 
     pub fn get(&self, node: usize) -> Result<&Systemd> {
-        self.running[node].as_ref().with_context(|| format!("{} has no power", NODES[node]))
+        self.nodes[node].running.as_ref().with_context(|| format!("{} has no power", NODE_NAMES[node]))
+    }
+
+    /// Returns the machines that are on, which must be `N`.
+    pub fn all<const N: usize>(&self) -> Result<[&Systemd; N]> {
+        Vec::from_iter(self.running()).try_into().map_err(|_| anyhow!("expected {N} running machines"))
+    }
+
+    pub fn running(&self) -> impl Iterator<Item = &Systemd> {
+        self.nodes.iter().filter_map(|node| node.running.as_ref()).filter(|machine| !machine.has_shut_down())
     }
 
     pub fn is_on(&self, node: usize) -> bool {
-        self.running[node].is_some()
+        self.get(node).is_ok_and(|machine| !machine.has_shut_down())
+    }
+
+    /// Runs a shell script that must succeed. Returns its trimmed standard output.
+    pub fn sh(&self, node: usize, script: &str) -> Result<String> {
+        self.get(node)?.exec(&["sh", "-ec", script])
+    }
+
+    pub const fn network(&self) -> &Network {
+        &self.network
     }
 
     /// Starts capturing the frames between a machine and the others.
@@ -103,21 +149,26 @@ impl Machines {
     }
 
     pub fn client(&self) -> Result<&Netns> {
-        self.network.host(CLIENT)
+        self.network.host(self.nodes.len())
     }
 
     /// Cuts the power of a machine, without any shutdown. Returns the time of the fault.
     pub fn cut_power(&mut self, node: usize) -> Result<u64> {
         let fault_ns = clock::now_ns();
-        self.network.cut(port(node))?;
-        let machine = self.running[node].take().context("the machine is already powered off")?;
-        kill(Pid::from_raw(machine.init_pid()), Signal::SIGKILL)?;
-        self.volumes[node].iter_mut().try_for_each(Volume::lose_power)?;
+        let ports = self.network.ports(node)?;
+        ports.iter().try_for_each(|port| self.network.cut(*port))?;
+        let machine = self.nodes[node].running.take().context("the machine is already powered off")?;
+        if !machine.has_shut_down() {
+            kill(Pid::from_raw(machine.init_pid()), Signal::SIGKILL)?;
+        }
+        self.nodes[node].volumes.iter_mut().try_for_each(Volume::lose_power)?;
         drop(machine);
-        // Recreate the interface, because the shared kernel would keep its addresses and programs.
-        let (_, mac) = self.network.interface(port(node))?;
-        self.network.unplug(port(node))?;
-        self.network.replug(port(node), &mac)?;
+        // Recreate the interfaces, because the shared kernel would keep their addresses and programs.
+        for port in ports {
+            let (_, mac) = self.network.interface(port)?;
+            self.network.unplug(port)?;
+            self.network.replug(port, &mac)?;
+        }
         Ok(fault_ns)
     }
 
@@ -136,7 +187,8 @@ impl Machines {
     /// Replaces all earlier partitions.
     pub fn partition(&self, partitions: &[Partition]) -> Result<()> {
         let direction = if self.fabric.is_some() { by_address } else { by_port };
-        let rules: Vec<String> = partitions.iter().flat_map(|partition| partition.rules(direction)).collect();
+        let rules: Vec<String> =
+            partitions.iter().flat_map(|partition| partition.rules(direction, self.nodes.len())).collect();
         self.network.filter(&rules.iter().map(String::as_str).collect::<Vec<_>>())
     }
 
@@ -147,8 +199,8 @@ impl Machines {
 
     /// Prints the last lines that the machines logged.
     pub fn print_logs(&self, lines: usize) {
-        for (name, machine) in NODES.iter().zip(&self.running) {
-            let Some(machine) = machine else { continue };
+        for (name, node) in NODE_NAMES.iter().zip(&self.nodes) {
+            let Some(machine) = &node.running else { continue };
             let log = machine.exec(&["journalctl", "-q", "-o", "short-precise", "-n", &lines.to_string()]);
             eprintln!("--- {name}\n{}\n", log.unwrap_or_default());
         }
@@ -174,16 +226,16 @@ pub enum Partition {
 }
 
 impl Partition {
-    fn rules(self, direction: Direction) -> Vec<String> {
+    fn rules(self, direction: Direction, nodes: usize) -> Vec<String> {
         match self {
             Self::OneWay { from, to } => {
                 vec![format!("{} drop", direction(&[from], &[to]))]
             }
             Self::Isolated(node) => {
-                let others = (0..NODES.len()).filter(|other| *other != node);
+                let others = (0..nodes).filter(|other| *other != node);
                 others
                     .flat_map(|other| [(node, other), (other, node)])
-                    .flat_map(|(from, to)| Self::OneWay { from, to }.rules(direction))
+                    .flat_map(|(from, to)| Self::OneWay { from, to }.rules(direction, nodes))
                     .collect()
             }
             Self::Replication(tcp_port) => between_servers(direction, tcp_port, "drop"),
