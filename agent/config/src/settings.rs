@@ -244,10 +244,18 @@ impl Settings {
         self.groups.get(at.group.index())?.addresses.get(usize::from(at.index))
     }
 
-    /// Returns the interfaces of the links, without duplicates.
+    /// Returns the network links that this node is on. A node that joins is on all: it may learn its addresses
+    /// only later.
+    pub fn own_networks(&self) -> impl Iterator<Item = &NetworkLink> {
+        let is_listed = self.listed_ids().any(|id| id == self.me);
+        let networks = self.links.iter().filter_map(LinkSettings::network);
+        networks.filter(move |network| !is_listed || network.cast.reaches(self.me))
+    }
+
+    /// Returns the interfaces of this node's links, without duplicates.
     pub fn link_interfaces(&self) -> Vec<&str> {
         let mut names: Vec<&str> = Vec::new();
-        for network in self.links.iter().filter_map(LinkSettings::network) {
+        for network in self.own_networks() {
             if !network.interface.is_empty() && !names.contains(&network.interface.as_str()) {
                 names.push(&network.interface);
             }
@@ -297,8 +305,8 @@ pub enum Medium {
 /// A link over UDP.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NetworkLink {
-    /// The interface name. It is empty if this node is not on the link, and is the node's address if no
-    /// interface has that.
+    /// The interface name. If the file gives none, it is empty on a node that is not on the link, and is the
+    /// node's address if no interface has that.
     pub interface: String,
     pub port: u16,
     pub cast: Cast,

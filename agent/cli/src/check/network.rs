@@ -10,6 +10,9 @@ use super::diagnostic::{Diagnostic, config_error, missing};
 
 /// Checks that this machine has the link's interface, and this node's address from `peers`.
 pub(super) fn check_link(link: &NetworkLink, settings: &Settings) -> Vec<Diagnostic> {
+    if !settings.own_networks().any(|own| own == link) {
+        return Vec::new();
+    }
     let interface = &link.interface;
     // If the interface is only given by an address, the configuration parser has already checked it.
     let is_named = interface.parse::<IpAddr>().is_err();
@@ -80,7 +83,7 @@ const INTERFACE_REMEDY: &str = "correct `interface`; see `ip -br link`";
 /// Returns whether the interface of at least one link exists. Otherwise this machine is not set up yet, or is
 /// not a node, and `xbeat check` reports that the agent cannot start.
 fn is_set_up(settings: &Settings) -> bool {
-    settings.links.iter().filter_map(|link| link.network()).any(|link| !is_missing(&link.interface))
+    settings.own_networks().any(|link| !is_missing(&link.interface))
 }
 
 fn is_missing(interface: &str) -> bool {

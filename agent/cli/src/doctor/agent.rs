@@ -77,7 +77,7 @@ pub(super) enum KeysError {
 
 impl Configuration {
     pub(super) fn valid(path: &Path, settings: &Settings, warnings: usize) -> Self {
-        let networks = settings.links.iter().filter_map(|link| link.network());
+        let networks = settings.own_networks();
         let mut ports: Vec<u16> = networks.map(|network| network.port).collect();
         ports.sort_unstable();
         ports.dedup();

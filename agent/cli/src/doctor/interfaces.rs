@@ -73,7 +73,7 @@ pub(super) struct Device {
 
 pub(super) fn read(settings: &Settings) -> Vec<Interface> {
     let mut interfaces: BTreeMap<&str, Interface> = BTreeMap::new();
-    for link in settings.links.iter().filter_map(|link| link.network()) {
+    for link in settings.own_networks() {
         let own = match &link.cast {
             Cast::Unicast { addresses } => addresses.get(settings.me.index()).copied().flatten(),
             Cast::Broadcast | Cast::Multicast { .. } => None,

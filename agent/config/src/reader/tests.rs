@@ -589,3 +589,12 @@ fn lookalike_characters_are_reported() {
     let unquoted = read(&with(name, "name = /a//b\n")).unwrap_err();
     assert!(unquoted[0].message.contains("must be quoted"), "{unquoted:#?}");
 }
+
+#[test]
+fn a_node_needs_no_interface_for_a_link_that_it_is_not_on() {
+    let example = include_str!("../../../../configs/three-node-witness.toml");
+    for (name, expected) in [("alpha", vec!["eth0", "eth1"]), ("gamma", vec!["eth0"])] {
+        let (settings, _) = parse("/etc/xbeat/xbeat.toml", example, name).unwrap();
+        assert_eq!(crate::addresses::monitored_interfaces(&settings), expected, "{name}");
+    }
+}

@@ -6,7 +6,7 @@
 use std::io::ErrorKind;
 use std::net::{Ipv4Addr, UdpSocket};
 
-use agent_config::settings::{LinkSettings, Settings};
+use agent_config::settings::Settings;
 use agent_config::{addresses, maintenance};
 use agent_kernel::net::configured_interface;
 use agent_kernel::{clock, watchdog};
@@ -59,7 +59,7 @@ pub fn check_links(settings: &Settings) -> Result<(), RunError> {
 
 /// Returns the port of a link that the current user may not bind, if there is one.
 pub fn refused_port(settings: &Settings) -> Option<u16> {
-    let mut ports = settings.links.iter().filter_map(LinkSettings::network).map(|network| network.port);
+    let mut ports = settings.own_networks().map(|network| network.port);
     ports.find(|port| {
         let opened = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, *port));
         opened.is_err_and(|error| error.kind() == ErrorKind::PermissionDenied)

@@ -439,11 +439,7 @@ impl StatusInputs<'_> {
                 links: view.usable.iter().map(|link| settings.link_name(link)).collect(),
                 is_admin_down: view.is_admin_down,
                 ingress_qdisc: view.has_ingress_qdisc,
-                carries_heartbeats: settings
-                    .links
-                    .iter()
-                    .filter_map(LinkSettings::network)
-                    .any(|link| link.interface == name),
+                carries_heartbeats: settings.own_networks().any(|link| link.interface == name),
             }
         })
     }

@@ -13,7 +13,7 @@ use agent_api::states::{CheckState, InterfaceChange, Word::Known};
 use agent_api::transitions::{ADMIN_DOWN, CauseDetails, FENCED_BY_DRILL, one_line};
 use agent_common::{Cause, GroupId, NodeId};
 use agent_config::addresses::monitored_interfaces;
-use agent_config::settings::{LinkSettings, Settings};
+use agent_config::settings::Settings;
 use agent_core::config::Policy;
 use agent_core::{Change, Instant, LeaseReason, PeerState, Transition};
 
@@ -441,7 +441,7 @@ impl Evidence {
 }
 
 pub(super) fn carries_heartbeats(interface: &str, settings: &Settings) -> bool {
-    settings.links.iter().filter_map(LinkSettings::network).any(|network| network.interface == interface)
+    settings.own_networks().any(|network| network.interface == interface)
 }
 
 /// Names the peers in the order in which their heartbeats stopped. Returns `None` if all stopped together, as
