@@ -98,6 +98,14 @@ fn push(machine: &Systemd, options: &[&str]) -> Result<(bool, String)> {
     Ok((output.status.success(), printed))
 }
 
+/// Lists the configuration directory of each machine, with the hidden journal and backups.
+fn files_of(machines: &Machines) -> Result<Vec<String>> {
+    machines
+        .running()
+        .map(|machine| machine.exec(&["ls", "-A", "--ignore=.push.lock", "/etc/xbeat"]))
+        .collect()
+}
+
 /// Returns the start time of each agent.
 fn started(machines: &Machines) -> Result<Vec<Value>> {
     let started = |machine: &Systemd| -> Result<Value> {
@@ -133,21 +141,22 @@ fn a_push_is_atomic_and_loses_no_request() -> Result<()> {
     gamma.exec(&["chmod", "644", "/etc/xbeat/bmc.toml"])?;
     alpha.write(FILE, &wrong)?;
     let before = started(&machines)?;
+    let files = files_of(&machines)?;
     let (is_done, printed) = push(alpha, &[])?;
     ensure!(
         !is_done && printed.contains("gamma: `xbeat check` refuses") && printed.contains("bmc.toml"),
         "{printed}"
     );
     ensure!(started(&machines)? == before, "an agent has reloaded: {printed}");
+    assert_eq!(files_of(&machines)?, files, "the refused push has left files");
     for machine in [beta, gamma] {
         ensure!(machine.exec(&["cat", FILE])? == CONFIG.trim(), "the file has changed");
-        let files = machine.exec(&["ls", "/etc/xbeat"])?;
-        ensure!(!files.contains("pushed") && !files.contains("old"), "{files}");
     }
 
     gamma.exec(&["chmod", "600", "/etc/xbeat/bmc.toml"])?;
     let (is_done, printed) = push(alpha, &[])?;
     ensure!(is_done, "{printed}");
+    assert_eq!(files_of(&machines)?, files, "the push has left files");
     let after = started(&machines)?;
     ensure!(
         before.iter().zip(&after).all(|(before, after)| before != after),
