@@ -58,6 +58,8 @@ enum Task {
     Demo(Options),
     /// Build, then run the default tier of tests, or those that the options choose
     Test(test::Args),
+    /// Run setups from the manual through faults, judge them by their clients, and print the matrix
+    Scenarios(test::scenarios::Args),
     /// Build for release, then simulate clusters by seed and check the invariants
     #[command(after_help = SIM_HELP)]
     Sim(Options),
@@ -114,6 +116,7 @@ fn run(task: Task) -> Result<()> {
         Task::Dist(args) => dist::run(&workspace, &args),
         Task::Demo(options) => demo::run(&workspace, &options.all),
         Task::Test(args) => test::run(&workspace, &args),
+        Task::Scenarios(args) => test::scenarios::run(&workspace, &args),
         Task::Sim(options) => sim::run(&workspace, &options.all),
         Task::Release(args) => release::run(&workspace, &args),
         Task::Layers => layers::run(&workspace),

@@ -9,6 +9,10 @@ use serde_json::Value;
 
 /// Prefix of the line that `cargo xtask test` looks for in the output of each test that passed.
 pub const SKIP_MARKER: &str = "SKIP: ";
+/// Starts the line with a scenario's entry in the matrix.
+pub const CELL_MARKER: &str = "CELL: ";
+/// Starts a line with a rule that a scenario has broken.
+pub const FINDING_MARKER: &str = "FINDING: ";
 /// Names a file that a skip creates, since `cargo xtask test` sees the tests' output only after the last test.
 pub const SKIP_FILE_VARIABLE: &str = "XBEAT_SKIP_FILE";
 

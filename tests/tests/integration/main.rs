@@ -66,6 +66,7 @@ mod repository;
 mod restart;
 mod routed;
 mod routed_sessions;
+mod scenarios;
 mod security;
 mod serial;
 mod service_failover;

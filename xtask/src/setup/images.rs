@@ -45,6 +45,7 @@ pub(super) const MARIADB_11: Image = Image {
     extra: Some(ExtraInstall { origin: "Debian 13", script: include_str!("mariadb.sh") }),
     ..debian("mariadb11", "debian-archive-keyring openssl")
 };
+pub(super) const WEB: Image = debian("web", "nginx-light haproxy keepalived procps");
 /// For `bench services` and `bench connections`.
 pub(super) const PACEMAKER: Image = debian(
     "pacemaker",

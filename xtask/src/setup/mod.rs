@@ -85,6 +85,8 @@ pub(crate) enum Need {
     Mysql,
     /// MariaDB 11.8 from Debian 13, in an image for tests
     Mariadb11,
+    /// nginx, HAProxy and keepalived, in an image for the scenarios
+    Web,
     /// nginx, PostgreSQL, Pacemaker and keepalived, in an image for `bench services`
     Pacemaker,
     /// PostgreSQL, Patroni and etcd, in an image for `bench databases`
@@ -133,6 +135,7 @@ impl Need {
             Self::Services => Source::Image(&images::SERVICES),
             Self::Mysql => Source::Image(&images::MYSQL),
             Self::Mariadb11 => Source::Image(&images::MARIADB_11),
+            Self::Web => Source::Image(&images::WEB),
             Self::Pacemaker => Source::Image(&images::PACEMAKER),
             Self::Patroni => Source::Image(&images::PATRONI),
         }

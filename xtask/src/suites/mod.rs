@@ -29,6 +29,8 @@ pub(crate) const INTEGRATION_PACKAGE: &str = "agent-tests";
 pub(crate) enum Tier {
     /// `cargo xtask test`.
     Default,
+    /// Every run of `cargo xtask ci`.
+    Required,
     /// `cargo xtask ci`, if its paths have changed or its pass is among the oldest.
     Ci,
     /// `cargo xtask test --all`, and CI only if its paths have changed.
@@ -91,6 +93,7 @@ impl Tier {
     pub(crate) const fn name(self) -> &'static str {
         match self {
             Self::Default => "default",
+            Self::Required => "required",
             Self::Ci => "ci",
             Self::All => "all",
             Self::Long => "long",
@@ -101,7 +104,7 @@ impl Tier {
     pub(crate) const fn budget(self) -> Option<f64> {
         match self {
             Self::Default => Some(15.0),
-            Self::Ci => Some(30.0),
+            Self::Required | Self::Ci => Some(30.0),
             Self::All | Self::Long => None,
         }
     }

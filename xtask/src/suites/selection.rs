@@ -2,7 +2,7 @@
 
 use super::{Suite, Tier, inputs::Tree, passes::Passes};
 
-/// What is left of CI's 30 minutes for suites beyond the default tier, with a reserve for a slow machine.
+/// What is left of CI's 30 minutes for suites beyond the required ones, with a reserve for a slow machine.
 const BUDGET_SECONDS: u32 = 540;
 
 /// Ratio of the tests' duration to the table's, on the slowest machine that CI should still finish on in time.
@@ -16,10 +16,10 @@ pub(crate) struct Selection<'s> {
 }
 
 impl Selection<'_> {
-    /// Drops the least urgent suites until the rest and the default tier fit into `seconds`, and returns their names.
+    /// Drops the least urgent suites until the rest and the required ones fit into `seconds`, and returns their names.
     pub(crate) fn shrink_to(&mut self, suites: &[Suite], seconds: f64) -> Vec<&'static str> {
-        let default_tier = suites.iter().filter(|suite| suite.tier == Tier::Default);
-        let mut left = seconds / SLOWDOWN - f64::from(default_tier.map(|suite| suite.seconds).sum::<u32>());
+        let required = suites.iter().filter(|suite| suite.tier <= Tier::Required);
+        let mut left = seconds / SLOWDOWN - f64::from(required.map(|suite| suite.seconds).sum::<u32>());
         let mut dropped = Vec::new();
         self.chosen.retain(|suite| {
             let fits = f64::from(suite.seconds) <= left;
@@ -59,7 +59,7 @@ pub(crate) fn select_for_ci<'s>(
         let urgency = match (suite.tier, is_affected) {
             (Tier::Ci | Tier::All, true) => last_change(suite, changes),
             (Tier::Ci, false) => Urgency::Outdated,
-            (Tier::All, false) | (Tier::Default | Tier::Long, _) => continue,
+            (Tier::All, false) | (Tier::Default | Tier::Required | Tier::Long, _) => continue,
         };
         candidates.push(((urgency, pass.map(|pass| &pass.time)), suite));
     }

@@ -11,13 +11,14 @@ use super::{
 use crate::old_releases::{LAST, V0_3};
 use crate::setup::Need::{
     Ansible, AnsibleNewest, AnsibleOldest, BpfLinker, Browser, Databases, EbpfRust, Haproxy, Mariadb11, Musl,
-    Mysql, NetTools, Packagers, Peers, Postgresql17, Repositories, Routers, Services,
+    Mysql, NetTools, Packagers, Peers, Postgresql17, Repositories, Routers, Services, Web,
 };
 
 const AGENTS: &[Prerequisite] = &[Root, Installed(NetTools), Agent];
 const DATABASES: &[Prerequisite] = &[Root, Installed(NetTools), Installed(Databases), Agent];
 const HAPROXY: &[Prerequisite] = &[Root, Installed(NetTools), Installed(Haproxy), Agent];
 const SERVICES: &[Prerequisite] = &[Root, Installed(NetTools), Installed(Services), Agent];
+const WEB: &[Prerequisite] = &[Root, Installed(NetTools), Installed(Web), Agent];
 
 const EVERYTHING: &str = "";
 const CONTROLLER: &str = "agent/core/src/replication/";
@@ -27,6 +28,25 @@ const RUNNER: &str = "agent/services/src/databases/*";
 const POSTGRESQL: &str = "agent/services/src/databases/postgresql/";
 const MARIADB: &str = "agent/services/src/databases/mariadb/";
 const REDIS: &str = "agent/services/src/databases/redis/";
+
+/// Expands to the guards of a part of the scenario matrix: its own subjects, and what all parts use.
+macro_rules! scenario_guards {
+    ($($subject:expr),*) => {
+        &[
+            $($subject,)*
+            "tests/tests/integration/scenarios",
+            "agent/daemon/src/control/",
+            "agent/core/src/lease/",
+            "configs/",
+            "docs/guides/cloud-load-balancer.md",
+            "docs/guides/load-balancer.md",
+            "docs/guides/routed.md",
+            "docs/migration.md",
+            "docs/services.md",
+            "docs/start.md",
+        ]
+    };
+}
 
 pub(crate) static SUITES: &[Suite] = &[
     Suite {
@@ -45,6 +65,9 @@ pub(crate) static SUITES: &[Suite] = &[
                 "agent-tests::vm",
                 "bench",
                 "bench-subject",
+                "integration::scenarios::expected",
+                "integration::scenarios::outages",
+                "integration::scenarios::rules",
                 "manual",
                 "xbeat",
                 "xtask",
@@ -117,24 +140,16 @@ pub(crate) static SUITES: &[Suite] = &[
                 "integration::demo",
                 "integration::doctor",
                 "integration::failover",
-                "integration::config_mismatch",
                 "integration::fixtures",
-                "integration::interface_changes",
                 "integration::gate",
                 "integration::init",
                 "integration::interfaces",
-                "integration::join",
-                "integration::keys",
                 "integration::links",
                 "integration::memory",
                 "integration::ping",
                 "integration::probe_port",
-                "integration::reload",
                 "integration::replay",
-                "integration::restart",
-                "integration::duplicate_node",
                 "integration::security",
-                "integration::serial",
                 "integration::without_systemd",
                 "integration::diagnosis",
                 "integration::witness",
@@ -142,7 +157,7 @@ pub(crate) static SUITES: &[Suite] = &[
         ),
         needs: AGENTS,
         guards: &["agent/daemon/src/", "agent/kernel/", "agent/cli/src/"],
-        seconds: 200,
+        seconds: 95,
     },
     Suite {
         name: "upgrade",
@@ -175,6 +190,27 @@ pub(crate) static SUITES: &[Suite] = &[
         needs: &[Root, Installed(NetTools), Installed(Databases), Package],
         guards: &["configs/", ENGINES, "docs/"],
         seconds: 65,
+    },
+    Suite {
+        name: "changes",
+        about: "Real agents while their files, keys, interfaces, cables and peers change",
+        tier: Tier::Required,
+        work: Tests(
+            Percent(35),
+            &[
+                "integration::config_mismatch",
+                "integration::duplicate_node",
+                "integration::interface_changes",
+                "integration::join",
+                "integration::keys",
+                "integration::reload",
+                "integration::restart",
+                "integration::serial",
+            ],
+        ),
+        needs: AGENTS,
+        guards: &["agent/daemon/src/", "agent/kernel/", "agent/cli/src/"],
+        seconds: 105,
     },
     Suite {
         name: "timing",
@@ -243,6 +279,71 @@ pub(crate) static SUITES: &[Suite] = &[
         needs: &[Root, Installed(NetTools), Installed(Routers), Agent, Release(LAST)],
         guards: &["agent/daemon/src/bgp/", "docs/guides/routed.md", "tests/tests/integration/probe_port.rs"],
         seconds: 60,
+    },
+    Suite {
+        name: "scenarios-vip",
+        about: "The scenario matrix for a plain virtual IP, beside keepalived",
+        tier: Tier::Ci,
+        work: Tests(
+            Percent(15),
+            &[
+                "integration::scenarios::cells::pair",
+                "integration::scenarios::cells::two_links",
+                "integration::scenarios::cells::witness",
+            ],
+        ),
+        needs: WEB,
+        guards: scenario_guards!("agent/daemon/src/heartbeat/", "agent/daemon/src/addresses/"),
+        seconds: 420,
+    },
+    Suite {
+        name: "scenarios-checks",
+        about: "The same for HAProxy with a check, and a converted keepalived file",
+        tier: Tier::Ci,
+        work: Tests(
+            Percent(15),
+            &["integration::scenarios::cells::haproxy", "integration::scenarios::cells::imported"],
+        ),
+        needs: WEB,
+        guards: scenario_guards!("agent/services/src/group/checks/", "agent/config/src/import/"),
+        seconds: 160,
+    },
+    Suite {
+        name: "scenarios-services",
+        about: "The scenario matrix for a managed service, also behind a probe port",
+        tier: Tier::Ci,
+        work: Tests(
+            Percent(15),
+            &[
+                "integration::scenarios::cells::probe_port",
+                "integration::scenarios::cells::probe_two_links",
+                "integration::scenarios::cells::service",
+            ],
+        ),
+        needs: WEB,
+        guards: scenario_guards!("agent/services/src/group/", "agent/daemon/src/probe_ports/"),
+        seconds: 160,
+    },
+    Suite {
+        name: "scenarios-routed",
+        about: "The scenario matrix for a routed virtual IP",
+        tier: Tier::Ci,
+        work: Tests(
+            Percent(15),
+            &["integration::scenarios::cells::routed", "integration::scenarios::cells::routed_two_links"],
+        ),
+        needs: &[Root, Installed(NetTools), Installed(Routers), Installed(Web), Agent],
+        guards: scenario_guards!("agent/daemon/src/bgp/"),
+        seconds: 110,
+    },
+    Suite {
+        name: "scenarios-postgresql",
+        about: "The scenario matrix for PostgreSQL",
+        tier: Tier::Ci,
+        work: Tests(Percent(28), &["integration::scenarios::cells::postgresql"]),
+        needs: DATABASES,
+        guards: scenario_guards!(CONTROLLER, POSTGRESQL),
+        seconds: 200,
     },
     Suite {
         name: "monitoring",
@@ -651,6 +752,15 @@ pub(crate) static SUITES: &[Suite] = &[
             "docs/postgresql.md",
         ],
         seconds: 400,
+    },
+    Suite {
+        name: "scenarios-long",
+        about: "The scenario matrix, watched beyond the periodic probes and gratuitous ARP",
+        tier: Tier::Long,
+        work: Command("scenarios --watch 70"),
+        needs: &[Root],
+        guards: scenario_guards!(),
+        seconds: 2400,
     },
     Suite {
         name: "postgresql-17",

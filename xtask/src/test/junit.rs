@@ -11,6 +11,7 @@ pub(super) struct Case {
     pub(super) name: String,
     pub(super) seconds: f64,
     pub(super) outcome: Outcome,
+    pub(super) stdout: String,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -48,6 +49,7 @@ fn case(node: Node<'_, '_>) -> Result<Case> {
         name: attribute("name")?.to_owned(),
         seconds: attribute("time")?.parse()?,
         outcome,
+        stdout: text("system-out").to_owned(),
     })
 }
 

@@ -7,6 +7,7 @@ mod nextest;
 mod prepare;
 mod recorder;
 mod report;
+pub(crate) mod scenarios;
 
 use std::{
     collections::BTreeMap,
@@ -87,6 +88,8 @@ pub(crate) struct Plan {
     /// Options of nextest that select tests. A suite without a selected test is not prepared.
     filters: Vec<String>,
     runner_options: Vec<OsString>,
+    /// Variables for the tests.
+    environment: Vec<(&'static str, OsString)>,
     seed: u64,
     /// Set if whole suites run with their usual options, so that their passes count.
     is_recorded: bool,
@@ -158,16 +161,17 @@ impl Args {
 }
 
 impl Plan {
-    /// Returns a plan for the default tier plus these suites.
+    /// Returns a plan for the required suites plus these.
     pub(crate) fn for_ci(selection: &[&'static Suite]) -> Self {
         let suites =
-            SUITES.iter().filter(|suite| suite.tier == Tier::Default || selection.contains(suite)).collect();
+            SUITES.iter().filter(|suite| suite.tier <= Tier::Required || selection.contains(suite)).collect();
         Self {
             tier: Some(Tier::Ci),
             suites,
             packages: Vec::new(),
             filters: Vec::new(),
             runner_options: Vec::new(),
+            environment: Vec::new(),
             seed: FIXED_SEED,
             is_recorded: false,
         }
@@ -218,6 +222,7 @@ impl Plan {
             packages,
             filters,
             runner_options,
+            environment: Vec::new(),
             seed: seed(is_recorded)?,
             is_recorded,
         })

@@ -102,7 +102,7 @@ pub(super) fn run(
         .arg(config)
         .args(&prepared.plan.runner_options);
     command.env(SEED_VARIABLE, &seed).env("PROPTEST_RNG_SEED", &seed).env("XBEAT_LOG_DIR", &logs);
-    command.env(SKIP_FILE_VARIABLE, &skip_file);
+    command.env(SKIP_FILE_VARIABLE, &skip_file).envs(prepared.plan.environment.iter().cloned());
     if Privilege::detect() == Privilege::Sudo {
         command.env(runner_variable()?, "sudo -E");
     }

@@ -122,7 +122,7 @@ impl Report {
         }
     }
 
-    fn cases(&self) -> &[Case] {
+    pub(super) fn cases(&self) -> &[Case] {
         self.results.as_ref().map_or(&[], |results| &results.cases)
     }
 
@@ -206,7 +206,13 @@ mod tests {
 
     #[test]
     fn the_summary_counts_skipped_but_not_filtered_tests() {
-        let case = |outcome| Case { binary: String::new(), name: String::new(), seconds: 0.0, outcome };
+        let case = |outcome| Case {
+            binary: String::new(),
+            name: String::new(),
+            seconds: 0.0,
+            outcome,
+            stdout: String::new(),
+        };
         let cases =
             [Outcome::Passed, Outcome::Skipped(String::new()), Outcome::Failed(String::new())].map(case);
         let summary = "  Summary [ 1.0s] 3 tests run: 2 passed (1 slow), 1 failed, 90 skipped";

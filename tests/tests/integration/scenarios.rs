@@ -1,0 +1,29 @@
+//! The scenario matrix: setups from the manual times faults, judged by what clients get.
+//!
+//! Each cell is a test named `scenarios::cells::SETUP::FAULT`. `cargo xtask scenarios` runs them, and prints
+//! the matrix.
+//!
+//! | module | contents |
+//! |---|---|
+//! | `cells` | the table |
+//! | `setups`, `faults` | its columns and rows |
+//! | `manual`, `keepalived` | the files from which the two products are configured |
+//! | `testbed` | the machines of one product |
+//! | `clients`, `tcp`, `outages` | what clients get |
+//! | `recording` | injects a fault, reverts it, and records |
+//! | `rules` | judges a recording |
+//! | `expected` | known failures and deliberate exceptions |
+
+mod cells;
+mod clients;
+mod expected;
+mod faults;
+mod keepalived;
+mod manual;
+mod outages;
+mod recording;
+mod rules;
+mod runner;
+mod setups;
+mod tcp;
+mod testbed;

@@ -1,0 +1,45 @@
+//! The table. Each name is that of a function in `setups` or `faults`.
+
+macro_rules! cells {
+    ($($setup:ident: $($fault:ident)+;)+) => {
+        pub(super) const NAMES: &[&str] = &[$($(concat!(stringify!($setup), "::", stringify!($fault)),)+)+];
+
+        $(mod $setup {
+            use super::super::{faults, runner, setups};
+
+            $(#[test]
+            fn $fault() -> anyhow::Result<()> {
+                let name = concat!(stringify!($setup), "::", stringify!($fault));
+                runner::run(name, &setups::$setup(), &faults::$fault())
+            })+
+        })+
+    };
+}
+
+cells! {
+    pair:
+        none power_loss agent_killed agent_hung carrier_lost carrier_gateway_first link_dead partition
+        gateway_down gateway_down_alone switchover reboot restarts;
+    witness:
+        none power_loss standby_lost majority_lost agent_killed agent_crashed agent_hung
+        carrier_lost link_dead lossy_port partition switchover reboot restarts;
+    two_links:
+        none power_loss carrier_lost link_dead second_link_dead restarts;
+    haproxy:
+        none power_loss agent_killed service_dead service_dead_everywhere switchover slow_reboot restarts;
+    imported:
+        none power_loss carrier_lost service_dead two_checks_fail reboot;
+    service:
+        none power_loss agent_killed agent_crashed agent_hung carrier_lost
+        service_crashed service_dead service_dead_everywhere switchover reboot restarts;
+    postgresql:
+        none power_loss standby_lost agent_hung partition service_dead switchover reboot restarts;
+    routed:
+        none power_loss agent_killed agent_hung carrier_lost rack_cut_off rack_dead switchover restarts;
+    routed_two_links:
+        carrier_lost rack_cut_off;
+    probe_port:
+        none power_loss agent_killed agent_hung service_dead switchover restarts;
+    probe_two_links:
+        carrier_lost;
+}
