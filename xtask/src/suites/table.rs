@@ -790,6 +790,7 @@ pub(crate) static SUITES: &[Suite] = &[
             "agent/services/src/databases/mariadb/clone/",
             "agent/services/src/databases/transfer/",
             "docs/mariadb.md",
+            "docs/mysql.md",
         ],
         seconds: 200,
     },

@@ -128,17 +128,16 @@ fn read_tests(directory: &Path, tests: &mut String) {
 /// count.
 #[test]
 fn each_code_has_a_test_that_raises_it() {
+    const INTEGRATION_TESTS: &str = "../../tests/tests/integration";
+
     let mut tests = String::new();
-    for directory in ["src/control", "../services/src"] {
+    for directory in ["src/control", "../services/src", INTEGRATION_TESTS] {
         read_tests(&Path::new(env!("CARGO_MANIFEST_DIR")).join(directory), &mut tests);
     }
     let words: Vec<&str> =
         tests.split(|character: char| !character.is_alphanumeric() && character != ':').collect();
     let mut integration_tests = String::new();
-    read_tests(
-        &Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/tests/integration"),
-        &mut integration_tests,
-    );
+    read_tests(&Path::new(env!("CARGO_MANIFEST_DIR")).join(INTEGRATION_TESTS), &mut integration_tests);
     let is_raised = |code: &Code| {
         let path = format!("Code::{code:?}");
         words.iter().any(|word| word.ends_with(&path))
