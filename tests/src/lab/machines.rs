@@ -125,6 +125,16 @@ impl Machines {
         self.get(node)?.exec(&["sh", "-ec", script])
     }
 
+    /// Makes `node` the holder of a new cluster. Whichever server reaches all voters first wins its election.
+    pub fn move_all_to(&self, node: usize) -> Result<()> {
+        let holder = self.wait_status(node, "a holder", |status| status.groups.first()?.holder.clone())?;
+        if holder != NODE_NAMES[node] {
+            self.wait_ready(node, node)?;
+            self.sh(node, "xbeat takeover --all")?;
+        }
+        self.wait_served_by(node)
+    }
+
     pub const fn network(&self) -> &Network {
         &self.network
     }

@@ -71,6 +71,7 @@ fn boot() -> Result<Machines> {
         machine.exec(&["systemctl", "start", "xbeat"])?;
     }
     open_ssh(&machines)?;
+    machines.move_all_to(0)?;
     Ok(machines)
 }
 

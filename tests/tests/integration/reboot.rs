@@ -150,7 +150,7 @@ fn machines_reboot_one_at_a_time_and_wait_for_one_that_stays_down() -> Result<()
         install(machine, CONFIG)?;
         machine.exec(&["systemctl", "start", "xbeat"])?;
     }
-    machines.wait_served_by(0)?;
+    machines.move_all_to(0)?;
     machines.wait_ready(0, 1)?;
     let address = "10.77.0.100".parse()?;
     let _echoes = [Echo::start(machines.host(0)?, 0, address)?, Echo::start(machines.host(1)?, 1, address)?];
