@@ -289,6 +289,7 @@ pub(crate) static SUITES: &[Suite] = &[
             &[
                 "integration::scenarios::cells::pair",
                 "integration::scenarios::cells::two_links",
+                "integration::scenarios::cells::uneven_links",
                 "integration::scenarios::cells::witness",
             ],
         ),

@@ -25,6 +25,8 @@ cells! {
         carrier_lost link_dead lossy_port partition switchover reboot restarts;
     two_links:
         none power_loss carrier_lost link_dead second_link_dead restarts;
+    uneven_links:
+        carrier_lost;
     haproxy:
         none power_loss agent_killed service_dead service_dead_everywhere switchover slow_reboot restarts;
     imported:

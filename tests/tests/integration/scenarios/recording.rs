@@ -71,6 +71,8 @@ impl Recorder<'_> {
             self.bed
                 .machines
                 .wait_group(0, "a standby", |group| group.holder.is_some() && !group.ready.is_empty())?;
+            // Either server can win the first election, and not every setup is symmetric.
+            self.bed.machines.move_all_to(0)?;
             self.wait_for_problems_to_end(&[])?;
         }
         let start = clock::now_ns();

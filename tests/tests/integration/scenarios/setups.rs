@@ -124,6 +124,14 @@ pub(super) fn two_links() -> Setup {
     }
 }
 
+/// The second link joins the holder and the witness, but not the standby.
+pub(super) fn uneven_links() -> Setup {
+    Setup {
+        configure: |machines| Ok(init_with_witness(machines)? + &MANAGEMENT_LINK.replace("10.77.1.2", "none")),
+        ..two_links()
+    }
+}
+
 pub(super) fn haproxy() -> Setup {
     Setup {
         configure: |machines| {
