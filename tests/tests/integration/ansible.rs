@@ -96,7 +96,7 @@ fn a_playbook_with_a_vault_rolls_back_or_switches_over_or_removes_a_node() -> Re
     for name in NAMES {
         ensure!(lab.machine(name)?.exec(&["cat", file])? == before, "{name} has the new file");
         let files = lab.machine(name)?.exec(&["ls", "-A", "--ignore=.push.lock", "/etc/xbeat"])?;
-        ensure!(files == "keys.toml\nxbeat.toml", "{name} has leftover files: {files}");
+        ensure!(files == "at-boot\nkeys.toml\nxbeat.toml", "{name} has leftover files: {files}");
     }
 
     // alpha serves the virtual IP that is removed, so the group is switched over to beta for the change. A
