@@ -160,9 +160,30 @@ pub(crate) static SUITES: &[Suite] = &[
         seconds: 95,
     },
     Suite {
+        name: "smoke",
+        about: "One test each of systemd, the package and PostgreSQL",
+        tier: Tier::Default,
+        work: Tests(
+            Percent(70),
+            &["integration::package", "integration::postgresql::smoke", "integration::systemd::smoke"],
+        ),
+        needs: &[Root, Installed(NetTools), Installed(Databases), Package],
+        guards: &["configs/", ENGINES, "docs/"],
+        seconds: 35,
+    },
+    Suite {
+        name: "engines",
+        about: "One test each of MariaDB and Redis",
+        tier: Tier::Required,
+        work: Tests(Percent(70), &["integration::mariadb::smoke", "integration::redis::smoke"]),
+        needs: &[Root, Installed(NetTools), Installed(Databases), Package],
+        guards: &["configs/", ENGINES, "docs/mariadb.md", "docs/mysql.md", "docs/redis.md"],
+        seconds: 35,
+    },
+    Suite {
         name: "upgrade",
         about: "A rolling upgrade from the last release, and back",
-        tier: Tier::Default,
+        tier: Tier::Required,
         work: Tests(Percent(46), &["integration::release", "integration::probe_port::rollback"]),
         needs: &[Root, Installed(NetTools), Agent, Release(LAST)],
         guards: &[
@@ -172,24 +193,6 @@ pub(crate) static SUITES: &[Suite] = &[
             "tests/tests/integration/hosts.rs",
         ],
         seconds: 20,
-    },
-    Suite {
-        name: "smoke",
-        about: "One test each of systemd, the package and the three databases",
-        tier: Tier::Default,
-        work: Tests(
-            Percent(70),
-            &[
-                "integration::mariadb::smoke",
-                "integration::package",
-                "integration::postgresql::smoke",
-                "integration::redis::smoke",
-                "integration::systemd::smoke",
-            ],
-        ),
-        needs: &[Root, Installed(NetTools), Installed(Databases), Package],
-        guards: &["configs/", ENGINES, "docs/"],
-        seconds: 65,
     },
     Suite {
         name: "changes",
