@@ -6,7 +6,7 @@ use super::{Suite, Tier, inputs::Tree, passes::Passes};
 const BUDGET_SECONDS: u32 = 540;
 
 /// Ratio of the tests' duration to the table's, on the slowest machine that CI should still finish on in time.
-const SLOWDOWN: f64 = 1.3;
+const SLOWDOWN: f64 = 1.6;
 
 /// The slow suites of one run.
 pub(crate) struct Selection<'s> {
