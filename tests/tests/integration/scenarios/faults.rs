@@ -352,13 +352,18 @@ fn drop_frames(bed: &Testbed<'_>, port: Port, expression: &str) -> Result<()> {
     bed.machines.network().filter(&[&from, &to])
 }
 
-/// Repairs the holder's port, with the host at `last` reached last. Otherwise the order would depend on ARP's
-/// retries, and so would the verdict for a pair.
+/// Repairs the holder's port in a fixed order: the carrier, the standby, and the host at `last`. Otherwise the
+/// order would depend on the next heartbeat and on ARP's retries, and so would the verdict for a pair.
 fn reconnect(bed: &Testbed<'_>, last: Port) -> Result<()> {
     let network = bed.machines.network();
-    let ports = format!("{{ {}, {} }}", front_port(bed.holder).name(), last.name());
-    network.filter(&[&format!("iifname {ports} oifname {ports} ether type ip drop")])?;
+    let [standby, last] = [front_port(bed.standby()), last].map(|other| {
+        let ports = format!("{{ {}, {} }}", front_port(bed.holder).name(), other.name());
+        format!("iifname {ports} oifname {ports} ether type ip drop")
+    });
+    network.filter(&[&standby, &last])?;
     network.heal(front_port(bed.holder))?;
+    clock::pause(DEADTIME / 4)?;
+    network.filter(&[&last])?;
     clock::pause(ARP_RETRY + DEADTIME / 4)?;
     bed.machines.rejoin()
 }
