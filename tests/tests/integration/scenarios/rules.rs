@@ -94,7 +94,9 @@ pub(super) struct Violation {
 impl Experience {
     /// Returns for how long all clients have been served at the end of `window`.
     pub(super) fn served_for(&self, window: &Period) -> Duration {
-        let outages = [&self.probe, &self.new, &self.established].into_iter().flatten();
+        // This client's outage begins at its last answer, so one of the next step may begin within this one.
+        let established = self.established.iter().filter(|outage| outage.start + ns(STEADY) < window.end);
+        let outages = self.probe.iter().chain(&self.new).chain(established);
         let ends = outages.filter(|outage| outage.start < window.end).map(|outage| outage.end);
         length(&(ends.fold(window.start, u64::max)..window.end))
     }
@@ -283,11 +285,12 @@ mod tests {
     #[test]
     fn each_rule_can_fail() {
         type Change = fn(&mut Recording);
-        let cases: [(&str, Change); 16] = [
+        let cases: [(&str, Change); 17] = [
             ("", |_| {}),
             ("1/fault", |cell| add_outage(cell, 25, 27)),
             ("1/fault", |cell| cell.experience.established.push(10 * S..25 * S)),
             ("1/repair", |cell| add_outage(cell, 55, 57)),
+            ("1/repair", |cell| cell.experience.established.push(40 * S - 1..42 * S)),
             ("1/repair", |cell| cell.experience.broken.push(50 * S)),
             ("1/fault,5/fault", |cell| add_outage(cell, 12, 43)),
             ("1/fault,5/fault,1/repair", |cell| add_outage(cell, 12, 55)),
