@@ -11,6 +11,9 @@
 //! util         child processes, blocking work and error descriptions
 //! ```
 
+// The futures of a database engine nest deeply.
+#![recursion_limit = "256"]
+
 pub mod databases;
 pub mod executor;
 pub mod fencing;

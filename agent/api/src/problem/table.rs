@@ -503,6 +503,19 @@ problems! {
         warning("<{group} on {node}: >extension {extension} is not installed, but database {database} uses it.")
         .remedy("Install its package, as on the other nodes.").shared();
 
+    /// A new primary archives the WAL that its predecessor had not, and keeps trying while that fails. Until
+    /// then, earlier base backups cannot be recovered beyond that file.
+    PostgresqlArchivePending = "postgresql_archive_pending" { file: String } =>
+        warning("<{group} on {node}: >WAL file {file} of the previous primary is not archived yet, so earlier backups cannot be recovered beyond it.")
+        .remedy("Check the archiver's errors in the server's log, and remove any incomplete file of that name from the archive. Otherwise take a new base backup.")
+        .shared().notifies();
+
+    /// A new primary lacks WAL that its predecessor had not archived, or the archive has refused a file for ten
+    /// minutes while it accepted others. A base backup of the primary ends this problem.
+    PostgresqlBackupNeeded = "postgresql_backup_needed" { file: String, dismiss: Shell } =>
+        warning("<{group} on {node}: >a new base backup is needed, because the WAL archive may have a gap that ends at {file}.")
+        .remedy("Take one. If you take it from a replica, then run $({dismiss})< on {node}>.").shared().notifies();
+
     /// The option breaks replication in MariaDB or MySQL, or loses rows at a failover.
     MysqlOptionHarmful = "mysql_option_harmful" { option: String, harm: String, unit: String } =>
         warning("<{group} on {node}: >`{option}` {harm}.")

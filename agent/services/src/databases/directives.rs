@@ -89,6 +89,7 @@ impl Directives {
             is_managed: self.command != ServicesCommand::Unmanage && !self.in_maintenance,
             in_maintenance: self.in_maintenance,
             interval,
+            live_peers: desired.peers.iter().filter(|node| !desired.is_dead(node)).cloned().collect(),
             node: desired.node,
             peers: desired.peers,
         }

@@ -85,6 +85,8 @@ pub(super) struct Context<S> {
     pub(super) key_file: Option<PathBuf>,
     /// The other nodes that run a server of this database.
     pub(super) peers: BTreeSet<String>,
+    /// Those of them that are not known to be dead.
+    pub(super) live_peers: BTreeSet<String>,
     /// The node that a replica is expected to stream from.
     pub(super) expected_upstream: Option<String>,
     /// The role to assume if the server cannot be queried.

@@ -29,7 +29,7 @@ const INFO: &str = "SELECT pg_is_in_recovery() AS replica, \
      current_setting('recovery_target_xid'), nullif(current_setting('recovery_target_timeline'), 'latest')) <> '' AS target, \
      CASE WHEN pg_is_in_recovery() THEN pg_is_wal_replay_paused() END AS paused, \
      CASE WHEN NOT pg_is_in_recovery() THEN ('x' || left(pg_walfile_name(pg_current_wal_lsn()), 8))::bit(32)::int END AS timeline, \
-     current_setting('restore_command') AS restore, a.* \
+     current_setting('restore_command') AS restore, current_setting('archive_mode') AS archive_mode, a.* \
      FROM (SELECT max(pid) FILTER (WHERE backend_type = 'checkpointer') AS run, max(pid) FILTER (WHERE backend_type = 'startup') AS startup, \
      max(wait_event) FILTER (WHERE backend_type = 'checkpointer') AS checkpointer, \
      (extract(epoch FROM min(query_start) FILTER (WHERE wait_event = 'SyncRep')) * 1e6)::bigint AS oldest, \
@@ -77,6 +77,9 @@ pub(super) struct ServerInfo {
     pub(super) slot: String,
     pub(super) listen_addresses: String,
     pub(super) restore_command: String,
+    /// Set if the server archives WAL only as a primary. With `archive_mode = always`, a replica does, too.
+    pub(super) archives_as_primary: bool,
+    pub(super) has_archiver: bool,
     /// The major version.
     pub(super) version: u32,
     /// Set if a recovery target ends the replay early, or limits it to a timeline.
@@ -133,6 +136,8 @@ impl ServerInfo {
             slot: text("slot"),
             listen_addresses: text("listens"),
             restore_command: text("restore"),
+            archives_as_primary: row.text("archive_mode") == Some("on"),
+            has_archiver: row.text("archive_mode").is_some_and(|mode| mode != "off"),
             version: row.required_number("version")?,
             has_recovery_target: row.is_true("target"),
             is_paused: row.is_true("paused"),

@@ -16,6 +16,7 @@
 //! recovery_target     removes recovery targets left over from a point-in-time recovery
 //! hot_standby_limits  raises settings that are lower than on the primary
 //! restore_command     limits the duration of restore_command during a promotion
+//! archive             keeps the WAL archive complete across promotions
 //! slots               manages the slots for logical replication failover
 //! warnings            reports risky settings
 //! prerequisites, hba  check that other nodes can replicate from this server
@@ -33,8 +34,10 @@
 //! settings            reads and writes xbeat.conf
 //! auto_conf           edits postgresql.auto.conf
 //! programs            runs PostgreSQL's command-line programs
+//! wal                 names WAL files, and parses timeline histories
 //! ```
 
+mod archive;
 mod auto_conf;
 mod channel_binding;
 mod config_backup;
@@ -68,6 +71,7 @@ mod tablespaces;
 mod tests;
 mod upstream;
 mod upstream_check;
+mod wal;
 mod walsenders;
 mod warnings;
 
@@ -120,6 +124,9 @@ pub(super) struct PostgresqlEngine {
     warnings: Option<Warnings>,
     slots: Slots,
     checkpoints: primary::Checkpoints,
+    archive: archive::Archive,
+    /// A demoted postmaster that only waits for its archiver, and the time at which it is stopped anyway.
+    archiving: Option<(Pid, Instant)>,
     /// The last rewind or clone, kept until the next observation.
     resync: Option<Rc<Resync>>,
     /// The task that removes a clone's leftovers. `None` if the cleanup is due.
@@ -166,6 +173,8 @@ impl Engine for PostgresqlEngine {
             warnings: None,
             slots: Slots::default(),
             checkpoints: primary::Checkpoints::default(),
+            archive: archive::Archive::default(),
+            archiving: None,
             resync: None,
             cleanup: None,
             is_pause_checked: false,
@@ -262,6 +271,7 @@ impl Engine for PostgresqlEngine {
 
     async fn run_housekeeping(&mut self, snapshot: &Snapshot) {
         self.clean_up(snapshot);
+        self.update_archive(snapshot).await;
         self.update_slots(snapshot).await;
         self.update_warnings(snapshot).await;
     }

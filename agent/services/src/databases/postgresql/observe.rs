@@ -57,6 +57,7 @@ impl PostgresqlEngine {
         self.check_identity(&snapshot).await?;
 
         let server = match snapshot.files.postmaster.clone() {
+            _ if self.is_archiving(&snapshot).await? => replication::Server::Stopped(Hold::Changing),
             Some(postmaster) => self.query(&mut snapshot, &postmaster).await,
             None => self.stopped(&mut snapshot).await,
         };

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use agent_core::replication::{PersistentState, Progress, Readiness, Shutdown};
+use agent_kernel::clock;
 use tokio::time::{sleep, timeout};
 use tracing::warn;
 
@@ -19,6 +20,9 @@ use crate::util::blocking;
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(3600);
 /// Backoff after a failed checkpoint.
 const CHECKPOINT_BACKOFF: Duration = Duration::from_secs(5);
+/// Time for which a demoted server may archive its last segments, while its successor already serves. An
+/// interrupted command may leave an incomplete file in the archive.
+const ARCHIVER_GRACE: Duration = Duration::from_secs(3);
 /// Generates WAL for the remaining standbys to acknowledge. A waiting commit notices that a standby was
 /// removed only when another one acknowledges something.
 const WAKE_COMMITS: &str = "SELECT pg_logical_emit_message(true, 'xbeat', '')";
@@ -138,11 +142,28 @@ impl PostgresqlEngine {
     pub(super) async fn shut_down(&mut self, snapshot: &Snapshot, shutdown: Shutdown) -> ActionResult {
         self.session = None;
         self.checkpoints = Checkpoints::default();
+        let spares_archiver = snapshot.info.as_ref().is_some_and(|info| info.has_archiver);
         let stop = match shutdown {
-            Shutdown::Orderly => ShutdownMode::Switchover(&snapshot.context.settings.role),
+            Shutdown::Orderly => {
+                ShutdownMode::Switchover { role: &snapshot.context.settings.role, spares_archiver }
+            }
             Shutdown::Immediate => ShutdownMode::Immediate,
         };
         snapshot.server.stop(stop).await?;
+        let remaining = snapshot.files.postmaster.as_ref().filter(|postmaster| postmaster.is_running());
+        self.archiving = remaining.map(|postmaster| (postmaster.process, clock::now().after(ARCHIVER_GRACE)));
         Ok(Progress::Done)
+    }
+
+    /// Returns whether the postmaster is that of a demoted server, which can no longer accept a connection.
+    /// Stops it once its archiver has had its grace period.
+    pub(super) async fn is_archiving(&mut self, snapshot: &Snapshot) -> Result<bool, EngineError> {
+        let running = snapshot.files.postmaster.as_ref().map(|postmaster| postmaster.process);
+        self.archiving.take_if(|(process, _)| Some(*process) != running);
+        let Some((_, deadline)) = self.archiving else { return Ok(false) };
+        if clock::now() >= deadline {
+            snapshot.server.stop(ShutdownMode::Immediate).await?;
+        }
+        Ok(true)
     }
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use agent_core::replication::Progress;
 use agent_kernel::clock;
-use tracing::info;
+use tracing::{info, warn};
 
 use super::server::ShutdownMode;
 use super::{PostgresqlEngine, Snapshot, listen_addresses, restore_command};
@@ -44,6 +44,9 @@ impl PostgresqlEngine {
             self.session = None;
             snapshot.server.stop(ShutdownMode::Fast).await?;
             return Ok(Progress::Pending);
+        }
+        if let Err(error) = self.require_progress(snapshot).await {
+            warn!("cannot record the state of the WAL archive: {error}");
         }
         restore_command::apply_timeout(snapshot).await
     }

@@ -6,6 +6,7 @@ use std::rc::Rc;
 use agent_core::replication::{PersistentState, Progress, Role};
 use tracing::warn;
 
+use super::archive::WalDirectory;
 use super::resync::Resync;
 use super::settings::Settings;
 use super::{
@@ -55,6 +56,8 @@ impl PostgresqlEngine {
             let prepared = server.host.writes.run(move || {
                 settings.write(&instance)?;
                 if role == Role::Replica {
+                    let wal = WalDirectory::new(&instance);
+                    wal.become_replica(wal.final_progress()?)?;
                     recovery_target::remove_all(&instance)?;
                     data_directory::make_replica(&instance, &instance.directory)?;
                 }

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use agent_core::replication::Data;
 use tracing::info;
 
+use super::archive::{CLONE_LABEL, WalDirectory};
 use super::data_directory::{self, ControlFile, WAL_SEGMENT_SIZE};
 use super::instance::Instance;
 use super::programs::{Programs, failure_cause};
@@ -53,6 +54,7 @@ impl Resync {
     pub(super) async fn rewind(&self) -> Result<(), EngineError> {
         let instance = &self.server.instance;
         self.server.stop_with_unit(ShutdownMode::Fast).await?;
+        let archived = self.blocking(|instance| WalDirectory::new(&instance).final_progress()).await?;
         let (data, mut control) = self.read_state().await?;
         if !control.is_clean {
             self.server.recover(data, &self.programs).await?;
@@ -82,6 +84,7 @@ impl Resync {
         self.blocking(move |instance| {
             config_backup::restore(&instance, &instance.directory)?;
             settings.write(&instance)?;
+            WalDirectory::new(&instance).become_replica(archived)?;
             data_directory::make_replica(&instance, &instance.directory)?;
             config_backup::end_rewind(&instance)
         })
@@ -108,7 +111,7 @@ impl Resync {
         self.target.replace(self.blocking(|instance| directory_swap::clone_path(&instance)).await?);
         let clone = path_string(&self.target.borrow());
         let source = format!("{} {BASEBACKUP_APPLICATION_NAME}", self.source.conninfo);
-        let arguments = ["-d", &source, "-D", &clone, "-X", "stream", "-c", "fast", "--no-password"];
+        let arguments = ["-d", &source, "-D", &clone, "-X", "stream", "-c", "fast", "-l", CLONE_LABEL, "-w"];
         let arguments = arguments.into_iter().chain(mappings.iter().map(String::as_str));
         let failure = match self.programs.run("pg_basebackup", arguments, Capture::Both).await {
             Ok(ended) if ended.code == Some(0) => return Ok(()),
@@ -125,12 +128,16 @@ impl Resync {
         self.server.stop_with_unit(ShutdownMode::Immediate).await?;
         let settings = self.settings.clone();
         self.blocking(move |instance| {
+            let wal = WalDirectory::new(&instance);
+            // The old data may be damaged, or gone.
+            let archived = wal.final_progress().unwrap_or_default();
             let clone = directory_swap::clone_path(&instance)?;
             config_backup::restore(&instance, &clone)?;
             settings.write_into(&instance, &clone)?;
             data_directory::make_replica(&instance, &clone)?;
             directory_swap::swap(&instance, &clone)?;
-            config_backup::end_rewind(&instance)
+            config_backup::end_rewind(&instance)?;
+            wal.become_replica(archived)
         })
         .await
     }

@@ -36,8 +36,9 @@ const LOG_TAIL_BYTES: u64 = 10_000;
 pub(super) enum ShutdownMode<'a> {
     /// Terminates all sessions, and sends all WAL to every consumer.
     Fast,
-    /// Like `Fast`, but waits only for the group's replicas, which connect with this role.
-    Switchover(&'a str),
+    /// Like `Fast`, but waits only for the group's replicas, which connect with `role`. With `spares_archiver`,
+    /// the postmaster may remain after its shutdown checkpoint.
+    Switchover { role: &'a str, spares_archiver: bool },
     /// Exits at once, as in a crash.
     Immediate,
 }
@@ -117,7 +118,11 @@ impl Server {
                 ShutdownMode::Fast => {
                     self.signal_and_wait(&postmaster, Signal::SIGINT, FAST_SHUTDOWN_TIMEOUT).await
                 }
-                ShutdownMode::Switchover(role) => self.shut_down_for_switchover(&postmaster, role).await,
+                ShutdownMode::Switchover { role, spares_archiver } => {
+                    if self.shut_down_for_switchover(&postmaster, role).await && spares_archiver {
+                        return Ok(());
+                    }
+                }
                 ShutdownMode::Immediate => {}
             }
             if postmaster.is_running() {

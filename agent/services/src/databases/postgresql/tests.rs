@@ -23,6 +23,7 @@ use crate::sequence::Action;
 use crate::util::testing::{TestCgroup, mount_database_servers, mount_postgresql_17, until};
 use agent_api::executor::protocol::{ClusterState, Commits, ReplicationRole};
 
+mod archiving;
 mod bad_responses;
 mod failover;
 mod logical_replication;
@@ -180,6 +181,15 @@ impl Node {
         let instance = Instance::find(&self.settings).unwrap();
         let postmaster = DiskState::read(&instance).unwrap().postmaster.unwrap();
         Session::open(&postmaster, &instance.owner).await.unwrap()
+    }
+
+    /// Takes a base backup of the node's server, as its operator would.
+    async fn base_backup(&self, target: &Path) {
+        let instance = Instance::find(&self.settings).unwrap();
+        let target = server::path_string(target);
+        let arguments = ["-h", &self.settings.addresses[self.name], "-c", "fast", "-D", &target];
+        let programs = programs::Programs::new(&instance, &self.cgroup.0.child("backup"));
+        programs.output("pg_basebackup", arguments, TIMEOUT).await.unwrap();
     }
 
     /// Waits until the server has `count` rows.

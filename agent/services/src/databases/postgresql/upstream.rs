@@ -194,7 +194,7 @@ impl Upstream {
     ) -> Result<String, EngineError> {
         let statement =
             format!("SELECT encode(pg_read_binary_file('pg_wal/{file}', {from}, {length}, true), 'hex')");
-        Ok(self.query(programs, &statement, QUERY_TIMEOUT).await?.trim().to_owned())
+        self.value(programs, &statement).await
     }
 
     /// Returns the history file of a timeline, or an empty string if it does not exist.
@@ -206,7 +206,12 @@ impl Upstream {
         let statement = format!(
             "SELECT encode(pg_read_binary_file('pg_wal/{timeline:08X}.history', 0, {HISTORY_MAX}, true), 'escape')"
         );
-        Ok(self.query(programs, &statement, QUERY_TIMEOUT).await?.trim().to_owned())
+        self.value(programs, &statement).await
+    }
+
+    /// Runs a query that returns one value.
+    pub(super) async fn value(&self, programs: &Programs, statement: &str) -> Result<String, EngineError> {
+        Ok(self.query(programs, statement, QUERY_TIMEOUT).await?.trim().to_owned())
     }
 
     /// Returns the locations of the server's tablespaces outside its data directory.

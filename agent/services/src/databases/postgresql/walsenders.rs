@@ -55,17 +55,18 @@ fn walsender_role(process: Pid, directory: &Path) -> Option<String> {
 }
 
 impl Server {
-    /// Starts a fast shutdown, and returns once the replicas have all WAL and the shutdown checkpoint is on
+    /// Starts a fast shutdown, and returns true once the replicas have all WAL and the shutdown checkpoint is on
     /// disk. The server may still be running then, for example waiting for its archiver.
-    pub(super) async fn shut_down_for_switchover(&self, postmaster: &Postmaster, role: &str) {
+    pub(super) async fn shut_down_for_switchover(&self, postmaster: &Postmaster, role: &str) -> bool {
         let began_at = clock::now();
         self.send_signal(postmaster, Signal::SIGINT).await;
         while postmaster.is_running() && clock::now() < began_at.after(FAST_SHUTDOWN_TIMEOUT) {
             if self.poll_shutdown(postmaster, role, began_at).await {
-                return;
+                return true;
             }
             let _ = timeout(POLL_INTERVAL, cgroup::wait_for_exit(postmaster.process)).await;
         }
+        false
     }
 
     async fn poll_shutdown(&self, postmaster: &Postmaster, role: &str, began_at: Instant) -> bool {

@@ -1,0 +1,284 @@
+//! Keeps the WAL archive complete across promotions.
+//!
+//! With `archive_mode = on`, a replica assumes that its primary archives everything, and a primary that stops
+//! leaves its backlog behind. So each node records how far the archive is known to reach, and a new primary
+//! hands the rest of the surviving history to its own archiver. The old primary need not return.
+//!
+//! ```text
+//! primary          records the first file that it has not archived
+//! replica          copies that record whenever it has received another segment
+//! former primary   may finish its backlog for a moment, and then corrects its record
+//! new primary      asks its peers, archives what none knows to be archived, and demands a base backup if it lacks a file
+//! ```
+
+mod backlog;
+mod directory;
+mod progress;
+mod status;
+
+use std::io;
+use std::rc::Rc;
+use std::time::Duration;
+
+use agent_api::problem::{Details, Problem, Shell};
+use agent_core::Instant;
+use agent_kernel::clock;
+use nix::sys::signal::Signal;
+use tracing::{info, warn};
+
+use super::info::ServerInfo;
+use super::session::SessionError;
+use super::wal::WalFile;
+use super::{PostgresqlEngine, Snapshot};
+use crate::databases::engine::EngineError;
+use crate::databases::host::Task;
+use crate::databases::shell::quote_path;
+use backlog::Backlog;
+use directory::Mark;
+pub(super) use directory::{CLONE_LABEL, WalDirectory};
+use progress::Progress;
+use status::{ArchiverStatus, PROGRESS_FILE};
+
+/// Interval at which a replica queries a primary that has archived everything, or whose query has failed.
+const IDLE_INTERVAL: Duration = Duration::from_secs(10);
+
+#[derive(Default)]
+pub(super) struct Archive {
+    role: Role,
+    pub(super) problems: Vec<Problem>,
+    /// The error that was logged last.
+    error: Option<EngineError>,
+}
+
+/// The state that belongs to the server's role. Other nodes are queried in tasks, so that the control loop never
+/// waits for them.
+#[derive(Default)]
+enum Role {
+    #[default]
+    Unknown,
+    /// `archive_mode` is not `on`, and there is no record.
+    Untracked,
+    Replica {
+        query: Option<Task<Result<ArchiverStatus, EngineError>>>,
+        /// The end of the segment whose completion makes the next query due, and the latest time for it.
+        due: (u64, Instant),
+    },
+    Successor {
+        backlog: Backlog,
+        query: Option<Task<Vec<(String, Progress)>>>,
+    },
+}
+
+impl PostgresqlEngine {
+    /// Records the progress of archiving, and works off an inherited backlog. Failures are retried.
+    pub(super) async fn update_archive(&mut self, snapshot: &Snapshot) {
+        let Some(info) = &snapshot.info else { return };
+        if !info.archives_as_primary || info.is_replica {
+            self.archive.problems.clear();
+        }
+        let result = match (info.archives_as_primary, info.is_replica) {
+            (false, _) => self.stop_tracking(snapshot).await,
+            (true, true) => self.copy_progress(snapshot, info).await,
+            (true, false) => self.record_progress(snapshot).await,
+        };
+        if let Err(error) = result
+            && self.archive.error.replace(error.clone()).as_ref() != Some(&error)
+        {
+            warn!(
+                "cannot track the WAL archive of {}: {error}",
+                snapshot.server.instance.directory.display()
+            );
+        }
+    }
+
+    /// Records that nothing is known to be archived, if a replica is promoted without a record. It would
+    /// otherwise be taken for a restored backup.
+    pub(super) async fn require_progress(&mut self, snapshot: &Snapshot) -> io::Result<()> {
+        self.archive.role = Role::Unknown;
+        if !snapshot.info.as_ref().is_some_and(|info| info.archives_as_primary) {
+            return Ok(());
+        }
+        self.in_wal_directory(snapshot, |directory| match directory.progress()? {
+            Some(_) => Ok(()),
+            None => directory.set_progress(&Progress::UNKNOWN),
+        })
+        .await
+    }
+
+    async fn in_wal_directory<T: Send + 'static>(
+        &self,
+        snapshot: &Snapshot,
+        work: impl FnOnce(&WalDirectory) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        let directory = WalDirectory::new(&snapshot.server.instance);
+        Rc::clone(&self.host).writes.run(move || work(&directory)).await
+    }
+
+    async fn stop_tracking(&mut self, snapshot: &Snapshot) -> Result<(), EngineError> {
+        if !matches!(self.archive.role, Role::Untracked) {
+            self.in_wal_directory(snapshot, WalDirectory::remove_progress).await?;
+            self.archive.role = Role::Untracked;
+        }
+        Ok(())
+    }
+
+    /// Copies the primary's progress to this replica.
+    async fn copy_progress(&mut self, snapshot: &Snapshot, info: &ServerInfo) -> Result<(), EngineError> {
+        let upstream =
+            snapshot.context.expected_upstream.as_ref().and_then(|node| self.upstream(snapshot, node));
+        let programs = self.programs(snapshot);
+        let now = clock::now();
+        if !info.is_streaming || !matches!(self.archive.role, Role::Replica { .. }) {
+            self.archive.role = Role::Replica { query: None, due: (0, now) };
+        }
+        let Role::Replica { query, due } = &mut self.archive.role else { return Ok(()) };
+        if let Some(finished) = query.take_if(|query| query.is_finished()) {
+            *due = (u64::MAX, now.after(IDLE_INTERVAL));
+            let status = finished.join().await?;
+            let next = status.inherited().map_or(status.next, |progress| progress.next);
+            due.0 = next.successor().start(status.segment_size);
+            self.in_wal_directory(snapshot, move |directory| store_copy(directory, &status)).await?;
+        }
+        if let Role::Replica { query: query @ None, due } = &mut self.archive.role
+            && let Some(upstream) = upstream.filter(|_| info.is_streaming)
+            && (info.position >= due.0 || now >= due.1)
+        {
+            *query = Some(Task::spawn(async move {
+                parse_status(&upstream.value(&programs, &ArchiverStatus::query()).await?)
+            }));
+        }
+        Ok(())
+    }
+
+    /// Records the progress of this primary.
+    async fn record_progress(&mut self, snapshot: &Snapshot) -> Result<(), EngineError> {
+        let row = self.session()?.row(&ArchiverStatus::query()).await?;
+        let status = parse_status(row.text("status").unwrap_or_default())?;
+        let mut problems = Vec::new();
+        let is_complete = match status.inherited() {
+            Some(progress) => self.work_off_backlog(snapshot, progress, &status, &mut problems).await?,
+            None => true,
+        };
+        if is_complete {
+            self.archive.role = Role::Unknown;
+        }
+        let gap = self.in_wal_directory(snapshot, move |directory| {
+            if is_complete {
+                directory.set_progress(&Progress::new(status.next))?;
+            }
+            Ok(directory.open_gap()?.map(|file| (file, directory.gap_path())))
+        });
+        problems.extend(gap.await?.map(|(file, record)| {
+            let dismiss = Shell(format!("rm {}", quote_path(&record)));
+            Problem::from(Details::PostgresqlBackupNeeded { file: file.to_string(), dismiss })
+        }));
+        self.archive.problems = problems;
+        Ok(())
+    }
+
+    /// Hands the files of earlier timelines to the archiver. Returns whether none is left.
+    async fn work_off_backlog(
+        &mut self,
+        snapshot: &Snapshot,
+        progress: Progress,
+        status: &ArchiverStatus,
+        problems: &mut Vec<Problem>,
+    ) -> Result<bool, EngineError> {
+        let now = clock::now();
+        let Some(reports) = self.collect_reports(snapshot, status).await else { return Ok(false) };
+        let copy = status.clone();
+        let pending =
+            self.in_wal_directory(snapshot, move |directory| directory.inherit(progress, reports, &copy));
+        let pending = pending.await?;
+        let (Role::Successor { backlog, .. }, Some((first, _))) = (&mut self.archive.role, pending.first())
+        else {
+            return Ok(pending.is_empty());
+        };
+        let changes = backlog.plan(&pending, status, now);
+        if backlog.is_overdue(now) {
+            problems.push(Details::PostgresqlArchivePending { file: first.to_string() }.into());
+        }
+        if !changes.is_empty() {
+            let owner = snapshot.server.instance.owner.clone();
+            let archiver = status.process;
+            self.in_wal_directory(snapshot, move |directory| {
+                changes.into_iter().try_for_each(|(file, mark)| change_mark(directory, file, mark))?;
+                // The archiver would otherwise sleep for up to a minute. It may have exited.
+                let _ = archiver.map(|archiver| owner.signal(archiver, Signal::SIGUSR1));
+                Ok(())
+            })
+            .await?;
+        }
+        Ok(false)
+    }
+
+    /// Asks each replica once how far it knows the archive to reach. Returns `None` while answers are awaited.
+    async fn collect_reports(
+        &mut self,
+        snapshot: &Snapshot,
+        status: &ArchiverStatus,
+    ) -> Option<Vec<Progress>> {
+        let now = clock::now();
+        let is_streaming = |node: &&String| {
+            snapshot
+                .connections
+                .iter()
+                .any(|(connection, _)| connection.is_named(node) && connection.is_streaming)
+        };
+        let replicas = snapshot.context.peers.iter().filter(is_streaming);
+        let mut replicas: Vec<_> = replicas.filter_map(|node| self.upstream(snapshot, node)).collect();
+        let programs = self.programs(snapshot);
+        if !matches!(&self.archive.role, Role::Successor { backlog, .. } if backlog.timeline == status.next.timeline)
+        {
+            self.archive.role = Role::Successor { backlog: Backlog::new(status, now), query: None };
+        }
+        let Role::Successor { backlog, query } = &mut self.archive.role else { return None };
+        if let Some(finished) = query.take_if(|query| query.is_finished()) {
+            backlog.reports.extend(finished.join().await);
+        }
+        replicas.retain(|replica| !backlog.reports.contains_key(&replica.node));
+        if query.is_none() && !replicas.is_empty() {
+            *query = Some(Task::spawn(async move {
+                let statement = format!("SELECT {}", status::read_expression(PROGRESS_FILE));
+                let mut reports = Vec::new();
+                for replica in replicas {
+                    let text = replica.value(&programs, &statement).await;
+                    reports.extend(text.map(|text| (replica.node, Progress::parse(&text))));
+                }
+                reports
+            }));
+        }
+        let is_settled =
+            status.inherited().is_some_and(|progress| progress.adopted_by == Some(backlog.timeline));
+        let must_wait = !is_settled && backlog.awaits_reports(&snapshot.context.live_peers, now);
+        (!must_wait).then(|| backlog.reports.values().cloned().collect())
+    }
+}
+
+fn parse_status(text: &str) -> Result<ArchiverStatus, EngineError> {
+    Ok(ArchiverStatus::parse(text).ok_or(SessionError::UnexpectedResponse)?)
+}
+
+/// Stores a primary's progress on its replica.
+fn store_copy(directory: &WalDirectory, status: &ArchiverStatus) -> io::Result<()> {
+    directory.set_gap(status.gap)?;
+    let mut progress = status.inherited().unwrap_or(Progress::new(status.next));
+    if progress.next < status.next {
+        progress.add(status.next);
+        // A former primary knows more about its own files, until its successor has asked.
+        progress = progress.merge(directory.progress()?.unwrap_or(Progress::UNKNOWN));
+    }
+    directory.set_replica_progress(&progress)
+}
+
+fn change_mark(directory: &WalDirectory, file: WalFile, mark: Mark) -> io::Result<()> {
+    match mark {
+        Mark::Ready => info!("archiving {file}, which the previous primary may not have archived"),
+        Mark::None => warn!("{file} cannot be archived, and is set aside"),
+        Mark::Done => {
+            warn!("the archive keeps refusing {file}: a new base backup is needed");
+            directory.set_gap(directory.open_gap()?.max(Some(file)))?;
+        }
+    }
+    directory.mark(&file.to_string(), mark)
+}

@@ -1,0 +1,185 @@
+//! Names WAL files, and parses timeline histories. This module does no IO.
+
+use std::fmt;
+
+/// The reason that a history file gives for a promotion. A point-in-time recovery names its target instead.
+const PROMOTION_REASON: &str = "no recovery target specified";
+/// The first timeline, which has no history file.
+const FIRST_TIMELINE: u32 = 1;
+
+/// A WAL segment or a timeline history file. Files sort like their names, and so in the order of a history.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct WalFile {
+    pub(super) timeline: u32,
+    /// The two numbers in the name of a segment.
+    segment: Option<(u32, u32)>,
+}
+
+impl WalFile {
+    /// A bound that precedes every file, and is on no timeline.
+    pub(super) const MIN: Self = Self { timeline: 0, segment: None };
+
+    /// Returns the segment that contains the byte at `position`.
+    pub(super) fn from_position(timeline: u32, position: u64, segment_size: u64) -> Self {
+        let [high, low] = [position >> 32, (position % (1 << 32)) / segment_size]
+            .map(|number| u32::try_from(number).unwrap_or(u32::MAX));
+        Self { timeline, segment: Some((high, low)) }
+    }
+
+    pub(super) fn parse(name: &str) -> Option<Self> {
+        let number = |from: usize| u32::from_str_radix(name.get(from..from + 8)?, 16).ok();
+        let file = Self { timeline: number(0)?, segment: number(8).zip(number(16)) };
+        (file.to_string() == name).then_some(file)
+    }
+
+    /// Returns the history file of this file's timeline.
+    pub(super) const fn history_file(self) -> Self {
+        Self { segment: None, ..self }
+    }
+
+    /// Returns the smallest bound after this file. It need not name an existing segment.
+    pub(super) fn successor(self) -> Self {
+        let (high, low) = self.segment.map_or((0, 0), |(high, low)| (high, low.saturating_add(1)));
+        Self { segment: Some((high, low)), ..self }
+    }
+
+    /// Returns the position of a segment's first byte, or 0 for a history file.
+    pub(super) fn start(self, segment_size: u64) -> u64 {
+        self.segment
+            .map_or(0, |(high, low)| (u64::from(high) << 32).saturating_add(u64::from(low) * segment_size))
+    }
+}
+
+impl fmt::Display for WalFile {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.segment {
+            Some((high, low)) => write!(out, "{:08X}{high:08X}{low:08X}", self.timeline),
+            None => write!(out, "{:08X}.history", self.timeline),
+        }
+    }
+}
+
+/// The point at which a history leaves one of its timelines.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Fork {
+    parent: u32,
+    pub(super) position: u64,
+    /// Set if a point-in-time recovery made it.
+    pub(super) has_target: bool,
+}
+
+/// A timeline with its ancestors.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Timelines {
+    forks: Vec<Fork>,
+    pub(super) newest: u32,
+}
+
+impl Timelines {
+    /// Parses the history file of `newest`.
+    pub(super) fn parse(history: &str, newest: u32) -> Self {
+        let forks = history.lines().filter_map(|line| {
+            let mut words = line.split_whitespace();
+            Some(Fork {
+                parent: words.next()?.parse().ok()?,
+                position: parse_lsn(words.next()?)?,
+                has_target: !line.trim_end().ends_with(PROMOTION_REASON),
+            })
+        });
+        Self { forks: forks.collect(), newest }
+    }
+
+    pub(super) fn contains(&self, timeline: u32) -> bool {
+        timeline == self.newest || self.forks.iter().any(|fork| fork.parent == timeline)
+    }
+
+    /// Returns the timeline that contains the last byte before `position`.
+    pub(super) fn at(&self, position: u64) -> u32 {
+        self.forks.iter().find(|fork| position <= fork.position).map_or(self.newest, |fork| fork.parent)
+    }
+
+    /// Returns the forks that began a later timeline than `timeline`, oldest first.
+    pub(super) fn forks_after(&self, timeline: u32) -> &[Fork] {
+        let first = self.forks.iter().rposition(|fork| fork.parent <= timeline);
+        &self.forks[first.unwrap_or(0)..]
+    }
+
+    /// Returns the files of the ancestors that a recovery reads, beginning at `first`. The segment with a fork
+    /// is not among them, since the next timeline begins with a copy of it.
+    pub(super) fn ancestor_files(&self, first: WalFile, segment_size: u64) -> Vec<WalFile> {
+        let mut files = Vec::new();
+        let mut begin = 0;
+        for &Fork { parent: timeline, position: end, .. } in &self.forks {
+            if timeline == first.timeline {
+                begin = first.start(segment_size).max(begin);
+            }
+            if timeline >= first.timeline {
+                files.extend((timeline > FIRST_TIMELINE).then_some(WalFile { timeline, segment: None }));
+                let numbers = begin / segment_size..end / segment_size;
+                files.extend(
+                    numbers
+                        .map(|number| WalFile::from_position(timeline, number * segment_size, segment_size)),
+                );
+            }
+            begin = end;
+        }
+        files.retain(|file| *file >= first);
+        files
+    }
+}
+
+/// Parses an LSN such as `2/A0`.
+pub(super) fn parse_lsn(text: &str) -> Option<u64> {
+    let (high, low) = text.split_once('/')?;
+    Some(u64::from(u32::from_str_radix(high, 16).ok()?) << 32 | u64::from(u32::from_str_radix(low, 16).ok()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SIZE: u64 = 16 << 20;
+    const HISTORY: &str =
+        "1\t0/FF000158\tno recovery target specified\n\n# a comment\n3\t1/2000000\tat restore point \"x\"\n";
+
+    #[test]
+    fn files_sort_like_their_names_and_other_names_are_rejected() {
+        let names = ["0000000100000000000000FF", "000000010000000100000000", "00000002.history"];
+        let files = names.map(|name| WalFile::parse(name).unwrap());
+        assert!(files.is_sorted() && files[0].successor() <= files[1] && files[2].successor() > files[2]);
+        assert_eq!(files[0].successor().start(SIZE), files[1].start(SIZE));
+        for other in ["", "xbeat", "000000010000000100000000.partial", "0000000100000001000000ff", "0000000é"]
+        {
+            assert_eq!(WalFile::parse(other), None, "{other}");
+        }
+    }
+
+    #[test]
+    fn a_position_at_a_fork_is_still_on_the_older_timeline() {
+        let timelines = Timelines::parse(HISTORY, 4);
+        let found = [0xFF00_0158, 0xFF00_0159, 0x1_0200_0000, 0x1_0200_0001].map(|at| timelines.at(at));
+        assert_eq!(found, [1, 3, 3, 4]);
+        assert_eq!(
+            [1, 2, 3].map(|timeline| timelines.forks_after(timeline)[0].has_target),
+            [false, false, true]
+        );
+    }
+
+    #[test]
+    fn ancestor_files_end_before_each_fork() {
+        let third =
+            "00000003.history 0000000300000000000000FF 000000030000000100000000 000000030000000100000001";
+        for (first, expected) in [
+            ("0000000100000000000000FE", format!("0000000100000000000000FE {third}")),
+            ("0000000100000000000000FF", third.to_owned()),
+            ("000000010000000700000000", third.to_owned()),
+            ("00000003.history", third.to_owned()),
+            ("000000030000000100000001", "000000030000000100000001".to_owned()),
+            ("000000030000000100000002", String::new()),
+            ("00000004.history", String::new()),
+        ] {
+            let files = Timelines::parse(HISTORY, 4).ancestor_files(WalFile::parse(first).unwrap(), SIZE);
+            assert_eq!(Vec::from_iter(files.iter().map(WalFile::to_string)).join(" "), expected, "{first}");
+        }
+    }
+}
