@@ -656,6 +656,14 @@ problems! {
         critical("Database {database} of {group} on {node}: {reason}.")
         .shared().notifies().explains(&[NOT_REPLICATING, CANNOT_RUN, &[Code::ServiceFailed, Code::CommitsBlocked]]);
 
+    /// The primary was restored from a backup or a snapshot, or its log was reset. xbeat cannot know which copy
+    /// is the right one, so the replica keeps its data and does not replicate. To keep the replica's data, power
+    /// the primary off, and run `xbeat maintenance off --without NODE` on the replica, naming the primary's node.
+    ReplicaAhead = "replica_ahead" { local: String, primary: String, discard: Shell } =>
+        critical("<{group} on {node}: >the replica has transactions that the primary no longer has, and does not replicate.< It has {local}, and the primary has {primary}.>")
+        .remedy("If the primary has the right data, run $({discard})< on {node}>.")
+        .shared().notifies().costs(Standby).explains(&[NOT_REPLICATING, &[Code::DatabaseBlocked, Code::NoRedundancy]]);
+
     /// The server cannot take its role as primary or replica. The reason includes the remedy.
     DatabaseBlocked = "database_blocked" { database: String, reason: Sentence } =>
         warning("Database {database} of {group} on {node}: {reason}.")

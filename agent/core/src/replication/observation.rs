@@ -17,7 +17,7 @@ pub struct Capabilities {
     pub resyncs_itself: bool,
     /// A former primary keeps its unreplicated commits when it starts as a replica, so it may start before another node serves.
     pub starts_without_loss: bool,
-    /// A restored primary reuses the identifiers of the commits that it has lost, so a replica that is ahead must remember that.
+    /// A restored primary reuses the identifiers of the commits that it has lost, so its replica must compare them before the next write.
     pub reuses_positions: bool,
 }
 
@@ -190,6 +190,8 @@ pub enum Upstream {
 /// The relation of the local data to the primary's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum History {
+    /// The primary was shown to have all of them.
+    Contained,
     /// No difference is known.
     Shared,
     /// They have commits from an earlier primary, which the present one never had.
@@ -200,6 +202,13 @@ pub enum History {
     Ahead,
     /// They are another database.
     Foreign,
+}
+
+impl History {
+    /// Returns whether a replica may continue from these data.
+    pub(super) const fn can_continue(self) -> bool {
+        matches!(self, Self::Contained | Self::Shared)
+    }
 }
 
 /// The replication state of an in-memory server's data.

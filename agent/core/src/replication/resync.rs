@@ -101,7 +101,7 @@ impl Resync {
             (Data::Primary, _) if is_stopped && !self.was_demoted => true,
             _ if is_stopped => self.attempts.failed_starts >= STARTS_MAX,
             (_, History::Diverged) => true,
-            (_, History::Shared) => self.is_starved(observation, now),
+            (_, History::Contained | History::Shared) => self.is_starved(observation, now),
         };
         let may_rewind = self.attempts.failed_rewinds < REWINDS_MAX && !self.attempts.is_rewound;
         needs_rewind.then_some(if may_rewind { Method::Rewind } else { Method::Clone })
@@ -164,7 +164,7 @@ impl Resync {
         // that start cannot finish without the primary.
         let upstream = desired
             .upstream()
-            .filter(|_| self.attempts.is_rewound && observation.history() == Some(History::Shared));
+            .filter(|_| self.attempts.is_rewound && observation.history().is_some_and(History::can_continue));
         Decision::new(
             Action::Start {
                 role: Role::Replica,
@@ -181,11 +181,7 @@ impl Resync {
         desired: &'a DesiredState,
         now: Instant,
     ) -> Option<&'a String> {
-        if observation.is_streaming()
-            && observation
-                .history()
-                .is_none_or(|history| history == History::Shared)
-        {
+        if observation.is_streaming() && observation.history().is_none_or(History::can_continue) {
             return desired.expected_upstream();
         }
         // Only a server that answers can be compared, but some never will.
@@ -200,7 +196,7 @@ impl Resync {
         let may_connect = match observation.upstream {
             Upstream::Unknown => false,
             Upstream::Refusing => now >= self.upstream.1.after(COMPARE_TIMEOUT),
-            Upstream::Primary { history, .. } => history == History::Shared && is_compared,
+            Upstream::Primary { history, .. } => history.can_continue() && is_compared,
         };
         desired.upstream().filter(|_| may_connect)
     }

@@ -131,7 +131,9 @@ pub(super) struct Description {
     pub(super) ignores_standbys: bool,
     /// The operator command that makes a read-only primary writable.
     pub(super) make_writable_command: String,
-    /// The operator command that moves the data directory aside.
+    /// What the local data and the primary's contain, if they were compared.
+    pub(super) positions: Option<[String; 2]>,
+    /// The operator command that stops the server, and moves the data directory aside.
     pub(super) discard_command: String,
 }
 

@@ -2,7 +2,7 @@
 //! description.
 
 use agent_api::executor::protocol::{Commits, ReplicaReport, Replication, ReplicationRole};
-use agent_api::problem::Problem;
+use agent_api::problem::{Details, Problem, Shell};
 use agent_config::value::show_duration;
 use agent_core::replication::{
     Controller, Data, DesiredState, Failure, Notice, Observation, Phase, Server, Service, Stall, SyncSet,
@@ -86,7 +86,7 @@ impl Reporter<'_> {
                 is_unwritable: self.is_unwritable(),
                 newest_age: description.last_commit_age,
             }),
-            warnings: description.warnings.clone(),
+            warnings: self.ahead_problem().into_iter().chain(description.warnings.clone()).collect(),
             sync_set: report.sync_set.clone(),
             ignores_failures: report.ignores_failures,
             has_caught_up: report.has_caught_up,
@@ -94,6 +94,15 @@ impl Reporter<'_> {
             must_prepare: report.must_prepare,
             is_outdated: report.is_outdated,
         }
+    }
+
+    fn ahead_problem(&self) -> Option<Problem> {
+        let description = &self.inputs.description;
+        (self.controller.report().notice == Some(Notice::Ahead)).then(|| {
+            let [local, primary] = description.positions.clone().unwrap_or_default();
+            Details::ReplicaAhead { local, primary, discard: Shell(description.discard_command.clone()) }
+                .into()
+        })
     }
 
     fn is_unwritable(&self) -> bool {
@@ -260,8 +269,8 @@ impl Reporter<'_> {
             Notice::PeerNewer(peer) => format!("its server was restarted, and stays read-only because {peer} has newer data: `xbeat maintenance off` lets {peer} serve"),
             Notice::NoCheckpoint(peer) => format!("its resync waits for the first checkpoint of the primary on {peer}"),
             Notice::Ahead => format!(
-                "{node} has transactions that the primary no longer has, as after a restored backup or a reset of its binary log, and does not \
-                 replicate from it. If the primary has the right data, run {} on {node}; otherwise see docs/mariadb.md",
+                "{node} has transactions that the primary no longer has, so that was restored to an earlier state, or reset. If the primary has \
+                 the right data, run `{}` on {node}; otherwise see `xbeat explain replica_ahead`",
                 description.discard_command
             ),
             Notice::ClonesExhausted => "the replica still cannot replicate after a fresh clone: fix the error in its log, then run \

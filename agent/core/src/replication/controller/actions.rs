@@ -102,8 +102,14 @@ impl Controller {
                 .cloned()
                 .collect(),
         );
-        self.state.is_ahead |=
-            self.capabilities.reuses_positions && observation.history() == Some(History::Ahead);
+        // The evidence disappears once the primary has written more, and has removed its old log.
+        self.state.is_ahead = match observation.history() {
+            Some(History::Ahead) => true,
+            Some(History::Contained) => false,
+            Some(History::Shared | History::Diverged | History::Broken | History::Foreign) | None => {
+                self.state.is_ahead
+            }
+        };
         if self.state.is_ahead {
             self.report.notice = Some(Notice::Ahead);
         }

@@ -456,7 +456,7 @@ impl Controller {
             action,
             Action::Promote | Action::Lead { .. } | Action::ResumeWrites | Action::Follow { .. }
         );
-        let uses_state = claims_data || is_starting && observation.stored.is_some();
+        let uses_state = claims_data || (is_starting || self.state.is_ahead) && observation.stored.is_some();
         uses_state && observation.stored.as_ref() != Some(&self.state)
     }
 

@@ -632,6 +632,29 @@ fn a_restarted_in_memory_server_is_compared_with_every_living_node() {
 }
 
 #[test]
+fn data_that_was_seen_ahead_is_never_resynced_until_the_primary_has_it() {
+    let mut node = Node::new(ON_DISK, Goal::Replica, replica(false), Data::Replica);
+    node.observation.upstream = upstream(History::Ahead);
+    node.step(0);
+    for (minutes, history) in (1..).zip([
+        History::Shared,
+        History::Shared,
+        History::Diverged,
+        History::Broken,
+    ]) {
+        node.controller = Controller::new(ON_DISK, at(0));
+        node.observation.upstream = upstream(history);
+        for millis in [0, 59_000] {
+            assert_eq!(node.step(minutes * 60_000 + millis), follow(None), "{history:?}");
+            assert_eq!(node.report().notice, Some(Notice::Ahead));
+        }
+    }
+    node.observation.upstream = upstream(History::Contained);
+    node.observation.server = Server::Replica(ReplicaState::default());
+    assert_eq!(node.step(600_000), follow(Some(beta())));
+}
+
+#[test]
 fn resync_escalates_and_never_loops() {
     let mut node = Node::new(ON_DISK, Goal::Replica, Server::Stopped(Hold::None), Data::Replica);
     node.observation.upstream = upstream(History::Shared);

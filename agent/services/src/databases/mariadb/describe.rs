@@ -14,6 +14,7 @@ use super::version::Version;
 use super::wire::WireError;
 use super::{MariadbEngine, Snapshot, dialect};
 use crate::databases::engine::Description;
+use crate::databases::shell::discard_with_unit_command;
 
 impl MariadbEngine {
     pub(super) fn description(&self, snapshot: &Snapshot) -> Description {
@@ -41,7 +42,10 @@ impl MariadbEngine {
             lag: info.map(|info| self.lag(info)).unwrap_or_default(),
             is_synchronous: info.map(|info| info.is_semi_sync_source),
             make_writable_command: format!("{} -e 'SET GLOBAL read_only = 0'", instance.dialect.word()),
-            discard_command: instance.move_aside_commands(),
+            positions: info.zip(snapshot.peer.info()).map(|(local, primary)| {
+                [local, primary].map(|server| format!("{} transactions", server.position))
+            }),
+            discard_command: discard_with_unit_command(&instance.unit, &instance.directory),
             ..Description::default()
         }
     }

@@ -8,7 +8,7 @@ use agent_core::replication::Data;
 use nix::unistd::{Pid, Uid};
 
 use super::config_backup;
-use super::instance::{Instance, SERVER};
+use super::instance::{Instance, SERVER, XBEAT_CONF};
 use crate::databases::directory_swap::is_data;
 use crate::databases::owner::{Owner, system};
 
@@ -136,8 +136,10 @@ impl ControlFile {
     /// unrelated files.
     fn absent(owner: &Owner, directory: &Path) -> io::Result<Option<Self>> {
         let mut entries = owner.entries(directory)?;
-        // The operator may remove the data just as xbeat writes `standby.signal`.
-        entries.retain(|entry| is_data(entry) && !entry.ends_with(STANDBY_SIGNAL));
+        // The operator may remove the data just as xbeat writes one of its own files.
+        entries.retain(|entry| {
+            is_data(entry) && !entry.ends_with(STANDBY_SIGNAL) && !entry.ends_with(XBEAT_CONF)
+        });
         let Some(first) = entries.first() else { return Ok(None) };
         let is_database = |entry: &&PathBuf| owner.exists(&entry.join("PG_VERSION")).unwrap_or(false);
         let remedy = entries.iter().find(is_database).map_or_else(
@@ -272,6 +274,7 @@ mod tests {
         assert_eq!(read(directory.path()).unwrap(), None);
         assert_eq!(read(&directory.path().join("none")).unwrap(), None);
         fs::write(directory.path().join(STANDBY_SIGNAL), "").unwrap();
+        fs::write(directory.path().join(XBEAT_CONF), "").unwrap();
         assert_eq!(read(directory.path()).unwrap(), None);
         fs::write(directory.path().join("letter"), "").unwrap();
         let error = || read(directory.path()).unwrap_err().to_string();

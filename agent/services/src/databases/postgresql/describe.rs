@@ -1,7 +1,12 @@
 //! Builds the server's status for the operator: lag, problems and warnings.
 
+use agent_config::shell::shell_word;
+
+use super::instance::Instance;
+use super::wal::format_lsn;
 use super::{PostgresqlEngine, Snapshot};
 use crate::databases::engine::Description;
+use crate::databases::shell::{discard_with_unit_command, move_aside_command, quote_path};
 
 const PAUSED: &str = "its replay is paused, so a failover would wait for the backlog: run `SELECT pg_wal_replay_resume()` there";
 
@@ -34,6 +39,8 @@ impl PostgresqlEngine {
             last_commit_age: info.and_then(|info| info.last_commit_age),
             is_synchronous: info.map(|info| !info.standbys.is_empty()),
             ignores_standbys: self.warnings.as_ref().is_some_and(|warnings| !warnings.waits_for_standbys),
+            positions: positions(snapshot),
+            discard_command: discard_command(instance),
             ..Description::default()
         }
     }
@@ -67,5 +74,27 @@ impl PostgresqlEngine {
                 snapshot.files.start_disabled_by.as_deref().map(super::data_directory::start_disabled_message)
             })
             .or_else(|| is_paused.then(|| PAUSED.to_owned()))
+    }
+}
+
+fn positions(snapshot: &Snapshot) -> Option<[String; 2]> {
+    let (local, (_, primary)) = snapshot.wal_end.zip(snapshot.upstream.as_ref())?;
+    let ends = [(local.timeline, local.position), (primary.timeline, primary.position)];
+    Some(
+        ends.map(|(timeline, position)| format!("WAL up to {} on timeline {timeline}", format_lsn(position))),
+    )
+}
+
+fn discard_command(instance: &Instance) -> String {
+    let directory = &instance.directory;
+    match &instance.unit {
+        Some(unit) => discard_with_unit_command(unit, directory),
+        // xbeat would restart the server at once, but not without its data.
+        None => format!(
+            "pid=$(head -1 {}) && {} && runuser -u {} -- kill -QUIT \"$pid\"",
+            quote_path(&directory.join("postmaster.pid")),
+            move_aside_command(directory),
+            shell_word(&instance.owner.name)
+        ),
     }
 }

@@ -1,167 +1,174 @@
-//! Compares a replica's WAL history with the primary's.
+//! Compares the local WAL history with the primary's.
 //!
-//! A replica that has replayed past the point where the primary's timeline forked has diverged, and needs a
-//! rewind.
+//! Data past the point where the primary's timeline forked has diverged, and needs a rewind. That is safe only
+//! if a promotion left the data behind. If the primary has lost it to a restore, only the operator can decide
+//! which data to keep:
 //!
-//! Equal timeline IDs do not prove a shared history, because either server may have been restored from a
-//! backup or snapshot. The primary's new WAL would then corrupt the replica, and only the operator can decide
-//! which data to keep.
+//! | the primary | the local data is |
+//! |---|---|
+//! | has forked by a point-in-time recovery | ahead |
+//! | lacks WAL that this replica received from it | ahead |
+//! | has other WAL, or less, on the same timeline | ahead |
+//! | lacks WAL of this former primary, or of a third node | diverged |
 
-use agent_core::replication::History;
+use std::io;
+use std::path::Path;
+
+use agent_core::replication::{Data, History};
 
 use super::Snapshot;
 use super::instance::Instance;
 use super::programs::Programs;
 use super::server::path_string;
 use super::upstream::{Upstream, UpstreamStatus};
+use super::wal::{Timelines, WalFile, parse_lsn};
 use crate::databases::engine::EngineError;
-use crate::databases::shell::move_aside_command;
+use crate::databases::owner::Owner;
 use crate::util::blocking;
-use crate::util::describe::format_bytes;
 use crate::util::program::CAPTURE_TIMEOUT;
 
 /// Number of WAL bytes that are compared.
 const SAMPLE_BYTES: u64 = 4096;
+/// The default `XLOG_BLCKSZ`.
+const PAGE_BYTES: u64 = 8192;
 
 /// The end of a server's WAL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct WalEnd {
-    timeline: u32,
-    position: u64,
+pub(super) struct WalEnd {
+    pub(super) timeline: u32,
+    pub(super) position: u64,
     /// The WAL segment size.
     segment_size: u64,
 }
 
 impl WalEnd {
-    async fn read(instance: &Instance, programs: &Programs) -> Result<Self, EngineError> {
-        let output = programs
-            .output("pg_controldata", ["-D", &path_string(&instance.directory)], CAPTURE_TIMEOUT)
-            .await?;
-        Self::parse(&output)
-            .ok_or_else(|| EngineError::Other(format!("pg_controldata printed unexpected output: {output}")))
+    /// Reads the end of a running replica's WAL, or else the last checkpoint, which is a lower bound.
+    pub(super) async fn read(snapshot: &Snapshot, programs: &Programs) -> Result<Self, EngineError> {
+        let Instance { owner, directory, .. } = snapshot.server.instance.clone();
+        let output =
+            programs.output("pg_controldata", ["-D", &path_string(&directory)], CAPTURE_TIMEOUT).await?;
+        let checkpoint = Self::parse(&output).ok_or_else(|| {
+            EngineError::Other(format!("pg_controldata printed unexpected output: {output}"))
+        })?;
+        let Some(info) = &snapshot.info else { return Ok(checkpoint) };
+        // `pg_control` records a timeline switch only at a restartpoint, but the WAL segment exists immediately.
+        let end = Self { position: info.position, ..checkpoint };
+        let entries = blocking::run(move || owner.entries(&directory.join("pg_wal"))).await?;
+        let files = entries.iter().filter_map(|entry| WalFile::parse(entry.file_name()?.to_str()?));
+        let copies = files.filter(|file| *file == Self { timeline: file.timeline, ..end }.last_segment());
+        Ok(Self { timeline: copies.map(|file| file.timeline).fold(end.timeline, u32::max), ..end })
     }
 
     fn parse(output: &str) -> Option<Self> {
         let value = |name: &str| output.lines().find_map(|line| line.strip_prefix(name)).map(str::trim);
-        let position = |name: &str| parse_lsn(value(name)?);
-        let segment_size =
-            value("Bytes per WAL segment:")?.parse().ok().filter(|segment_size| *segment_size > 0)?;
-        let end = |position: u64, timeline: &str| {
-            Some(Self { timeline: value(timeline)?.parse().ok()?, position, segment_size })
-        };
-        let checkpoint = end(position("Latest checkpoint location:")?, "Latest checkpoint's TimeLineID:")?;
-        // A primary shows 0 here.
-        let replayed =
-            end(position("Minimum recovery ending location:")?, "Min recovery ending loc's timeline:")?;
-        Some(if replayed.position > checkpoint.position { replayed } else { checkpoint })
+        Some(Self {
+            timeline: value("Latest checkpoint's TimeLineID:")?.parse().ok()?,
+            position: parse_lsn(value("Latest checkpoint location:")?)?,
+            segment_size: value("Bytes per WAL segment:")?.parse().ok().filter(|size| *size > 0)?,
+        })
     }
 
-    /// Returns the segment file that holds the last bytes of WAL, and their offset and length in it.
-    fn last_bytes(&self) -> (String, u64, u64) {
-        let last = self.position.saturating_sub(1);
-        let number = last / self.segment_size;
-        let end = last % self.segment_size + 1;
-        let segments_per_id = (1 << 32) / self.segment_size;
-        let name =
-            format!("{:08X}{:08X}{:08X}", self.timeline, number / segments_per_id, number % segments_per_id);
-        let from = end.saturating_sub(SAMPLE_BYTES);
-        (name, from, end - from)
+    fn last_segment(self) -> WalFile {
+        WalFile::from_position(self.timeline, self.position.saturating_sub(1), self.segment_size)
     }
 }
 
-/// Parses an LSN such as `2/A0`.
-fn parse_lsn(text: &str) -> Option<u64> {
-    let (high, low) = text.split_once('/')?;
-    Some(u64::from_str_radix(high, 16).ok()? << 32 | u64::from_str_radix(low, 16).ok()?)
+/// The local data, as far as its timelines are compared.
+#[derive(Clone, Copy, Debug)]
+struct LocalData {
+    timeline: u32,
+    /// The replay position. For a stopped server, it is a lower bound.
+    position: u64,
+    was_primary: bool,
+    /// Set for a replica that last streamed from the node that is now the primary.
+    is_from_primary: bool,
+    is_pair: bool,
 }
 
-/// Returns the ancestor timeline that contains the last byte before `position`, according to a timeline
-/// history file. Returns `None` if that byte is after the last switchpoint.
-fn ancestor_at(history: &str, position: u64) -> Option<u32> {
-    let mut forks = history.lines().filter_map(|line| {
-        let mut words = line.split_whitespace();
-        Some((words.next()?.parse().ok()?, parse_lsn(words.next()?)?))
-    });
-    forks.find(|(_, fork)| position <= *fork).map(|(timeline, _)| timeline)
-}
-
-/// Compares a replica with a primary on a later timeline. `local` is the replica's replay position.
-async fn compare_timelines(
-    local: WalEnd,
-    upstream: &Upstream,
-    newest: u32,
-    instance: &Instance,
-    programs: &Programs,
-) -> Result<History, EngineError> {
-    let history = upstream.timeline_history(programs, newest).await?;
-    let expected = ancestor_at(&history, local.position).unwrap_or(newest);
-    if history.is_empty() || expected <= local.timeline {
-        return Ok(History::Shared);
+impl LocalData {
+    /// Compares with a primary on another timeline.
+    fn compare(self, primary: &Timelines) -> History {
+        let forks = primary.forks_after(self.timeline);
+        let is_restored = primary.newest > self.timeline && forks.first().is_some_and(|fork| fork.has_target);
+        let is_contained = primary.contains(self.timeline) && primary.at(self.position) <= self.timeline;
+        // With more nodes, the group may have returned to the same one through a third.
+        let has_no_successor = self.is_from_primary && (self.is_pair || forks.len() < 2);
+        if is_restored && self.was_primary {
+            History::Ahead
+        } else if is_contained {
+            History::Shared
+        } else if is_restored || has_no_successor {
+            History::Ahead
+        } else {
+            History::Diverged
+        }
     }
-    // `pg_control` records a timeline switch only when a page is written, but the WAL segment exists
-    // immediately.
-    let (file, ..) = WalEnd { timeline: expected, ..local }.last_bytes();
-    let owner = instance.owner.clone();
-    let wal = instance.directory.join("pg_wal").join(file);
-    let has_switched = blocking::run(move || owner.exists(&wal)).await?;
-    Ok(if has_switched { History::Shared } else { History::Diverged })
 }
 
-/// Compares a running replica with the primary. If they have different histories on the same timeline, also
-/// returns a message with the remedy.
+/// Compares the local data, which ends at `local`, with the primary. `source` is the node from which it last
+/// streamed.
 pub(super) async fn compare(
     snapshot: &Snapshot,
-    upstream: &Upstream,
-    primary: &UpstreamStatus,
+    local: WalEnd,
+    source: &str,
+    (upstream, primary): (&Upstream, &UpstreamStatus),
     programs: &Programs,
-) -> Result<(History, Option<String>), EngineError> {
-    let Some(info) = snapshot.info.as_ref().filter(|info| info.is_replica) else {
-        return Ok((History::Shared, None));
-    };
-    let instance = &snapshot.server.instance;
-    let node = &upstream.node;
-    let local = WalEnd { position: info.position, ..WalEnd::read(instance, programs).await? };
-    if local.timeline < primary.timeline {
-        let replayed = WalEnd { position: info.replayed, ..local };
-        return Ok((
-            compare_timelines(replayed, upstream, primary.timeline, instance, programs).await?,
-            None,
-        ));
+) -> Result<History, EngineError> {
+    let was_primary = snapshot.files.data() == Data::Primary;
+    let is_from_primary = !was_primary && source == upstream.node;
+    if local.timeline != primary.timeline {
+        let history = upstream.timeline_history(programs, primary.timeline).await?;
+        if history.is_empty() && primary.timeline > local.timeline {
+            return Ok(History::Shared);
+        }
+        let data = LocalData {
+            timeline: local.timeline,
+            position: snapshot.info.as_ref().map_or(local.position, |info| info.replayed),
+            was_primary,
+            is_from_primary,
+            is_pair: snapshot.context.peers.len() == 1,
+        };
+        return Ok(data.compare(&Timelines::parse(&history, primary.timeline)));
     }
-    if local.timeline > primary.timeline {
-        return Ok((History::Shared, None));
+    let is_running = snapshot.info.is_some();
+    if local.position > primary.position && (is_running || is_from_primary) {
+        return Ok(History::Ahead);
     }
-    if local.position > primary.position {
-        let difference =
-            format!("has {} of WAL that {node} lacks", format_bytes(local.position - primary.position));
-        return Ok((History::Ahead, Some(restored_primary_message(instance, &difference, node))));
+    if !is_running {
+        return Ok(History::Shared);
     }
-    let (file, from, length) = local.last_bytes();
-    let owner = instance.owner.clone();
-    let wal = instance.directory.join("pg_wal").join(&file);
-    let local_bytes = blocking::run(move || owner.read_range(&wal, from, length)).await.unwrap_or_default();
-    let remote_hex = upstream.read_wal(programs, &file, from, length).await?;
-    // Either server may have removed the segment. The replica is then cloned anyway.
-    let are_complete = local_bytes.len() as u64 == length && remote_hex.len() as u64 == 2 * length;
-    let is_same = hex::encode(local_bytes) == remote_hex;
-    if !are_complete || is_same {
-        return Ok((History::Shared, None));
-    }
-    Ok((
-        History::Ahead,
-        Some(restored_primary_message(instance, &format!("does not match that of {node}"), node)),
-    ))
+    let segment = local.last_segment();
+    let owner = snapshot.server.instance.owner.clone();
+    let file = snapshot.server.instance.directory.join("pg_wal").join(segment.to_string());
+    let length = local.position.saturating_sub(segment.start(local.segment_size));
+    let (from, sample) = blocking::run(move || read_sample(&owner, &file, length)).await.unwrap_or_default();
+    let remote_hex = upstream.read_wal(programs, &segment.to_string(), from, sample.len() as u64).await?;
+    // Either server may have removed the segment.
+    Ok(if sample.is_empty() || remote_hex.len() != 2 * sample.len() {
+        History::Shared
+    } else if hex::encode(sample) == remote_hex {
+        History::Contained
+    } else {
+        History::Ahead
+    })
 }
 
-/// Builds the message for a primary that was restored to an earlier state. `difference` describes how the
-/// local data differs from it.
-fn restored_primary_message(instance: &Instance, difference: &str, node: &str) -> String {
-    format!(
-        "the data in {} {difference}, so that node was restored to an earlier state. If {node} has the right data, stop the server here and run \
-         `{}`: xbeat then clones {node}. If the local data is right, see `Restoring a backup` in the manual of PostgreSQL pairs",
-        instance.directory.display(),
-        move_aside_command(&instance.directory)
-    )
+/// Returns the last WAL among the first `length` bytes of a segment, with its offset. After a segment switch,
+/// the rest of the segment is zeros, which are equal in any history.
+fn read_sample(owner: &Owner, segment: &Path, length: u64) -> io::Result<(u64, Vec<u8>)> {
+    let mut undecided = 0..length.div_ceil(PAGE_BYTES);
+    while !undecided.is_empty() {
+        let page = undecided.start.midpoint(undecided.end);
+        // A page that is in use begins with `XLOG_PAGE_MAGIC`.
+        if owner.read_range(segment, page * PAGE_BYTES, 2)?.iter().any(|byte| *byte != 0) {
+            undecided.start = page + 1;
+        } else {
+            undecided.end = page;
+        }
+    }
+    let end = length.min(undecided.start * PAGE_BYTES);
+    let from = end.saturating_sub(PAGE_BYTES + SAMPLE_BYTES);
+    Ok((from, owner.read_range(segment, from, end - from)?))
 }
 
 #[cfg(test)]
@@ -169,37 +176,57 @@ mod tests {
     use super::*;
 
     #[test]
-    fn wal_end_is_the_later_of_checkpoint_and_minimum_recovery_point() {
-        let checkpoint = "Bytes per WAL segment:                16777216\nLatest checkpoint location:           2/50\n\
-                          Latest checkpoint's TimeLineID:       3";
-        for (end, expected) in [
-            ("0/0\nMin recovery ending loc's timeline:   0", (3, 0x2_0000_0050)),
-            ("2/A0\nMin recovery ending loc's timeline:   4", (4, 0x2_0000_00a0)),
-        ] {
-            let found =
-                WalEnd::parse(&format!("{checkpoint}\nMinimum recovery ending location:     {end}\n"))
-                    .unwrap();
-            assert_eq!((found.timeline, found.position), expected);
-        }
+    fn the_last_segment_at_a_boundary_is_the_previous_one() {
+        let output = "Bytes per WAL segment:                16777216\nLatest checkpoint location:           2/50\n\
+                      Latest checkpoint's TimeLineID:       3";
+        let end = WalEnd::parse(output).unwrap();
+        assert_eq!(end.last_segment().to_string(), "000000030000000200000000");
+        assert_eq!(
+            WalEnd { position: 2 << 32, ..end }.last_segment().to_string(),
+            "0000000300000001000000FF"
+        );
         assert_eq!(WalEnd::parse(""), None);
     }
 
     #[test]
-    fn a_position_at_a_fork_is_still_on_the_older_timeline() {
-        let history =
-            "1 0/3000158 no recovery target specified\n\n# a comment\n3 1/10 at restore point \"x\"\n";
-        let found = [0x300_0158, 0x300_0159, 0x1_0000_0010, 0x1_0000_0011].map(|at| ancestor_at(history, at));
-        assert_eq!(found, [Some(1), Some(3), Some(3), None]);
+    fn only_data_that_a_promotion_left_behind_has_diverged() {
+        use History::{Ahead, Diverged, Shared};
+        const PROMOTED: &str = "1 0/50 no recovery target specified";
+        const RESTORED: &str = "1 0/50 before 2026-01-01";
+        const TWICE: &str = "1 0/50 no recovery target specified\n2 0/70 no recovery target specified";
+        // Columns: the primary's history and timeline; the local timeline and position; the local data was a
+        // primary's, came from this primary, is in a pair.
+        #[rustfmt::skip]
+        let table = [
+            ("an old primary",        PROMOTED, 2, 1, 0x60, true,  false, true,  Diverged),
+            ("a lagging replica",     PROMOTED, 2, 1, 0x50, false, true,  true,  Shared),
+            ("a second replica",      PROMOTED, 2, 1, 0x60, false, false, false, Diverged),
+            ("through a third node",  TWICE,    3, 1, 0x60, false, true,  false, Diverged),
+            ("forced service",        "",       1, 2, 0x60, true,  false, true,  Diverged),
+            ("a sibling timeline",    PROMOTED, 3, 2, 0x40, true,  false, true,  Diverged),
+            ("before the target",     RESTORED, 2, 1, 0x40, false, true,  true,  Shared),
+            ("after the target",      RESTORED, 2, 1, 0x60, false, false, false, Ahead),
+            ("an unknown end",        RESTORED, 2, 1, 0x40, true,  false, true,  Ahead),
+            ("the archive's end",     PROMOTED, 2, 1, 0x60, false, true,  true,  Ahead),
+            ("an older timeline",     "",       1, 2, 0x60, false, true,  true,  Ahead),
+        ];
+        for (case, history, newest, timeline, position, was_primary, is_from_primary, is_pair, expected) in
+            table
+        {
+            let local = LocalData { timeline, position, was_primary, is_from_primary, is_pair };
+            assert_eq!(local.compare(&Timelines::parse(history, newest)), expected, "{case}");
+        }
     }
 
     #[test]
-    fn last_bytes_at_a_segment_boundary_are_in_the_previous_segment() {
-        let segment_size = 16 << 20;
-        let end = |position| WalEnd { timeline: 1, position, segment_size }.last_bytes();
-        assert_eq!(end(0x2_0000_0050), ("000000010000000200000000".to_owned(), 0, 0x50));
-        assert_eq!(
-            end(0x2_0000_0000),
-            ("0000000100000001000000FF".to_owned(), segment_size - SAMPLE_BYTES, SAMPLE_BYTES)
-        );
+    fn the_sample_precedes_the_padding_of_a_switched_segment() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(file.path(), [vec![7; 20_000], vec![0; 1_000_000]].concat()).unwrap();
+        for (length, expected) in
+            [(0, (0, 0)), (100, (0, 100)), (20_000, (7712, 12_288)), (1_000_000, (12_288, 12_288))]
+        {
+            let (from, sample) = read_sample(&Owner::current(), file.path(), length).unwrap();
+            assert_eq!((from, sample.len()), expected, "{length}");
+        }
     }
 }

@@ -143,6 +143,8 @@ pub(super) struct Snapshot {
     connections: Vec<(Connection, Lag)>,
     /// The lease holder's server and its status, if it was queried and responded.
     upstream: Option<(Upstream, UpstreamStatus)>,
+    /// The end of the local WAL, if it was compared with that server's.
+    wal_end: Option<history::WalEnd>,
     exit: Option<Outcome>,
     problem: Option<String>,
 }

@@ -51,6 +51,7 @@ impl PostgresqlEngine {
             info: None,
             connections: Vec::new(),
             upstream: None,
+            wal_end: None,
             exit: None,
             problem: None,
         };

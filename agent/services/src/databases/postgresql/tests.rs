@@ -32,6 +32,7 @@ mod preexisting_data;
 mod privilege_separation;
 mod recovery_targets;
 mod replica_detection;
+mod restores;
 mod resyncs;
 mod startup;
 mod synchronous_commit;

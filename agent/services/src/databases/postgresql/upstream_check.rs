@@ -9,6 +9,7 @@ use agent_core::replication::{self, Data, History};
 use agent_kernel::clock;
 
 use super::channel_binding::{BindingPolicy, BindingResult, missing_problem};
+use super::history::WalEnd;
 use super::upstream::{Upstream, UpstreamStatus};
 use super::{GRACE_PERIOD, PostgresqlEngine, Snapshot, data_directory, history};
 use crate::databases::engine::EngineError;
@@ -156,7 +157,7 @@ impl PostgresqlEngine {
             return replication::Upstream::Unknown;
         }
         let compared = if snapshot.files.may_follow(status.system_id, self.settings.system_id) {
-            history::compare(snapshot, &upstream, &status, &self.programs(snapshot)).await
+            self.compare_history(snapshot, (&upstream, &status)).await.map(|history| (history, None))
         } else {
             Ok((History::Foreign, Some(foreign_data_message(snapshot, &upstream.node, &status))))
         };
@@ -168,6 +169,24 @@ impl PostgresqlEngine {
         };
         snapshot.problem = problem.or(snapshot.problem.take());
         state
+    }
+
+    async fn compare_history(
+        &self,
+        snapshot: &mut Snapshot,
+        primary: (&Upstream, &UpstreamStatus),
+    ) -> Result<History, EngineError> {
+        if matches!(snapshot.files.data(), Data::Absent | Data::Damaged) {
+            return Ok(History::Shared);
+        }
+        let programs = self.programs(snapshot);
+        let local = match WalEnd::read(snapshot, &programs).await {
+            // A damaged `pg_control` must not prevent the clone.
+            Err(_) if snapshot.files.postmaster.is_none() => return Ok(History::Shared),
+            local => local?,
+        };
+        snapshot.wal_end = Some(local);
+        history::compare(snapshot, local, &self.settings.source, primary, &programs).await
     }
 }
 

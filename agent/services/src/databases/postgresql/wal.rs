@@ -134,6 +134,10 @@ pub(super) fn parse_lsn(text: &str) -> Option<u64> {
     Some(u64::from(u32::from_str_radix(high, 16).ok()?) << 32 | u64::from(u32::from_str_radix(low, 16).ok()?))
 }
 
+pub(super) fn format_lsn(position: u64) -> String {
+    format!("{:X}/{:X}", position >> 32, position % (1 << 32))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -1,0 +1,120 @@
+//! Tests that a replica keeps its data when its primary is restored from a backup.
+
+use agent_api::problem::Code;
+
+use super::*;
+
+/// Longer than a replica starves before it is rewound.
+const WATCH: Duration = Duration::from_secs(8);
+
+impl Nodes<2> {
+    fn backup_path(&self) -> PathBuf {
+        self.nodes[0].settings.directory.with_file_name("backup")
+    }
+
+    /// Writes rows that the backup lacks, and waits until the replica knows where they came from.
+    async fn write_after_backup(&self, primary: usize) {
+        self.nodes[primary].run("INSERT INTO t SELECT generate_series(101, 1000)").await;
+        let replica = &self.nodes[1 - primary];
+        replica.wait_for_rows(1000).await;
+        let instance = Instance::find(&replica.settings).unwrap();
+        until(|| Settings::read(&instance).unwrap().source == NODES[primary]).await;
+    }
+
+    /// Restores the backup on the primary, and starts it by hand. With `target`, it begins a new timeline.
+    async fn restore(&self, primary: usize, target: Option<&str>) {
+        let node = &self.nodes[primary];
+        node.crash().await;
+        let directory = &node.settings.directory;
+        fs::remove_dir_all(directory).unwrap();
+        fs::rename(self.backup_path(), directory).unwrap();
+        let instance = Instance::find(&node.settings).unwrap();
+        if let Some(target) = target {
+            let recovery =
+                format!("restore_command = 'false'\nrecovery_target_action = 'promote'\n{target}\n");
+            append(&directory.join("postgresql.auto.conf"), &recovery);
+            instance.owner.touch(&directory.join("recovery.signal")).unwrap();
+        }
+        let host = Rc::new(Host::new(Rc::default(), node.cgroup.0.child(node.name)));
+        Server { instance, host }.start().await.unwrap();
+        while node.sql("SELECT pg_is_in_recovery() AS found").await.as_deref() != Some("f") {
+            tokio::time::sleep(POLL).await;
+        }
+    }
+}
+
+impl Node {
+    /// Watches that the replica keeps its rows, and returns the command that discards them.
+    async fn expect_rows_are_kept(&self) -> String {
+        let ahead = |status: &Status| {
+            status.warnings.iter().find(|problem| problem.code() == Code::ReplicaAhead).cloned()
+        };
+        self.wait_for(|status| ahead(status).is_some()).await;
+        tokio::time::sleep(WATCH).await;
+        assert_eq!(self.sql("SELECT count(*) AS found FROM t").await.as_deref(), Some("1000"));
+        let problem = ahead(&self.database.status()).unwrap();
+        assert!(problem.to_string().contains("and the primary has WAL up to"), "{problem}");
+        problem.remedy().commands()[0].line.clone()
+    }
+}
+
+#[tokio::test]
+async fn a_replica_on_a_later_timeline_is_kept_until_the_operator_discards_it() {
+    let work = async {
+        let Some(mut pair) = replicated_pair("restored-timeline", false).await else { return };
+        pair.nodes[0].base_backup(&pair.backup_path()).await;
+        pair.switch_over_to(1).await;
+        pair.write_after_backup(1).await;
+        pair.restore(1, None).await;
+        pair.promote(1).await;
+        let alpha = &pair.nodes[0];
+        let discard = alpha.expect_rows_are_kept().await;
+        assert!(Command::new("sh").args(["-c", &discard]).status().unwrap().success(), "{discard}");
+        alpha
+            .wait_for(|status| {
+                is_streaming(status)
+                    && status.warnings.iter().all(|problem| problem.code() != Code::ReplicaAhead)
+            })
+            .await;
+        alpha.wait_for_rows(100).await;
+    };
+    LocalSet::new().run_until(work).await;
+}
+
+#[tokio::test]
+async fn a_replica_is_kept_after_a_recovery_that_begins_a_timeline() {
+    let work = async {
+        for (name, target) in [("restored-target", "recovery_target = 'immediate'"), ("restored-end", "")] {
+            let Some(mut pair) = replicated_pair(name, false).await else { return };
+            pair.nodes[0].base_backup(&pair.backup_path()).await;
+            pair.write_after_backup(0).await;
+            pair.restore(0, Some(target)).await;
+            pair.promote(0).await;
+            pair.nodes[1].expect_rows_are_kept().await;
+        }
+    };
+    LocalSet::new().run_until(work).await;
+}
+
+#[tokio::test]
+async fn a_replica_is_kept_after_the_restored_primary_has_passed_it_and_removed_its_wal() {
+    let work = async {
+        let Some(mut pair) = replicated_pair("restored-passed", false).await else { return };
+        pair.nodes[0].base_backup(&pair.backup_path()).await;
+        pair.write_after_backup(0).await;
+        pair.restore(0, None).await;
+        pair.promote(0).await;
+        let [alpha, beta] = &pair.nodes;
+        beta.wait_for(|status| problem(status).contains("was restored to an earlier state")).await;
+        alpha.run("ALTER SYSTEM SET wal_keep_size = 0").await;
+        alpha.run("SELECT pg_reload_conf()").await;
+        for _ in 0..4 {
+            alpha.run("INSERT INTO t VALUES (0)").await;
+            alpha.run("SELECT pg_switch_wal()").await;
+            alpha.run("CHECKPOINT").await;
+        }
+        pair.restart_executors();
+        pair.nodes[1].expect_rows_are_kept().await;
+    };
+    LocalSet::new().run_until(work).await;
+}
