@@ -317,6 +317,7 @@ impl World {
                 reads_settings: database.standbys.reload_at <= self.now && !is_busy,
                 connections: database.connections(&self.history),
                 waiting: None,
+                has_blocked_writer: false,
                 readiness: if database.prepared_at.is_some_and(|at| at <= self.now) {
                     Readiness::Ready
                 } else {

@@ -406,6 +406,26 @@ mod mariadb {
     }
 
     #[test]
+    fn locked_writers_are_reported_and_cause_no_failover() -> Result<()> {
+        run(MARIADB, |pair, clients| {
+            let pid = main_pid(pair, ALPHA)?;
+            let lock = pair.kind.admin("FLUSH TABLES WITH READ LOCK; DO SLEEP(1000)");
+            let mut locker = pair.machines.get(ALPHA)?.command(&lock).spawn()?;
+            wait_for_problem(pair, BETA, "writers wait for a lock")?;
+            let session = "SELECT ID FROM information_schema.PROCESSLIST WHERE STATE = 'User sleep'";
+            pair.admin(ALPHA, &format!("KILL {}", pair.admin(ALPHA, session)?))?;
+            locker.wait()?;
+            clients.wait_for_commit(pair)?;
+            ensure!(
+                pair.wait_healthy(TIMEOUT)? == ALPHA && main_pid(pair, ALPHA)? == pid,
+                "{}",
+                pair.describe(60)
+            );
+            Ok(())
+        })
+    }
+
+    #[test]
     fn a_full_file_system_of_the_binary_log_fails_over() -> Result<()> {
         const MOVE_LOGS: &str = "\
 xbeat maintenance on; systemctl stop mariadb

@@ -142,6 +142,8 @@ impl Stall {
 pub enum Notice {
     /// The primary refuses new connections.
     LoginRefused,
+    /// Writers wait for a lock, and no transaction commits.
+    WritersLocked,
     /// An operator has made the primary read-only. xbeat leaves it so.
     ReadOnly,
     /// A client that is not a replica uses the name of these nodes.

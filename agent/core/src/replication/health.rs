@@ -14,12 +14,18 @@ const SLOW_AFTER: Duration = Duration::from_millis(500);
 /// Grace period before a failover for a known cause, such as a full disk. Unlike a stall, it cannot be the
 /// effect of a VM snapshot.
 const BLOCKED_GRACE: Duration = Duration::from_secs(5);
+/// Time without a commit after which writers that wait for a lock are reported. Schema changes block them briefly.
+const LOCKED_REPORT_AFTER: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Health {
     probes: Probes,
     /// The last value of [`Observation::durable`], and when it changed.
     durable: (u64, Instant),
+    /// The same for [`Observation::commits`].
+    commits: (u64, Instant),
+    /// The time since which some writer has been waiting for a lock.
+    locked_since: Option<Instant>,
     /// The time since which an answer is expected. `None` while the server is stopped, starting or stopping.
     up_since: Option<Instant>,
     /// The start of the oldest observation that is still unanswered.
@@ -60,6 +66,12 @@ impl Health {
         if observation.durable != self.durable.0 {
             self.durable = (observation.durable, now);
         }
+        let primary = observation.primary();
+        if primary.is_some() && observation.commits != self.commits.0 {
+            self.commits = (observation.commits, now);
+        }
+        let is_locked = primary.is_some_and(|primary| primary.has_blocked_writer);
+        self.locked_since = is_locked.then(|| self.locked_since.unwrap_or(now));
         let confirmed = observation.primary().and_then(lagging_standby);
         if let Some(position) = confirmed.filter(|position| *position != self.confirmed.0) {
             self.confirmed = (position, now);
@@ -74,6 +86,7 @@ impl Health {
         self.up_since = None;
         self.pending_since = None;
         self.waiting = None;
+        self.locked_since = None;
     }
 
     /// Returns each suspected stall with its beginning, the most fundamental one first.
@@ -119,7 +132,9 @@ impl Health {
                 Stall::Unresponsive => since.max(self.probes.logged_in_at),
                 // So is a link on which a large transaction is still under way.
                 Stall::Standby => since.max(self.confirmed.1),
-                Stall::Disk | Stall::Login | Stall::Log => since,
+                // A failover would end the sessions that still commit.
+                Stall::Login => since.max(self.commits.1),
+                Stall::Disk | Stall::Log => since,
             };
             now >= progress_at.after(timeout.max(REPORT_AFTER))
         })
@@ -145,6 +160,12 @@ impl Health {
             && self
                 .failing_login()
                 .is_some_and(|since| now >= since.after(REPORT_AFTER))
+    }
+
+    /// Returns whether writers wait for locks, and none commits. Another node would be locked in the same way.
+    pub(super) fn is_locked(&self, now: Instant) -> bool {
+        self.locked_since
+            .is_some_and(|since| now >= since.max(self.commits.1).after(LOCKED_REPORT_AFTER))
     }
 
     pub(super) fn is_blocked(&self, now: Instant) -> bool {

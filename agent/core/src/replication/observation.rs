@@ -37,6 +37,8 @@ pub struct Observation {
     pub stored: Option<PersistentState>,
     /// A counter that changes whenever the server makes data durable.
     pub durable: u64,
+    /// A counter that changes whenever a transaction that wrote something ends. Constant if the engine has none.
+    pub commits: u64,
     pub write_block: Option<WriteBlock>,
     /// Seconds since 1970.
     pub wall_clock: u64,
@@ -105,6 +107,8 @@ pub struct PrimaryState {
     /// The resource that commits are waiting for, with a number that changes when the oldest of them
     /// completes.
     pub waiting: Option<(Wait, u64)>,
+    /// Set if a session that wants to write is waiting for a lock.
+    pub has_blocked_writer: bool,
     pub readiness: Readiness,
 }
 

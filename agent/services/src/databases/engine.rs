@@ -131,6 +131,8 @@ pub(super) struct Description {
     pub(super) ignores_standbys: bool,
     /// The operator command that makes a read-only primary writable.
     pub(super) make_writable_command: String,
+    /// The SQL statement that shows which sessions hold locks.
+    pub(super) list_locks_statement: &'static str,
     /// What the local data and the primary's contain, if they were compared.
     pub(super) positions: Option<[String; 2]>,
     /// The operator command that stops the server, and moves the data directory aside.

@@ -107,8 +107,8 @@ impl Reporter<'_> {
 
     fn is_unwritable(&self) -> bool {
         let report = self.controller.report();
-        let is_blocked =
-            self.inputs.observation.write_block.is_some() || report.notice == Some(Notice::ReadOnly);
+        let is_blocked = self.inputs.observation.write_block.is_some()
+            || matches!(report.notice, Some(Notice::ReadOnly | Notice::WritersLocked));
         self.controller.phase() == Phase::Primary && (is_blocked || report.stall.is_some())
     }
 
@@ -225,11 +225,12 @@ impl Reporter<'_> {
             "There is no failover in maintenance mode".to_owned()
         } else {
             format!(
-                "An in-sync replica is promoted after {} (`stall_timeout`)",
+                "An in-sync replica is promoted after {} without progress (`stall_timeout`)",
                 show_duration(self.desired.stall_timeout)
             )
         };
-        format!("commits do not complete: {cause}. {consequence}")
+        let effect = if stall == Stall::Login { "clients cannot connect" } else { "commits do not complete" };
+        format!("{effect}: {cause}. {consequence}")
     }
 
     fn standby_stall(&self) -> String {
@@ -250,6 +251,10 @@ impl Reporter<'_> {
         let node = &self.desired.node;
         match notice {
             Notice::LoginRefused => "its server refuses new connections: check its log and its connection limit".to_owned(),
+            Notice::WritersLocked => format!(
+                "no transaction commits, and writers wait for a lock. This causes no failover: find the session that holds the lock with `{}`",
+                description.list_locks_statement
+            ),
             Notice::ReadOnly => format!("clients cannot write, because the primary was set read-only: to undo that, run `{}`", description.make_writable_command),
             Notice::NameTaken(nodes) => format!(
                 "another replication client calls itself {}, or acknowledges commits in its place, so that node is not in sync: give the \

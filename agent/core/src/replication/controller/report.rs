@@ -124,6 +124,9 @@ impl Controller {
         if self.phase != Phase::Primary {
             return;
         }
+        if self.health.is_locked(now) {
+            self.report.notice = Some(Notice::WritersLocked);
+        }
         if self.report.notice.is_none() && self.health.is_login_refused(now) {
             self.report.notice = Some(Notice::LoginRefused);
         }

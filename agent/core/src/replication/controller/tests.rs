@@ -540,6 +540,58 @@ fn primary_with_hung_logins_gets_sigcont_then_failover_then_restart() {
 }
 
 #[test]
+fn hung_logins_cause_no_failover_while_commits_advance() {
+    let mut node = Node::serving();
+    node.probes.login_since = Some(at(0));
+    for (seconds, commits, is_last_resort) in [(20, 1, false), (49, 2, false), (78, 2, false), (79, 2, true)]
+    {
+        node.observation.commits = commits;
+        node.lead(primary(100, Some(100)), seconds * 1000);
+        let report = node.report();
+        assert_eq!(
+            (report.stall, report.is_last_resort),
+            (Some(Stall::Login), is_last_resort),
+            "{seconds}"
+        );
+    }
+}
+
+#[test]
+fn locked_writers_are_reported_only_without_commits_and_cause_no_failover() {
+    let mut node = Node::serving();
+    // Columns: time in seconds, commits, a writer waits, it is reported.
+    #[rustfmt::skip]
+    let table = [
+        (100, 0, false, false),
+        (101, 0, true,  false),
+        (106, 1, true,  false),
+        (111, 1, true,  true),
+        (900, 1, true,  true),
+        (901, 1, false, false),
+    ];
+    for (seconds, commits, has_blocked_writer, is_reported) in table {
+        node.observation.commits = commits;
+        node.lead(
+            PrimaryState {
+                has_blocked_writer,
+                ..primary(100, Some(100))
+            },
+            seconds * 1000,
+        );
+        let report = node.report();
+        assert_eq!(
+            report.notice,
+            is_reported.then_some(Notice::WritersLocked),
+            "{seconds}"
+        );
+        assert!(
+            !report.is_last_resort && report.service == Service::Primary,
+            "{seconds}"
+        );
+    }
+}
+
+#[test]
 fn stalled_primary_is_a_last_resort_until_another_node_holds_the_group() {
     let mut node = Node::serving();
     node.probes.login_since = Some(at(0));

@@ -7,11 +7,16 @@ use super::wire::{QUERY_TIMEOUT, Row, Session, WireError};
 /// temporary table to disk.
 const SESSIONS: &str = "SELECT CASE WHEN COMMAND LIKE 'Binlog Dump%' THEN 'feed' WHEN COMMAND NOT IN ('Query', 'Execute') THEN '' \
      WHEN STATE IN ('Commit', 'Writing to binlog', 'waiting for handler commit') THEN 'commit' \
-     WHEN STATE = 'Waiting for backup lock' THEN 'blocked' WHEN TIME >= 2 THEN 'long' WHEN STATE = 'User sleep' THEN 'sleep' END AS kind, \
+     WHEN STATE = 'Waiting for backup lock' THEN 'blocked' WHEN STATE LIKE 'Waiting for % lock' THEN 'locked' WHEN TIME >= 2 THEN 'long' WHEN STATE = 'User sleep' THEN 'sleep' END AS kind, \
      USER AS account, MAX(ID) AS newest, COUNT(*) AS count FROM information_schema.PROCESSLIST GROUP BY kind, account HAVING kind <> ''";
 /// Finds a running statement whose rollback would delay a switchover.
 const LONG_WRITE: &str = "SELECT ID AS id FROM information_schema.INNODB_TRX JOIN information_schema.PROCESSLIST ON ID = trx_mysql_thread_id \
      WHERE COMMAND IN ('Query', 'Execute') AND TIME >= 2 AND trx_rows_modified >= 1000 LIMIT 1";
+const ROW_LOCK_WAITS: &str =
+    "SELECT COUNT(*) AS count FROM information_schema.INNODB_TRX WHERE trx_state = 'LOCK WAIT'";
+/// Finds a write among the statements that wait for a table lock or a global one. Readers may wait, too.
+const LOCKED_WRITE: &str = "SELECT COUNT(*) AS count FROM information_schema.PROCESSLIST WHERE STATE LIKE 'Waiting for % lock' \
+     AND UPPER(LEFT(INFO, 1000)) RLIKE '(^|[*]/)[[:space:]]*(INSERT|UPDATE|DELETE|REPLACE|LOAD|COMMIT)'";
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Activity {
@@ -33,6 +38,8 @@ pub(super) struct Activity {
     pub(super) backup_request: Option<u64>,
     /// Set if a client is waiting for a `BACKUP STAGE` lock.
     pub(super) is_blocked_by_backup: bool,
+    /// Set if a write is waiting for a lock.
+    pub(super) has_blocked_writer: bool,
     /// A session whose statement has run for seconds and modified many rows.
     pub(super) long_write: Option<u64>,
 }
@@ -54,11 +61,17 @@ impl Activity {
         };
         let semi_sync = |name| counter(&counters, &format!("{prefix}{name}"));
         let semi_sync_clients = semi_sync("clients");
-        let long_write = match sessions_of_kind("long").next() {
+        let long_write = match sessions_of_kind("long").chain(sessions_of_kind("locked")).next() {
             Some(_) => session.row(LONG_WRITE).await?.number("id"),
             None => None,
         };
+        let has_lock_waits = sessions_of_kind("locked").chain(sessions_of_kind("blocked")).next().is_some();
+        let awaits_table =
+            has_lock_waits && session.row(LOCKED_WRITE).await?.number::<u64>("count") > Some(0);
+        let awaits_row = sessions_of_kind("long").next().is_some()
+            && session.row(ROW_LOCK_WAITS).await?.number::<u64>("count") > Some(0);
         Ok(Self {
+            has_blocked_writer: awaits_table || awaits_row,
             replica_session: peer_value("feed", "newest").filter(|_| semi_sync_clients > 0),
             other_semi_sync_clients: semi_sync_clients
                 .saturating_sub(peer_value("feed", "count").unwrap_or_default()),

@@ -42,6 +42,7 @@ impl MariadbEngine {
             lag: info.map(|info| self.lag(info)).unwrap_or_default(),
             is_synchronous: info.map(|info| info.is_semi_sync_source),
             make_writable_command: format!("{} -e 'SET GLOBAL read_only = 0'", instance.dialect.word()),
+            list_locks_statement: "SHOW FULL PROCESSLIST",
             positions: info.zip(snapshot.peer.info()).map(|(local, primary)| {
                 [local, primary].map(|server| format!("{} transactions", server.position))
             }),

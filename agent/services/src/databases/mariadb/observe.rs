@@ -63,6 +63,7 @@ impl MariadbEngine {
             is_foreign: snapshot.is_foreign(),
             stored: snapshot.stored_state(),
             durable: snapshot.info.as_ref().map_or(0, |info| info.applied),
+            commits: snapshot.info.as_ref().map_or(0, |info| info.applied),
             write_block: snapshot.files.full_disk.as_ref().map(|_| WriteBlock::DiskFull),
             ..Observation::default()
         };
@@ -320,6 +321,7 @@ impl Snapshot {
             position: info.position,
             standbys: self.context.peers.iter().filter(|_| is_sync_standby).cloned().collect(),
             reads_settings: true,
+            has_blocked_writer: self.activity.has_blocked_writer,
             connections: self.connections(info, replica),
             readiness: if is_behind || self.activity.long_write.is_some() {
                 Readiness::Busy

@@ -4,7 +4,7 @@ use agent_config::shell::shell_word;
 
 use super::instance::Instance;
 use super::wal::format_lsn;
-use super::{PostgresqlEngine, Snapshot};
+use super::{PostgresqlEngine, Snapshot, catalog_lock};
 use crate::databases::engine::Description;
 use crate::databases::shell::{discard_with_unit_command, move_aside_command, quote_path};
 
@@ -39,6 +39,7 @@ impl PostgresqlEngine {
             last_commit_age: info.and_then(|info| info.last_commit_age),
             is_synchronous: info.map(|info| !info.standbys.is_empty()),
             ignores_standbys: self.warnings.as_ref().is_some_and(|warnings| !warnings.waits_for_standbys),
+            list_locks_statement: "SELECT pid, pg_blocking_pids(pid), query FROM pg_stat_activity",
             positions: positions(snapshot),
             discard_command: discard_command(instance),
             ..Description::default()
@@ -54,6 +55,9 @@ impl PostgresqlEngine {
                 "{effect}: the disk of {} is full: free up space",
                 snapshot.server.instance.directory.display()
             ));
+        }
+        if self.catalog_lock.is_held() && snapshot.files.postmaster.is_some() {
+            return Some(catalog_lock::PROBLEM.to_owned());
         }
         let info = snapshot.info.as_ref()?;
         match self.override_problem().filter(|_| snapshot.context.settings.synchronous) {

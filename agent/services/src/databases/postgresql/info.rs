@@ -13,6 +13,7 @@ use agent_api::executor::protocol::Lag;
 /// The main status query. Positions are LSNs as byte offsets.
 ///
 /// Until the primary has sent something, both message timestamps of the WAL receiver equal its start time.
+/// A waiting commit is identified by its transaction, since all commits of a procedure share one `query_start`.
 const INFO: &str = "SELECT pg_is_in_recovery() AS replica, \
      CASE WHEN pg_is_in_recovery() THEN greatest(pg_last_wal_receive_lsn(), pg_last_wal_replay_lsn()) \
      ELSE pg_current_wal_flush_lsn() END - '0/0' AS position, \
@@ -29,15 +30,21 @@ const INFO: &str = "SELECT pg_is_in_recovery() AS replica, \
      current_setting('recovery_target_xid'), nullif(current_setting('recovery_target_timeline'), 'latest')) <> '' AS target, \
      CASE WHEN pg_is_in_recovery() THEN pg_is_wal_replay_paused() END AS paused, \
      CASE WHEN NOT pg_is_in_recovery() THEN ('x' || left(pg_walfile_name(pg_current_wal_lsn()), 8))::bit(32)::int END AS timeline, \
-     current_setting('restore_command') AS restore, current_setting('archive_mode') AS archive_mode, a.* \
+     current_setting('restore_command') AS restore, current_setting('archive_mode') AS archive_mode, \
+     pg_snapshot_xmax(pg_current_snapshot()) AS commits, a.* \
      FROM (SELECT max(pid) FILTER (WHERE backend_type = 'checkpointer') AS run, max(pid) FILTER (WHERE backend_type = 'startup') AS startup, \
      max(wait_event) FILTER (WHERE backend_type = 'checkpointer') AS checkpointer, \
-     (extract(epoch FROM min(query_start) FILTER (WHERE wait_event = 'SyncRep')) * 1e6)::bigint AS oldest, \
+     (array_agg(coalesce(backend_xid::text::bigint, (extract(epoch FROM query_start) * 1e6)::bigint) ORDER BY query_start, pid) \
+     FILTER (WHERE wait_event = 'SyncRep'))[1] AS oldest, \
+     bool_or(backend_type = 'client backend' AND wait_event_type = 'Lock') AS locked, \
      bool_or(wait_event = 'SyncRep' AND state_change < clock_timestamp() - interval '1 s') AS hanging, \
      bool_or(backend_type = 'client backend' AND wait_event ~* '^wal(init)?(write|sync)') AS flushing, \
      count(*) FILTER (WHERE backend_type = 'client backend' AND application_name <> 'xbeat-probe') \
      >= current_setting('max_connections')::int - current_setting('superuser_reserved_connections')::int AS crowded \
      FROM pg_stat_activity) a LEFT JOIN pg_stat_wal_receiver w ON true";
+/// Finds a writer that waits for a table or a row. This is expensive, so it runs only if some session waits.
+const BLOCKED_WRITER: &str = "SELECT EXISTS (SELECT FROM pg_locks WHERE NOT granted \
+     AND (mode = 'RowExclusiveLock' OR locktype IN ('transactionid', 'tuple'))) AS found";
 /// Time after which a connection that has received no message counts as streaming. At the start of a segment,
 /// the primary may send nothing for longer than that.
 const IDLE_STREAM_DELAY: Duration = Duration::from_secs(3);
@@ -86,7 +93,10 @@ pub(super) struct ServerInfo {
     pub(super) has_recovery_target: bool,
     pub(super) is_paused: bool,
     pub(super) waiting: Option<(Wait, u64)>,
-    /// Set if a statement has been waiting for a standby for more than a second.
+    /// The ID after that of the newest transaction that has ended.
+    pub(super) commits: u64,
+    pub(super) has_blocked_writer: bool,
+    /// Set if a statement of more than a second waits for a standby, with the same commit as at the last query.
     pub(super) has_hanging_commit: bool,
     /// Set if only superusers can still connect.
     pub(super) is_at_connection_limit: bool,
@@ -97,7 +107,8 @@ pub(super) struct ServerInfo {
 }
 
 impl ServerInfo {
-    pub(super) async fn query(session: &Session) -> Result<Self, SessionError> {
+    /// Queries the server. `waited` is the last result's `waiting`.
+    pub(super) async fn query(session: &Session, waited: Option<(Wait, u64)>) -> Result<Self, SessionError> {
         let row = session.row(INFO).await?;
         let text = |column| row.text(column).unwrap_or_default().to_owned();
         // These must be present: NULL is neither false nor 0.
@@ -119,7 +130,8 @@ impl ServerInfo {
             // On an idle primary, the latest commit may be old.
             lag.time = Duration::ZERO;
         }
-        let waits_for_standby = row.number("oldest").map(|began_at| (Wait::Standby, began_at));
+        let waits_for_standby = row.number("oldest").map(|commit| (Wait::Standby, commit));
+        let has_blocked_writer = row.is_true("locked") && session.row(BLOCKED_WRITER).await?.is_true("found");
         Ok(Self {
             is_replica,
             is_streaming,
@@ -142,7 +154,9 @@ impl ServerInfo {
             has_recovery_target: row.is_true("target"),
             is_paused: row.is_true("paused"),
             waiting: waits_for_standby.or(row.is_true("flushing").then_some((Wait::Disk, position))),
-            has_hanging_commit: row.is_true("hanging"),
+            commits: row.number("commits").unwrap_or_default(),
+            has_blocked_writer,
+            has_hanging_commit: row.is_true("hanging") && waits_for_standby == waited,
             is_at_connection_limit: row.is_true("crowded"),
             loaded_at: text("loaded"),
             reads_settings: row

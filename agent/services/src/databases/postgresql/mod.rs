@@ -29,6 +29,7 @@
 //! stuck_shutdown      completes a standby's shutdown that hangs
 //! listen_addresses    checks that the server listens on the virtual IP
 //! session, info       query the local server
+//! catalog_lock        tells a lock that blocks logins from a hung server
 //! upstream            queries another node's server
 //! channel_binding     protects the replication password against impersonation
 //! settings            reads and writes xbeat.conf
@@ -39,6 +40,7 @@
 
 mod archive;
 mod auto_conf;
+mod catalog_lock;
 mod channel_binding;
 mod config_backup;
 mod configure;
@@ -109,6 +111,9 @@ pub(super) struct PostgresqlEngine {
     located: Option<(Postgresql, Instant, Server)>,
     /// The session, and the postmaster that it belongs to.
     session: Option<(Pid, Session)>,
+    catalog_lock: catalog_lock::CatalogLock,
+    /// What commits waited for at the last query.
+    waiting: Option<(replication::Wait, u64)>,
     /// The contents of `xbeat.conf`, including changes that have not been written yet.
     settings: Settings,
     /// The last value of `pg_conf_load_time()`.
@@ -165,6 +170,8 @@ impl Engine for PostgresqlEngine {
             host,
             located: None,
             session: None,
+            catalog_lock: catalog_lock::CatalogLock::default(),
+            waiting: None,
             settings: Settings::default(),
             loaded_at: String::new(),
             overridden_setting: None,
@@ -207,7 +214,7 @@ impl Engine for PostgresqlEngine {
             return failed_job(EngineError::no_session());
         };
         let owner = snapshot.server.instance.owner.clone();
-        Box::pin(async move { Ok(Session::probe(&postmaster, &owner).await?) })
+        Box::pin(self.catalog_lock.clone().probe_login(postmaster, owner))
     }
 
     async fn ended(&mut self) {

@@ -68,6 +68,7 @@ impl PostgresqlEngine {
             is_foreign: snapshot.files.control.is_some() && !is_known,
             stored,
             durable: snapshot.info.as_ref().map_or(0, |info| info.position),
+            commits: snapshot.info.as_ref().map_or(0, |info| info.commits),
             write_block: self.write_block(&snapshot),
             ..Observation::default()
         };
@@ -171,9 +172,13 @@ impl PostgresqlEngine {
         let role = &snapshot.context.settings.role;
         let session = match self.session.take() {
             Some((_, session)) => session,
-            None => Session::open(postmaster, &instance.owner).await?,
+            None => {
+                let login = Session::open(postmaster, &instance.owner);
+                self.catalog_lock.log_in(postmaster, login).await.ok_or(SessionError::Locked)??
+            }
         };
-        let mut info = ServerInfo::query(&session).await?;
+        let mut info = ServerInfo::query(&session, self.waiting).await?;
+        self.waiting = info.waiting;
         // A replica notices only after a timeout that its former primary has died, so it counts as streaming
         // only from the expected upstream.
         let expected = snapshot
@@ -221,6 +226,7 @@ impl PostgresqlEngine {
             reads_settings: info.reads_settings,
             connections: snapshot.connections.iter().map(|(connection, _)| connection.clone()).collect(),
             waiting: info.waiting,
+            has_blocked_writer: info.has_blocked_writer,
             readiness: self.checkpoints.readiness(),
         })
     }

@@ -21,8 +21,8 @@ use crate::util::blocking;
 
 /// Timeout for a response, after which the server is considered hung.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
-/// Options of the session. xbeat's own writes must not wait for replicas.
-const OPTIONS: &str = "-c synchronous_commit=local -c statement_timeout=0";
+/// Options of the session. xbeat's own writes must not wait for replicas, and a lock must not look like a hang.
+const OPTIONS: &str = "-c synchronous_commit=local -c statement_timeout=0 -c lock_timeout=1s";
 /// The databases to connect to. The second is used if the first was dropped.
 const DATABASES: [&str; 2] = ["postgres", "template1"];
 /// The errors for failed authentication and missing privileges.
@@ -48,6 +48,8 @@ pub enum SessionError {
     Server(#[from] tokio_postgres::Error),
     #[error("it sent an unexpected response")]
     UnexpectedResponse,
+    #[error("a system catalog is locked")]
+    Locked,
     #[error("it does not respond")]
     Timeout,
 }
@@ -70,7 +72,7 @@ impl SessionError {
     pub(super) fn is_refusal(&self) -> bool {
         match self {
             Self::Server(error) => !self.is_transient() && !is_disconnect(error),
-            Self::UnexpectedResponse => true,
+            Self::UnexpectedResponse | Self::Locked => true,
             Self::Socket(_) | Self::Timeout => false,
         }
     }

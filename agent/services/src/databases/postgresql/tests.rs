@@ -25,6 +25,7 @@ use agent_api::executor::protocol::{ClusterState, Commits, ReplicationRole};
 
 mod archiving;
 mod bad_responses;
+mod commit_progress;
 mod failover;
 mod logical_replication;
 mod operations;
