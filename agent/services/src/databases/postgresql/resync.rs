@@ -7,6 +7,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use agent_core::replication::Data;
 use tracing::info;
@@ -32,6 +33,7 @@ const BASEBACKUP_APPLICATION_NAME: &str = "application_name=pg_basebackup";
 /// A base backup needs extra space for concurrent writes: the data size divided by this, plus two WAL
 /// segments.
 const SPACE_MARGIN_DIVISOR: u64 = 20;
+const SPACE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Text that `pg_rewind` prints before it modifies anything.
 const REWIND_STARTED_MARKER: &str = "need to copy";
 
@@ -113,14 +115,38 @@ impl Resync {
         let source = format!("{} {BASEBACKUP_APPLICATION_NAME}", self.source.conninfo);
         let arguments = ["-d", &source, "-D", &clone, "-X", "stream", "-c", "fast", "-l", CLONE_LABEL, "-w"];
         let arguments = arguments.into_iter().chain(mappings.iter().map(String::as_str));
-        let failure = match self.programs.run("pg_basebackup", arguments, Capture::Both).await {
-            Ok(ended) if ended.code == Some(0) => return Ok(()),
-            Ok(ended) => format!("pg_basebackup: {}", failure_cause(&ended)),
-            Err(error) => format!("cannot run pg_basebackup: {error}"),
+        let failure = tokio::select! {
+            result = self.programs.run("pg_basebackup", arguments, Capture::Both) => match result {
+                Ok(ended) if ended.code == Some(0) => return Ok(()),
+                Ok(ended) => format!("pg_basebackup: {}", failure_cause(&ended)),
+                Err(error) => format!("cannot run pg_basebackup: {error}"),
+            },
+            full = self.wait_until_nearly_full() => {
+                format!("No space left for the clone in {}: free up disk space", full.display())
+            }
         };
+        // Its WAL streamer is a second process.
+        let tools = self.server.host.tools_cgroup();
+        tools.kill();
+        let _ = tools.wait_empty().await;
         // Free the disk space of the failed backup.
         self.blocking(|instance| discard(&instance, &directory_swap::clone_path(&instance)?)).await?;
         Err(EngineError::Other(failure))
+    }
+
+    /// Returns a directory of the base backup once its file system is about to fill. The primary may have grown.
+    async fn wait_until_nearly_full(&self) -> PathBuf {
+        loop {
+            tokio::time::sleep(SPACE_CHECK_INTERVAL).await;
+            let owner = self.server.instance.owner.clone();
+            let targets = self.targets();
+            let is_full = move |target: &PathBuf| {
+                owner.file_system(target).is_ok_and(|found| found.free < WAL_SEGMENT_SIZE)
+            };
+            if let Some(full) = blocking::run(move || targets.into_iter().find(is_full)).await {
+                return full;
+            }
+        }
     }
 
     /// Replaces the old data with a complete base backup.

@@ -37,8 +37,13 @@ const STATUS_QUERY: &str = "SELECT system_identifier, pg_is_in_recovery(), timel
 const NO_RESPONSE: i32 = 2;
 const TABLESPACES: &str =
     "SELECT location FROM pg_tablespace, pg_tablespace_location(oid) location WHERE location LIKE '/%'";
-const SIZE: &str =
-    "SELECT sum(pg_database_size(oid)) FROM pg_database WHERE has_database_privilege(oid, 'CONNECT')";
+/// Returns NULL if the role may not connect to some database, which `pg_database_size` requires.
+const SIZE: &str = "SELECT CASE WHEN bool_and(allowed) THEN sum(pg_database_size(oid)) FILTER (WHERE allowed) END \
+     FROM pg_database, has_database_privilege(oid, 'CONNECT') allowed";
+/// Adds up the files of all databases, with the privileges that `pg_rewind` needs.
+const FILE_SIZES: &str = "WITH RECURSIVE files (path, size, isdir) AS (SELECT unnest(ARRAY['base', 'pg_tblspc']), 0::bigint, true \
+     UNION ALL SELECT path || '/' || name, file.size, file.isdir FROM (SELECT path FROM files WHERE isdir) directories, \
+     pg_ls_dir(path, true, false) name, pg_stat_file(path || '/' || name, true) file) SELECT sum(size) FROM files";
 
 /// The connection parameters for another node's server.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -178,7 +183,10 @@ impl Upstream {
 
     /// Returns the size of the server's databases, in bytes.
     pub(super) async fn size(&self, programs: &Programs) -> Result<u64, EngineError> {
-        let output = self.query(programs, SIZE, SIZE_TIMEOUT).await?;
+        let mut output = self.query(programs, SIZE, SIZE_TIMEOUT).await?;
+        if output.trim().is_empty() {
+            output = self.query(programs, FILE_SIZES, SIZE_TIMEOUT).await?;
+        }
         output.trim().parse().map_err(|_| {
             EngineError::Other(format!("{} did not report its database size: {}", self.node, output.trim()))
         })

@@ -286,6 +286,28 @@ impl Drop for Disk<'_> {
 }
 
 #[tokio::test]
+async fn the_space_check_counts_databases_that_the_role_may_not_connect_to() {
+    let work = async {
+        let Some(mut pair) = Nodes::<2>::new("revoked", false) else { return };
+        let directory = pair.nodes[1].settings.directory.clone();
+        let Some(_disk) = Disk::new(&directory, 90) else { return };
+        pair.promote(0).await;
+        let [alpha, beta] = &pair.nodes;
+        for statement in prerequisites::role_statements("CREATE", "xbeat") {
+            alpha.run(&statement).await;
+        }
+        for number in 0..10 {
+            alpha.run(&format!("CREATE DATABASE shop{number}")).await;
+            alpha.run(&format!("REVOKE CONNECT ON DATABASE shop{number} FROM PUBLIC")).await;
+        }
+        beta.database.set_command(ServicesCommand::Stop);
+        let status = beta.wait_for(|status| problem(status).contains("space")).await;
+        assert!(problem(&status).contains("a clone needs"), "{status:?}");
+    };
+    LocalSet::new().run_until(work).await;
+}
+
+#[tokio::test]
 async fn data_on_a_mount_point_is_replaced_and_a_full_disk_is_reported() {
     let work = async {
         let Some(pair) = Nodes::<2>::new("mount", false) else { return };
