@@ -33,6 +33,7 @@ const INFO: &str = "SELECT pg_is_in_recovery() AS replica, \
      current_setting('restore_command') AS restore, current_setting('archive_mode') AS archive_mode, \
      pg_snapshot_xmax(pg_current_snapshot()) AS commits, a.* \
      FROM (SELECT max(pid) FILTER (WHERE backend_type = 'checkpointer') AS run, max(pid) FILTER (WHERE backend_type = 'startup') AS startup, \
+     bool_or(backend_type = 'startup' AND (wait_event ~ '^Recovery(ApplyDelay|Conflict)' OR wait_event_type IN ('BufferPin', 'Lock'))) AS delayed, \
      max(wait_event) FILTER (WHERE backend_type = 'checkpointer') AS checkpointer, \
      (array_agg(coalesce(backend_xid::text::bigint, (extract(epoch FROM query_start) * 1e6)::bigint) ORDER BY query_start, pid) \
      FILTER (WHERE wait_event = 'SyncRep'))[1] AS oldest, \
@@ -92,6 +93,8 @@ pub(super) struct ServerInfo {
     /// Set if a recovery target ends the replay early, or limits it to a timeline.
     pub(super) has_recovery_target: bool,
     pub(super) is_paused: bool,
+    /// Set while the replay waits for `recovery_min_apply_delay`, or for a reader.
+    pub(super) is_delayed: bool,
     pub(super) waiting: Option<(Wait, u64)>,
     /// The ID after that of the newest transaction that has ended.
     pub(super) commits: u64,
@@ -153,6 +156,7 @@ impl ServerInfo {
             version: row.required_number("version")?,
             has_recovery_target: row.is_true("target"),
             is_paused: row.is_true("paused"),
+            is_delayed: row.is_true("delayed"),
             waiting: waits_for_standby.or(row.is_true("flushing").then_some((Wait::Disk, position))),
             commits: row.number("commits").unwrap_or_default(),
             has_blocked_writer,

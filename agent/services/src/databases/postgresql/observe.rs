@@ -209,10 +209,12 @@ impl PostgresqlEngine {
 
     fn classify(&self, info: &ServerInfo, snapshot: &Snapshot) -> replication::Server {
         if info.is_replica {
+            // Such a replica does not reconnect before it has replayed what it has. A leftover target is a fault.
+            let is_held_back = info.is_delayed || info.is_paused && !info.has_recovery_target;
             return replication::Server::Replica(ReplicaState {
                 run: info.run_id.clone(),
                 is_streaming: info.is_streaming,
-                awaits_data: !info.primary_conninfo.is_empty(),
+                awaits_data: !info.primary_conninfo.is_empty() && !is_held_back,
                 replayed: info.replayed,
                 is_promotable: !info.has_recovery_target && !info.is_paused,
                 dataset: Dataset::default(),

@@ -41,6 +41,8 @@ mod synchronous_commit;
 /// Timeout for a clone, a recovery and a checkpoint together, on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(120);
 const POLL: Duration = Duration::from_millis(100);
+/// Longer than a replica starves before it is rewound.
+const STARVATION_WATCH: Duration = Duration::from_secs(8);
 const NODES: [&str; 3] = ["alpha", "beta", "gamma"];
 
 struct Node {

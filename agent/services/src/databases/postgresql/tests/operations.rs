@@ -109,6 +109,38 @@ async fn replica_with_lower_limits_than_its_primary_is_promoted() {
 }
 
 #[tokio::test]
+async fn a_paused_or_delayed_replica_that_loses_its_connection_is_not_rewound() {
+    let work = async {
+        let Some(pair) = replicated_pair("paused", false).await else { return };
+        let [alpha, beta] = &pair.nodes;
+        let reader = beta.session().await;
+        let table = [
+            ("SELECT pg_wal_replay_pause()", "SELECT pg_wal_replay_resume()"),
+            (
+                "ALTER SYSTEM SET recovery_min_apply_delay = '1h'",
+                "ALTER SYSTEM RESET recovery_min_apply_delay",
+            ),
+        ];
+        for (rows, (hold, release)) in (101..).zip(table) {
+            beta.run(hold).await;
+            beta.run("SELECT pg_reload_conf()").await;
+            tokio::time::sleep(RELOAD_DELAY).await;
+            alpha.run("INSERT INTO t VALUES (0)").await;
+            tokio::time::sleep(RELOAD_DELAY).await;
+            alpha.run("SELECT pg_terminate_backend(pid) FROM pg_stat_replication").await;
+            beta.wait_for(|status| !is_streaming(status)).await;
+            tokio::time::sleep(STARVATION_WATCH).await;
+            assert!(reader.rows("SELECT 1").await.is_ok(), "the replica was stopped after `{hold}`");
+            beta.run(release).await;
+            beta.run("SELECT pg_reload_conf()").await;
+            beta.wait_for_rows(rows).await;
+            beta.wait_for(is_streaming).await;
+        }
+    };
+    LocalSet::new().run_until(work).await;
+}
+
+#[tokio::test]
 async fn primary_that_fails_to_restart_keeps_its_sync_set() {
     let work = async {
         let Some(pair) = replicated_pair("typo", true).await else { return };

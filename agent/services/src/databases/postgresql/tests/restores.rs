@@ -4,9 +4,6 @@ use agent_api::problem::Code;
 
 use super::*;
 
-/// Longer than a replica starves before it is rewound.
-const WATCH: Duration = Duration::from_secs(8);
-
 impl Nodes<2> {
     fn backup_path(&self) -> PathBuf {
         self.nodes[0].settings.directory.with_file_name("backup")
@@ -50,7 +47,7 @@ impl Node {
             status.warnings.iter().find(|problem| problem.code() == Code::ReplicaAhead).cloned()
         };
         self.wait_for(|status| ahead(status).is_some()).await;
-        tokio::time::sleep(WATCH).await;
+        tokio::time::sleep(STARVATION_WATCH).await;
         assert_eq!(self.sql("SELECT count(*) AS found FROM t").await.as_deref(), Some("1000"));
         let problem = ahead(&self.database.status()).unwrap();
         assert!(problem.to_string().contains("and the primary has WAL up to"), "{problem}");
