@@ -503,6 +503,12 @@ problems! {
         warning("<{group} on {node}: >extension {extension} is not installed, but database {database} uses it.")
         .remedy("Install its package, as on the other nodes.").shared();
 
+    /// A replica cannot replay with a lower limit than its primary's, so xbeat has raised it in
+    /// `postgresql.auto.conf`. It restores your value for the next start once the primary's is low enough.
+    PostgresqlLimitRaised = "postgresql_limit_raised" { setting: String, value: String } =>
+        warning("<{group} on {node}: >xbeat has raised {setting} to {value}, to match the primary.")
+        .remedy("Configure the same value on all nodes. To lower it, restart the primary first.").shared();
+
     /// A new primary archives the WAL that its predecessor had not, and keeps trying while that fails. Until
     /// then, earlier base backups cannot be recovered beyond that file.
     PostgresqlArchivePending = "postgresql_archive_pending" { file: String } =>

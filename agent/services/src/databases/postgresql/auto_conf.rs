@@ -14,6 +14,11 @@ pub(super) fn set(instance: &Instance, name: &str, value: &str) -> io::Result<()
     write(instance, &format!("{others}{name} = '{value}'\n"))
 }
 
+/// Returns the value of a parameter in this file. This may block.
+pub(super) fn get(instance: &Instance, name: &str) -> io::Result<Option<String>> {
+    Ok(parse_setting(&text(instance)?, name))
+}
+
 /// Overrides a parameter, keeping its earlier lines. This may block.
 pub(super) fn append(instance: &Instance, name: &str, value: &str) -> io::Result<()> {
     let lines: String = text(instance)?.lines().map(|line| format!("{line}\n")).collect();

@@ -33,6 +33,7 @@ impl PostgresqlEngine {
                 .into_iter()
                 .chain(self.warnings.iter().flat_map(|warnings| warnings.problems.clone()))
                 .chain(self.archive.problems.clone())
+                .chain(self.overrides.problems.clone())
                 .collect(),
             replica_lags: replica_lags.collect(),
             lag: info.map(|info| info.lag).unwrap_or_default(),

@@ -138,6 +138,7 @@ pub(super) struct PostgresqlEngine {
     cleanup: Option<Task<()>>,
     /// Set once the hot standby limits have been checked for the current pause in WAL replay.
     is_pause_checked: bool,
+    overrides: hot_standby_limits::Overrides,
 }
 
 pub(super) struct Snapshot {
@@ -187,6 +188,7 @@ impl Engine for PostgresqlEngine {
             resync: None,
             cleanup: None,
             is_pause_checked: false,
+            overrides: hot_standby_limits::Overrides::default(),
         }
     }
 
@@ -282,6 +284,7 @@ impl Engine for PostgresqlEngine {
         self.clean_up(snapshot);
         self.update_archive(snapshot).await;
         self.update_slots(snapshot).await;
+        self.review_overrides(snapshot).await;
         self.update_warnings(snapshot).await;
     }
 

@@ -141,6 +141,33 @@ async fn a_paused_or_delayed_replica_that_loses_its_connection_is_not_rewound() 
 }
 
 #[tokio::test]
+async fn a_raised_limit_is_reported_and_restored_once_the_primary_has_lowered_its_own() {
+    let work = async {
+        let Some(mut pair) = replicated_pair("raised", false).await else { return };
+        let is_raised = |status: &Status| {
+            status.warnings.iter().any(|problem| problem.code() == Code::PostgresqlLimitRaised)
+        };
+        let beta = &pair.nodes[1];
+        beta.set_and_restart("max_connections = 80").await;
+        beta.database.set_command(ServicesCommand::Stop);
+        beta.wait_for(is_raised).await;
+        pair.nodes[0].set_and_restart("max_connections = 80").await;
+        pair.promote(0).await;
+        let beta = &pair.nodes[1];
+        beta.wait_for(|status| !is_raised(status)).await;
+        beta.crash().await;
+        beta.database.set_command(ServicesCommand::Stop);
+        pair.nodes[0].run("INSERT INTO t VALUES (101)").await;
+        beta.wait_for_rows(101).await;
+        assert_eq!(
+            beta.sql("SELECT current_setting('max_connections') AS found").await.as_deref(),
+            Some("80")
+        );
+    };
+    LocalSet::new().run_until(work).await;
+}
+
+#[tokio::test]
 async fn primary_that_fails_to_restart_keeps_its_sync_set() {
     let work = async {
         let Some(pair) = replicated_pair("typo", true).await else { return };
