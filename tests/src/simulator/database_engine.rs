@@ -120,6 +120,7 @@ impl World {
             is_synchronous: true,
             in_maintenance: false,
             stall_timeout: Duration::from_secs(30),
+            recovery_timeout: None,
             cluster: Some(ClusterView { can_commit_without_predecessor: true, ..database.view.clone() }),
         }
     }

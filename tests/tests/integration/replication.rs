@@ -127,8 +127,31 @@ fn lose_both_with_a_backlog(pair: &mut Pair, clients: &Clients) -> Result<()> {
     pair.boot(ALPHA)
 }
 
+/// Crashes alpha's server twice. A command in its unit makes each start slow.
+fn recover_slowly(pair: &mut Pair, clients: &Clients) -> Result<()> {
+    let unit = pair.kind.unit();
+    let slow = format!("[Service]\nExecStartPre=/bin/sleep {}\n", SNAPSHOT.as_secs());
+    pair.machines.get(ALPHA)?.write(&format!("/run/systemd/system/{unit}.service.d/slow.conf"), &slow)?;
+    pair.sh(ALPHA, "systemctl daemon-reload")?;
+    pair.configure("recovery_timeout = \"1s\"")?;
+    for expected in [BETA, ALPHA] {
+        pair.wait_healthy(TIMEOUT)?;
+        pair.sh(ALPHA, "xbeat takeover --all")?;
+        ensure!(pair.wait_healthy(TIMEOUT)? == ALPHA, "{}", pair.describe(60));
+        pair.sh(ALPHA, &format!("systemctl kill -s KILL {unit}"))?;
+        clients.wait_for_commit(pair)?;
+        ensure!(pair.wait_healthy(TIMEOUT)? == expected, "{}", pair.describe(60));
+    }
+    Ok(())
+}
+
 mod postgresql {
     use super::*;
+
+    #[test]
+    fn a_slow_recovery_gives_way_once() -> Result<()> {
+        run(Kind::Postgresql, recover_slowly)
+    }
 
     fn set(pair: &Pair, node: usize, setting: &str) -> Result<()> {
         pair.admin(node, &format!("ALTER SYSTEM SET {setting}"))?;
@@ -403,6 +426,11 @@ mod mariadb {
     #[test]
     fn commits_continue_in_maintenance_mode() -> Result<()> {
         run(MARIADB, maintain)
+    }
+
+    #[test]
+    fn a_slow_recovery_gives_way_once() -> Result<()> {
+        run(MARIADB, recover_slowly)
     }
 
     #[test]

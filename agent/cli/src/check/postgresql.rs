@@ -224,6 +224,7 @@ mod tests {
         let addresses = [("alpha", "10.0.0.1"), ("beta", "10.0.0.2")];
         Postgresql {
             stall_timeout: None,
+            recovery_timeout: None,
             directory: "/srv/pg".into(),
             synchronous: false,
             role: "xbeat".to_owned(),

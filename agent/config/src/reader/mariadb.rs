@@ -38,10 +38,11 @@ pub(super) fn mariadb(
     } else {
         DIRECTORY.into()
     };
+    let synchronous = replication::synchronous(section, eligible);
     Some(Mariadb {
         dialect,
         directory,
-        synchronous: replication::synchronous(section, eligible),
+        synchronous,
         addresses: replication::addresses(section, eligible),
         unit: if section.has("unit") { unit(section)? } else { format!("{}.service", dialect.word()) },
         user: replication::user(section, "mysql"),
@@ -49,5 +50,6 @@ pub(super) fn mariadb(
             .integer("copy_port", UNPRIVILEGED_PORTS)
             .and_then(|port| u16::try_from(port.value).ok()),
         stall_timeout: replication::stall_timeout(section),
+        recovery_timeout: replication::recovery_timeout(section, synchronous),
     })
 }

@@ -27,6 +27,7 @@ pub(super) fn postgresql(section: &Section<'_>, eligible: &EligibleNodes<'_>) ->
         unit,
         user: replication::user(section, "postgres"),
         stall_timeout: replication::stall_timeout(section),
+        recovery_timeout: replication::recovery_timeout(section, synchronous),
         channel_binding: section.choice("channel_binding", &CHANNEL_BINDING).map(|at| at.value),
     })
 }

@@ -206,3 +206,16 @@ pub(super) fn stall_timeout(section: &Section<'_>) -> Option<Duration> {
         .duration("stall_timeout", Duration::from_secs(5)..=Duration::from_secs(86_400))
         .map(|found| found.value)
 }
+
+pub(super) fn recovery_timeout(section: &Section<'_>, is_synchronous: bool) -> Option<Duration> {
+    let found =
+        section.duration("recovery_timeout", Duration::from_millis(100)..=Duration::from_secs(86_400))?;
+    if !is_synchronous {
+        section.error(
+            found.span,
+            "`recovery_timeout` needs `synchronous = true`: an asynchronous replica may lack commits that the recovery would restore",
+            "add `synchronous = true`, or remove `recovery_timeout`",
+        );
+    }
+    Some(found.value)
+}

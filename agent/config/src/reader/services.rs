@@ -53,6 +53,7 @@ pub(super) const TYPES: &Types<ResourceType> = &[
                 "user",
                 "channel_binding",
                 "stall_timeout",
+                "recovery_timeout",
             ],
         ),
     ),
@@ -60,9 +61,18 @@ pub(super) const TYPES: &Types<ResourceType> = &[
     ("mariadb", (ResourceType::Mariadb(Dialect::Mariadb), MARIADB_KEYS)),
     ("mysql", (ResourceType::Mariadb(Dialect::Mysql), MYSQL_KEYS)),
 ];
-const MARIADB_KEYS: &[&str] =
-    &["directory", "synchronous", "addresses", "unit", "user", "stall_timeout", "copy_port"];
-const MYSQL_KEYS: &[&str] = &["directory", "synchronous", "addresses", "unit", "user", "stall_timeout"];
+const MARIADB_KEYS: &[&str] = &[
+    "directory",
+    "synchronous",
+    "addresses",
+    "unit",
+    "user",
+    "stall_timeout",
+    "recovery_timeout",
+    "copy_port",
+];
+const MYSQL_KEYS: &[&str] =
+    &["directory", "synchronous", "addresses", "unit", "user", "stall_timeout", "recovery_timeout"];
 /// The keys of every service.
 pub(super) const COMMON: &[&str] = &["name", "start", "stop", "monitor", "exclusive", "nodes"];
 

@@ -52,6 +52,8 @@ pub struct DesiredState {
     pub in_maintenance: bool,
     /// The time for which commits may stall before a failover.
     pub stall_timeout: Duration,
+    /// The time for which a synchronous primary may recover from a crash before a failover.
+    pub recovery_timeout: Option<Duration>,
     /// `None` until an agent has connected.
     pub cluster: Option<ClusterView>,
 }

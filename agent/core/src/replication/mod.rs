@@ -14,6 +14,7 @@
 //! | `promotion`, `demotion` | the order of their steps |
 //! | `resync` | when a replica is started, rewound or cloned |
 //! | `restart` | whether a restarted in-memory server may be primary |
+//! | `recovery` | when a crash recovery gives way to a replica |
 //! | `health` | whether commits complete |
 //!
 //! An engine is the adapter for one kind of database: it observes the server and executes actions, but makes
@@ -28,6 +29,7 @@ mod health;
 mod leader;
 mod observation;
 mod promotion;
+mod recovery;
 mod replicas;
 mod restart;
 mod resync;

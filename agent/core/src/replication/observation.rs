@@ -173,6 +173,8 @@ pub struct ReplicaState {
     /// Set while the server is configured to follow a primary, and has nothing else to apply.
     pub awaits_data: bool,
     pub replayed: u64,
+    /// Set if a promotion would first have to apply more than a fraction of a second's work.
+    pub has_backlog: bool,
     /// Cleared if something must be fixed or finished before a promotion, which may fail.
     pub is_promotable: bool,
     /// For an in-memory server.

@@ -60,6 +60,7 @@ impl Directives {
             is_synchronous: self.settings.is_synchronous(),
             in_maintenance: self.in_maintenance,
             stall_timeout: self.settings.stall_timeout(),
+            recovery_timeout: self.settings.recovery_timeout(),
             cluster: self.cluster.as_ref().map(|(_, view)| ClusterView {
                 holder: view.holder.clone(),
                 dead: view.dead.clone(),

@@ -382,7 +382,10 @@ impl Supervisor {
             info!("commits of {} now wait for {names}", self.inputs.description.name.display());
         }
         if decision.action == Action::Kill && self.controller.phase() == Phase::Demoting {
-            warn!("killing {}: a clean shutdown would hang", self.inputs.description.name.display());
+            warn!(
+                "killing {}: it is hung or recovering, so a clean shutdown would take too long",
+                self.inputs.description.name.display()
+            );
         }
         decision
     }

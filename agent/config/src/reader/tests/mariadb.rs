@@ -34,6 +34,7 @@ fn defaults_apply_and_every_key_is_parsed() {
     let address = |node: &str, address: &str| (node.to_owned(), address.to_owned());
     let expected = Mariadb {
         stall_timeout: None,
+        recovery_timeout: None,
         dialect: Dialect::Mariadb,
         directory: "/var/lib/mysql".into(),
         synchronous: false,
@@ -47,6 +48,7 @@ fn defaults_apply_and_every_key_is_parsed() {
                 copy_port = 4568\naddresses = { alpha = \"10.1.0.1\", beta = \"10.1.0.2\" }\n";
     let expected = Mariadb {
         stall_timeout: None,
+        recovery_timeout: None,
         dialect: Dialect::Mariadb,
         directory: "/srv/db".into(),
         synchronous: true,

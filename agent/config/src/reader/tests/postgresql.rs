@@ -44,6 +44,7 @@ fn the_example_file_is_complete() {
     assert!(!group.services.are_exclusive(), "each node has its own data");
     let expected = Postgresql {
         stall_timeout: None,
+        recovery_timeout: None,
         directory: "/var/lib/postgresql/15/main".into(),
         synchronous: true,
         role: "xbeat".to_owned(),

@@ -22,7 +22,7 @@ impl Controller {
         desired: &DesiredState,
         now: Instant,
     ) -> Decision {
-        if self.is_killed {
+        if self.is_killed || self.must_kill(desired, now) {
             return Decision::new(Action::Kill, POLL_STEADY);
         }
         match (goal, desired.goal) {

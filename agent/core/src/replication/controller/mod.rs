@@ -36,8 +36,9 @@ use super::demotion::Demotion;
 use super::desired::{DesiredState, Goal};
 use super::health::Health;
 use super::leader::Leader;
-use super::observation::{Capabilities, ErrorKind, Observation, Probes, Progress, Server};
+use super::observation::{Capabilities, Data, ErrorKind, Observation, Probes, Progress, Server};
 use super::promotion::Promotion;
+use super::recovery::Recovery;
 use super::restart::Restart;
 use super::resync::Resync;
 use super::state::PersistentState;
@@ -150,6 +151,9 @@ pub struct Controller {
     resync: Resync,
     restart: Restart,
     health: Health,
+    recovery: Recovery,
+    /// Set for a replica that has lost a live primary, and would be slow to replace it.
+    is_slow_successor: bool,
     /// The last attempt that produced a primary.
     served: Option<u64>,
     /// Set from a kill until the server is gone. A hung disk may keep its processes, but they can no longer act.
@@ -176,6 +180,8 @@ impl Controller {
             resync: Resync::default(),
             restart: Restart::new(now),
             health: Health::default(),
+            recovery: Recovery::default(),
+            is_slow_successor: false,
             served: None,
             is_killed: false,
             was_stalled: false,
@@ -250,6 +256,7 @@ impl Controller {
         self.was_stalled &= goal != EffectiveGoal::Serve && !desired.is_taken();
         self.resync
             .observe(observation, self.health.is_disk_hung(now), now);
+        self.observe_recovery(observation, desired, now);
         self.enter(transition(goal, observed_role), observation, desired, now);
         let mut decision = match self.phase {
             Phase::Stopped | Phase::Resyncing => self.stopped(goal, observation, desired, now),
@@ -345,7 +352,9 @@ impl Controller {
         let is_failover = desired.is_taken() || self.health.has_stalled_for(desired.stall_timeout, now);
         let is_lossless =
             desired.is_synchronous || self.demotion.is_concluded() || desired.goal == Goal::Idle;
-        must_stop && self.health.stall(now).is_some_and(Stall::is_local) && (is_failover || is_lossless)
+        let is_stalled = self.health.stall(now).is_some_and(Stall::is_local);
+        let gives_way = desired.goal == Goal::Replica && self.recovery.is_overdue(desired, &self.state, now);
+        gives_way || must_stop && is_stalled && (is_failover || is_lossless)
     }
 
     /// Handles the result of an action other than a job. Returns whether the server should be observed again
@@ -412,6 +421,22 @@ impl Controller {
         }
     }
 
+    fn observe_recovery(&mut self, observation: &Observation, desired: &DesiredState, now: Instant) {
+        let is_starting = match observation.server {
+            Server::Starting { .. } => true,
+            Server::Stopped(_) | Server::Unresponsive => matches!(self.job, Some(Job::Start { .. })),
+            Server::Refusing | Server::Primary(_) | Server::Replica(_) => false,
+        };
+        // The first start is no crash, and the replica may be starting too.
+        let has_crashed = self.served.is_some() && observation.data == Data::Primary && !desired.is_taken();
+        self.recovery.observe(is_starting && has_crashed, now);
+        let is_behind = observation
+            .replica()
+            .is_some_and(|replica| replica.has_backlog && !replica.is_streaming);
+        self.is_slow_successor =
+            is_behind && desired.recovery_timeout.is_some() && desired.upstream().is_some();
+    }
+
     fn record_start(&mut self, action: &Action, desired: &DesiredState, now: Instant) {
         match action {
             Action::Start { .. } => {
@@ -436,6 +461,9 @@ impl Controller {
                 self.job = None;
                 self.was_stalled |= *action == Action::Kill && self.report.is_last_resort;
                 self.health.forget_server();
+                if self.recovery.is_overdue(desired, &self.state, now) {
+                    self.recovery.abandon(now);
+                }
             }
             Action::Wait
             | Action::Follow { .. }

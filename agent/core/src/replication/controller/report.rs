@@ -112,7 +112,9 @@ impl Controller {
             stall.is_some()
         };
         self.report.stall = stall;
-        self.report.is_last_resort = is_unhealthy || self.was_stalled || self.health.is_blocked(now);
+        let is_slow = self.recovery.is_overdue(desired, &self.state, now) || self.is_slow_successor;
+        self.report.is_last_resort =
+            is_unhealthy || is_slow || self.was_stalled || self.health.is_blocked(now);
         let is_slow_promotion = self
             .promotion
             .as_ref()

@@ -110,6 +110,7 @@ impl Node {
             is_synchronous,
             in_maintenance: false,
             stall_timeout: Duration::from_secs(30),
+            recovery_timeout: None,
             cluster: Some(ClusterView {
                 holder: Some(holder),
                 can_commit_without_predecessor: true,
@@ -588,6 +589,63 @@ fn locked_writers_are_reported_only_without_commits_and_cause_no_failover() {
             !report.is_last_resort && report.service == Service::Primary,
             "{seconds}"
         );
+    }
+}
+
+#[test]
+fn a_long_recovery_gives_way_only_to_an_in_sync_replica_and_not_twice_in_a_row() {
+    type Change = fn(&mut Node);
+    let table: [(&str, Change, bool); 4] = [
+        ("beta is in sync", |_| {}, true),
+        ("no timeout", |node| node.desired.recovery_timeout = None, false),
+        (
+            "beta is dead",
+            |node| _ = node.cluster().dead.insert(beta()),
+            false,
+        ),
+        (
+            "beta has left the sync set",
+            |node| _ = [10, 2000].map(|millis| node.lead(primary(100, None), millis)),
+            false,
+        ),
+    ];
+    for (case, change, gives_way) in table {
+        let mut node = Node::serving();
+        node.desired.recovery_timeout = Some(Duration::from_secs(1));
+        change(&mut node);
+        node.observation.server = Server::Starting { replayed: None };
+        for (millis, expected) in [(3000, false), (3900, false), (4000, gives_way)] {
+            node.step(millis);
+            assert_eq!(node.report().is_last_resort, expected, "{case} at {millis}");
+        }
+        node.desired.goal = Goal::Replica;
+        assert_eq!(node.step(4010) == Action::Kill, gives_way, "{case}");
+
+        node.desired.goal = Goal::Primary { attempt: 2 };
+        for (millis, expected) in [(60_000, false), (700_000, gives_way)] {
+            node.observation.server = Server::Refusing;
+            node.step(millis);
+            node.observation.server = Server::Starting { replayed: None };
+            node.step(millis);
+            node.step(millis + 5000);
+            assert_eq!(node.report().is_last_resort, expected, "{case} at {millis}");
+        }
+    }
+}
+
+#[test]
+fn a_replica_with_a_backlog_does_not_replace_a_recovering_primary() {
+    for (has_backlog, is_dead, expected) in [(true, false, true), (false, false, false), (true, true, false)]
+    {
+        let server = Server::Replica(ReplicaState {
+            has_backlog,
+            ..ReplicaState::default()
+        });
+        let mut node = Node::new(ON_DISK, Goal::Replica, server, Data::Replica);
+        node.desired.recovery_timeout = Some(Duration::from_secs(1));
+        node.cluster().dead.extend(is_dead.then(beta));
+        node.step(0);
+        assert_eq!(node.report().is_last_resort, expected);
     }
 }
 

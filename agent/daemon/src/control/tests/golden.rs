@@ -95,6 +95,7 @@ pub(crate) fn postgresql() -> ServiceSettings {
     let addresses = [("alpha", "10.0.0.1"), ("beta", "10.0.0.2")];
     let kind = ServiceKind::Postgresql(Postgresql {
         stall_timeout: None,
+        recovery_timeout: None,
         directory: "/var/lib/postgresql/15/main".into(),
         synchronous: true,
         role: "xbeat".to_owned(),

@@ -222,6 +222,7 @@ fn replica_state(run: String, info: &ServerInfo) -> ReplicaState {
         is_streaming: info.is_streaming(),
         awaits_data: !is_applying && !cannot_connect,
         replayed: info.applied,
+        has_backlog: info.unapplied() > UNAPPLIED_MAX,
         is_promotable: status.is_none_or(|status| status.apply_error.is_none()),
         dataset: Dataset::default(),
     }

@@ -154,6 +154,7 @@ mod tests {
             port: None,
             channel_binding,
             stall_timeout: None,
+            recovery_timeout: None,
         }
     }
 

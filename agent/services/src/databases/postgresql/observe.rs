@@ -21,6 +21,9 @@ use crate::databases::shell::move_aside_command;
 use crate::sequence::Outcome;
 use crate::util::blocking;
 
+/// The amount of WAL that a replica replays in a fraction of a second, in bytes.
+const BACKLOG_MAX: u64 = 32 << 20;
+
 impl PostgresqlEngine {
     pub(super) fn programs(&self, snapshot: &Snapshot) -> Programs {
         Programs::new(&snapshot.server.instance, &self.host.tools_cgroup())
@@ -216,6 +219,7 @@ impl PostgresqlEngine {
                 is_streaming: info.is_streaming,
                 awaits_data: !info.primary_conninfo.is_empty() && !is_held_back,
                 replayed: info.replayed,
+                has_backlog: info.position.saturating_sub(info.replayed) > BACKLOG_MAX,
                 is_promotable: !info.has_recovery_target && !info.is_paused,
                 dataset: Dataset::default(),
             });

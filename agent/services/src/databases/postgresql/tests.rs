@@ -78,6 +78,7 @@ impl<const N: usize> Nodes<N> {
                 port: None,
                 channel_binding: None,
                 stall_timeout: None,
+                recovery_timeout: None,
             };
             make_home(settings.directory.parent().unwrap());
             write_node_settings(&settings, name);

@@ -206,6 +206,7 @@ impl Snapshot {
                 is_streaming: info.is_link_up && info.is_complete(),
                 awaits_data: true,
                 replayed: info.position,
+                has_backlog: false,
                 is_promotable: info.is_complete(),
                 dataset: Dataset { saved_at, ..info.dataset() },
             });

@@ -148,6 +148,7 @@ fn postgresql_settings(directory: &Path, user: Option<&str>) -> Postgresql {
         port: None,
         channel_binding: None,
         stall_timeout: None,
+        recovery_timeout: None,
     }
 }
 
