@@ -110,6 +110,34 @@ fn restore_a_snapshot(server: Server) -> Result<()> {
     cluster.expect_nothing_lost(&writers)
 }
 
+/// Follows "Restore a backup" in docs/mariadb.md. The backup lacks xbeat's state file.
+#[test]
+fn commits_complete_on_a_restored_primary_in_maintenance_mode() -> Result<()> {
+    if privileged::skip() {
+        return Ok(());
+    }
+    let cluster = Cluster::start(Server::Mariadb, true)?;
+    cluster.wait_healthy(Some(0))?;
+    cluster.sh(
+        0,
+        "mariadb-backup --backup --target-dir /srv/backup; mariadb-backup --prepare --target-dir /srv/backup",
+    )?;
+    cluster.query(0, "INSERT INTO shop.written VALUES (1)")?;
+    cluster.sh(0, "xbeat maintenance on")?;
+    cluster.wait_for_problem(1, Code::Maintenance)?;
+    [1, 0].into_iter().try_for_each(|node| cluster.sh(node, "systemctl stop mariadb").map(drop))?;
+    cluster.sh(
+        0,
+        "mv /var/lib/mysql /var/lib/mysql.old; mariadb-backup --copy-back --target-dir /srv/backup
+         chown -R mysql: /var/lib/mysql; systemctl start mariadb",
+    )?;
+    cluster.query_in_background(0, "replay", "INSERT INTO shop.written VALUES (2)")?;
+    cluster.wait_answer(0, "SELECT * FROM shop.written", "2")?;
+    cluster.sh(1, "mv /var/lib/mysql /var/lib/mysql.unused; xbeat maintenance off")?;
+    cluster.wait_healthy(Some(0))?;
+    cluster.wait_answer(1, "SELECT * FROM shop.written", "2")
+}
+
 /// Applies the advice of `check` verbatim.
 #[test]
 fn check_reports_unsafe_settings_with_remedies() -> Result<()> {

@@ -128,7 +128,12 @@ impl Controller {
         }
         self.leader
             .take_if(|leader| observation.run().is_some_and(|run| !leader.leads(run)));
-        let is_ours = observation.stored.is_some() || desired.goal.attempt().is_some();
+        // A restored backup has no state file, but its commits wait for the group's standbys.
+        let awaits_standbys = observation
+            .primary()
+            .is_some_and(|primary| !primary.standbys.is_empty());
+        let is_restored = awaits_standbys && desired.in_maintenance && desired.is_holder();
+        let is_ours = observation.stored.is_some() || desired.goal.attempt().is_some() || is_restored;
         // Until an agent has sent this node's name, its own server would count as a lost replica.
         if is_ours && desired.cluster.is_some() {
             self.leader
