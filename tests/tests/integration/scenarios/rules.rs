@@ -12,6 +12,8 @@ use super::tcp::ESTABLISHED_TIMEOUT;
 
 /// Added to every bound, for a busy machine and for the intervals of the clients.
 pub(super) const SLACK: Duration = Duration::from_secs(1);
+/// A request that was sent this shortly before a step may fail because of that step.
+const IN_FLIGHT: Duration = Duration::from_millis(500);
 /// A product has recovered if it serves for this long at the end of a step.
 const RECOVERED: Duration = Duration::from_secs(5);
 /// Time after a repair in which a service that was still down must return: `initdead`, the `rise` of a check,
@@ -94,10 +96,9 @@ pub(super) struct Violation {
 impl Experience {
     /// Returns for how long all clients have been served at the end of `window`.
     pub(super) fn served_for(&self, window: &Period) -> Duration {
-        // This client's outage begins at its last answer, so one of the next step may begin within this one.
-        let established = self.established.iter().filter(|outage| outage.start + ns(STEADY) < window.end);
-        let outages = self.probe.iter().chain(&self.new).chain(established);
-        let ends = outages.filter(|outage| outage.start < window.end).map(|outage| outage.end);
+        let outages = [&self.probe, &self.new, &self.established].into_iter().flatten();
+        let ends =
+            outages.filter(|outage| outage.start + ns(IN_FLIGHT) < window.end).map(|outage| outage.end);
         length(&(ends.fold(window.start, u64::max)..window.end))
     }
 
@@ -176,7 +177,7 @@ impl Recording {
             }
         }
         let must_stay = promise.is_none() && stalled < SLACK;
-        (must_stay && broken.iter().any(|at| window.contains(at)))
+        (must_stay && broken.iter().any(|at| window.contains(&(at + ns(IN_FLIGHT)))))
             .then(|| "an established connection broke".to_owned())
     }
 
@@ -285,8 +286,9 @@ mod tests {
     #[test]
     fn each_rule_can_fail() {
         type Change = fn(&mut Recording);
-        let cases: [(&str, Change); 17] = [
+        let cases: [(&str, Change); 18] = [
             ("", |_| {}),
+            ("", |cell| cell.experience.broken = vec![10 * S - 1]),
             ("1/fault", |cell| add_outage(cell, 25, 27)),
             ("1/fault", |cell| cell.experience.established.push(10 * S..25 * S)),
             ("1/repair", |cell| add_outage(cell, 55, 57)),
