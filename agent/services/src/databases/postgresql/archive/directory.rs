@@ -116,11 +116,13 @@ impl WalDirectory {
     }
 
     /// Takes over the files that earlier primaries have not archived, and returns those that still wait.
-    /// `stored` is this node's record, and `reports` are those of its peers.
+    /// `stored` is this node's record, and `reports` are those of its peers. With `awaits_reports`, a file
+    /// that is missing here is no gap yet.
     pub(super) fn inherit(
         &self,
         stored: Progress,
         reports: Vec<Progress>,
+        awaits_reports: bool,
         status: &ArchiverStatus,
     ) -> io::Result<Vec<(WalFile, Mark)>> {
         let history = status.next.history_file();
@@ -132,16 +134,12 @@ impl WalDirectory {
             .into_iter()
             .map(|report| report.restrict(&timelines))
             .fold(stored.clone(), Progress::merge);
-        if known.next == WalFile::MIN {
-            return self.set_gap(Some(history)).map(|()| Vec::new());
-        }
         let names = self.names(&self.path)?;
         let marks = self.names(&self.status_directory())?;
         let mut pending = Vec::new();
-        let mut last_missing = None;
-        for file in
-            timelines.ancestor_files(if is_new { known.next } else { stored.next }, status.segment_size)
-        {
+        let mut last_missing = (known.next == WalFile::MIN).then_some(history);
+        let first = last_missing.unwrap_or(if is_new { known.next } else { stored.next });
+        for file in timelines.ancestor_files(first, status.segment_size) {
             let name = file.to_string();
             match (names.contains(&name), find_mark(&marks, &name)) {
                 (true, Mark::None | Mark::Ready) if known.is_archived(file) => {
@@ -158,6 +156,9 @@ impl WalDirectory {
             }
         }
         if last_missing.is_some() {
+            if awaits_reports {
+                return Ok(pending);
+            }
             self.set_gap(last_missing)?;
         }
         if is_new {

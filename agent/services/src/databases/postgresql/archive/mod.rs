@@ -185,11 +185,16 @@ impl PostgresqlEngine {
         problems: &mut Vec<Problem>,
     ) -> Result<bool, EngineError> {
         let now = clock::now();
-        let Some(reports) = self.collect_reports(snapshot, status).await else { return Ok(false) };
+        // The files are taken over at once, or a checkpoint could remove them.
+        let (reports, awaits_reports) = self.collect_reports(snapshot, status).await;
         let copy = status.clone();
-        let pending =
-            self.in_wal_directory(snapshot, move |directory| directory.inherit(progress, reports, &copy));
+        let pending = self.in_wal_directory(snapshot, move |directory| {
+            directory.inherit(progress, reports, awaits_reports, &copy)
+        });
         let pending = pending.await?;
+        if awaits_reports {
+            return Ok(false);
+        }
         let (Role::Successor { backlog, .. }, Some((first, _))) = (&mut self.archive.role, pending.first())
         else {
             return Ok(pending.is_empty());
@@ -212,12 +217,12 @@ impl PostgresqlEngine {
         Ok(false)
     }
 
-    /// Asks each replica once how far it knows the archive to reach. Returns `None` while answers are awaited.
+    /// Asks each replica once how far it knows the archive to reach. Also returns whether answers are awaited.
     async fn collect_reports(
         &mut self,
         snapshot: &Snapshot,
         status: &ArchiverStatus,
-    ) -> Option<Vec<Progress>> {
+    ) -> (Vec<Progress>, bool) {
         let now = clock::now();
         let is_streaming = |node: &&String| {
             snapshot
@@ -232,7 +237,7 @@ impl PostgresqlEngine {
         {
             self.archive.role = Role::Successor { backlog: Backlog::new(status, now), query: None };
         }
-        let Role::Successor { backlog, query } = &mut self.archive.role else { return None };
+        let Role::Successor { backlog, query } = &mut self.archive.role else { return (Vec::new(), true) };
         if let Some(finished) = query.take_if(|query| query.is_finished()) {
             backlog.reports.extend(finished.join().await);
         }
@@ -248,10 +253,10 @@ impl PostgresqlEngine {
                 reports
             }));
         }
-        let is_settled =
-            status.inherited().is_some_and(|progress| progress.adopted_by == Some(backlog.timeline));
-        let must_wait = !is_settled && backlog.awaits_reports(&snapshot.context.live_peers, now);
-        (!must_wait).then(|| backlog.reports.values().cloned().collect())
+        (
+            backlog.reports.values().cloned().collect(),
+            backlog.awaits_reports(&snapshot.context.live_peers, now),
+        )
     }
 }
 

@@ -163,6 +163,33 @@ async fn a_dead_archive_catches_up_after_two_promotions_without_wal_past_the_for
 }
 
 #[tokio::test]
+async fn a_checkpoint_right_after_a_switchover_removes_no_inherited_file() {
+    let work = async {
+        let Some(mut archived) = ArchivedPair::new("archive-burst", OVERWRITE, "wal_keep_size = 64MB").await
+        else {
+            return;
+        };
+        archived.wait_for_record(1, 0).await;
+        archived.set_dead(true);
+        archived.write(0, 1).await;
+        archived.pair.switch_over_to(1).await;
+        // alpha is alive, but does not report.
+        archived.pair.nodes[0].database.set_command(ServicesCommand::Unmanage);
+        let beta = &archived.pair.nodes[1];
+        for _ in 0..6 {
+            beta.run("INSERT INTO t VALUES (0)").await;
+            beta.run("SELECT pg_switch_wal()").await;
+            beta.run("CHECKPOINT").await;
+        }
+        archived.rows += 6;
+        archived.pair.cluster_view.dead.insert(NODES[0].to_owned());
+        archived.set_dead(false);
+        archived.expect_complete_restore(1).await;
+    };
+    LocalSet::new().run_until(work).await;
+}
+
+#[tokio::test]
 async fn a_file_that_the_archive_already_has_blocks_no_other() {
     let work = async {
         let Some(mut archived) = ArchivedPair::new("archive-twice", REFUSE, "").await else { return };
