@@ -96,7 +96,7 @@ fn discard_command(instance: &Instance) -> String {
         Some(unit) => discard_with_unit_command(unit, directory),
         // xbeat would restart the server at once, but not without its data.
         None => format!(
-            "pid=$(head -1 {}) && {} && runuser -u {} -- kill -QUIT \"$pid\"",
+            "pid=$(head -1 {} 2>/dev/null); {} && {{ [ -z \"$pid\" ] || runuser -u {} -- kill -QUIT \"$pid\"; }}",
             quote_path(&directory.join("postmaster.pid")),
             move_aside_command(directory),
             shell_word(&instance.owner.name)

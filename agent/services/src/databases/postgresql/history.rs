@@ -42,17 +42,17 @@ pub(super) struct WalEnd {
 }
 
 impl WalEnd {
-    /// Reads the end of a running replica's WAL, or else the last checkpoint, which is a lower bound.
+    /// Reads the end of a running replica's WAL, or else the lower bound in `pg_control`.
     pub(super) async fn read(snapshot: &Snapshot, programs: &Programs) -> Result<Self, EngineError> {
         let Instance { owner, directory, .. } = snapshot.server.instance.clone();
         let output =
             programs.output("pg_controldata", ["-D", &path_string(&directory)], CAPTURE_TIMEOUT).await?;
-        let checkpoint = Self::parse(&output).ok_or_else(|| {
+        let control = Self::parse(&output).ok_or_else(|| {
             EngineError::Other(format!("pg_controldata printed unexpected output: {output}"))
         })?;
-        let Some(info) = &snapshot.info else { return Ok(checkpoint) };
+        let Some(info) = &snapshot.info else { return Ok(control) };
         // `pg_control` records a timeline switch only at a restartpoint, but the WAL segment exists immediately.
-        let end = Self { position: info.position, ..checkpoint };
+        let end = Self { position: info.position, ..control };
         let entries = blocking::run(move || owner.entries(&directory.join("pg_wal"))).await?;
         let files = entries.iter().filter_map(|entry| WalFile::parse(entry.file_name()?.to_str()?));
         let copies = files.filter(|file| *file == Self { timeline: file.timeline, ..end }.last_segment());
@@ -61,11 +61,18 @@ impl WalEnd {
 
     fn parse(output: &str) -> Option<Self> {
         let value = |name: &str| output.lines().find_map(|line| line.strip_prefix(name)).map(str::trim);
-        Some(Self {
-            timeline: value("Latest checkpoint's TimeLineID:")?.parse().ok()?,
-            position: parse_lsn(value("Latest checkpoint location:")?)?,
-            segment_size: value("Bytes per WAL segment:")?.parse().ok().filter(|size| *size > 0)?,
-        })
+        let segment_size = value("Bytes per WAL segment:")?.parse().ok().filter(|size| *size > 0)?;
+        let end = |position: &str, timeline: &str| {
+            Some(Self {
+                timeline: value(timeline)?.parse().ok()?,
+                position: parse_lsn(value(position)?)?,
+                segment_size,
+            })
+        };
+        let checkpoint = end("Latest checkpoint location:", "Latest checkpoint's TimeLineID:")?;
+        // A primary shows 0 here.
+        let replayed = end("Minimum recovery ending location:", "Min recovery ending loc's timeline:")?;
+        Some(if replayed.position > checkpoint.position { replayed } else { checkpoint })
     }
 
     fn last_segment(self) -> WalFile {
@@ -79,7 +86,7 @@ struct LocalData {
     timeline: u32,
     /// The replay position. For a stopped server, it is a lower bound.
     position: u64,
-    was_primary: bool,
+    is_stopped: bool,
     /// Set for a replica that last streamed from the node that is now the primary.
     is_from_primary: bool,
     is_pair: bool,
@@ -93,7 +100,7 @@ impl LocalData {
         let is_contained = primary.contains(self.timeline) && primary.at(self.position) <= self.timeline;
         // With more nodes, the group may have returned to the same one through a third.
         let has_no_successor = self.is_from_primary && (self.is_pair || forks.len() < 2);
-        if is_restored && self.was_primary {
+        if is_restored && self.is_stopped {
             History::Ahead
         } else if is_contained {
             History::Shared
@@ -114,8 +121,7 @@ pub(super) async fn compare(
     (upstream, primary): (&Upstream, &UpstreamStatus),
     programs: &Programs,
 ) -> Result<History, EngineError> {
-    let was_primary = snapshot.files.data() == Data::Primary;
-    let is_from_primary = !was_primary && source == upstream.node;
+    let is_stopped = snapshot.info.is_none();
     if local.timeline != primary.timeline {
         let history = upstream.timeline_history(programs, primary.timeline).await?;
         if history.is_empty() && primary.timeline > local.timeline {
@@ -124,18 +130,17 @@ pub(super) async fn compare(
         let data = LocalData {
             timeline: local.timeline,
             position: snapshot.info.as_ref().map_or(local.position, |info| info.replayed),
-            was_primary,
-            is_from_primary,
+            is_stopped,
+            is_from_primary: snapshot.files.data() == Data::Replica && source == upstream.node,
             is_pair: snapshot.context.peers.len() == 1,
         };
         return Ok(data.compare(&Timelines::parse(&history, primary.timeline)));
     }
-    let is_running = snapshot.info.is_some();
-    if local.position > primary.position && (is_running || is_from_primary) {
-        return Ok(History::Ahead);
-    }
-    if !is_running {
+    if is_stopped {
         return Ok(History::Shared);
+    }
+    if local.position > primary.position {
+        return Ok(History::Ahead);
     }
     let segment = local.last_segment();
     let owner = snapshot.server.instance.owner.clone();
@@ -176,15 +181,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_segment_at_a_boundary_is_the_previous_one() {
-        let output = "Bytes per WAL segment:                16777216\nLatest checkpoint location:           2/50\n\
-                      Latest checkpoint's TimeLineID:       3";
-        let end = WalEnd::parse(output).unwrap();
-        assert_eq!(end.last_segment().to_string(), "000000030000000200000000");
-        assert_eq!(
-            WalEnd { position: 2 << 32, ..end }.last_segment().to_string(),
-            "0000000300000001000000FF"
-        );
+    fn wal_end_is_the_later_of_checkpoint_and_minimum_recovery_point() {
+        let checkpoint = "Bytes per WAL segment:                16777216\nLatest checkpoint location:           2/50\n\
+                          Latest checkpoint's TimeLineID:       3";
+        for (end, expected) in [
+            ("0/0\nMin recovery ending loc's timeline:   0", "000000030000000200000000"),
+            ("3/0\nMin recovery ending loc's timeline:   4", "0000000400000002000000FF"),
+        ] {
+            let found =
+                WalEnd::parse(&format!("{checkpoint}\nMinimum recovery ending location:     {end}\n"));
+            assert_eq!(found.unwrap().last_segment().to_string(), expected);
+        }
         assert_eq!(WalEnd::parse(""), None);
     }
 
@@ -194,8 +201,8 @@ mod tests {
         const PROMOTED: &str = "1 0/50 no recovery target specified";
         const RESTORED: &str = "1 0/50 before 2026-01-01";
         const TWICE: &str = "1 0/50 no recovery target specified\n2 0/70 no recovery target specified";
-        // Columns: the primary's history and timeline; the local timeline and position; the local data was a
-        // primary's, came from this primary, is in a pair.
+        // Columns: the primary's history and timeline; the local timeline and position; the local server is
+        // stopped, its data came from this primary, is in a pair.
         #[rustfmt::skip]
         let table = [
             ("an old primary",        PROMOTED, 2, 1, 0x60, true,  false, true,  Diverged),
@@ -210,10 +217,10 @@ mod tests {
             ("the archive's end",     PROMOTED, 2, 1, 0x60, false, true,  true,  Ahead),
             ("an older timeline",     "",       1, 2, 0x60, false, true,  true,  Ahead),
         ];
-        for (case, history, newest, timeline, position, was_primary, is_from_primary, is_pair, expected) in
+        for (case, history, newest, timeline, position, is_stopped, is_from_primary, is_pair, expected) in
             table
         {
-            let local = LocalData { timeline, position, was_primary, is_from_primary, is_pair };
+            let local = LocalData { timeline, position, is_stopped, is_from_primary, is_pair };
             assert_eq!(local.compare(&Timelines::parse(history, newest)), expected, "{case}");
         }
     }

@@ -16,13 +16,15 @@ use super::{PostgresqlEngine, Snapshot};
 use crate::databases::engine::EngineError;
 use crate::util::blocking;
 
+const TIMELINE: &str = "recovery_target_timeline";
+const PINNED: &str = "current";
 /// The recovery target settings, and their defaults.
 const SETTINGS: [(&str, &str); 6] = [
     ("recovery_target", ""),
     ("recovery_target_lsn", ""),
     ("recovery_target_name", ""),
     ("recovery_target_time", ""),
-    ("recovery_target_timeline", "latest"),
+    (TIMELINE, "latest"),
     ("recovery_target_xid", ""),
 ];
 /// The file whose presence means that a point-in-time recovery is in progress.
@@ -83,6 +85,25 @@ pub(super) fn remove_all(instance: &Instance) -> io::Result<()> {
         }
     }
     Ok(())
+}
+
+/// Keeps a stopped replica on its own timeline. If `restore_command` found that of a restored primary, the
+/// replica would abandon its own WAL, or fail to start. This may block.
+pub(super) fn pin_timeline(instance: &Instance) -> io::Result<()> {
+    auto_conf::set(instance, TIMELINE, PINNED)
+}
+
+/// Undoes [`pin_timeline`] on a primary, since a restore of its backups would stop at the next promotion.
+pub(super) async fn unpin_timeline(snapshot: &Snapshot) -> io::Result<()> {
+    if !snapshot.info.as_ref().is_some_and(|info| info.has_recovery_target) {
+        return Ok(());
+    }
+    let instance = snapshot.server.instance.clone();
+    blocking::run(move || {
+        let is_pinned = auto_conf::get(&instance, TIMELINE)?.as_deref() == Some(PINNED);
+        if is_pinned { auto_conf::reset(&instance, TIMELINE).map(drop) } else { Ok(()) }
+    })
+    .await
 }
 
 fn remove(instance: &Instance, name: &str) -> io::Result<()> {

@@ -59,6 +59,9 @@ impl PostgresqlEngine {
                     let wal = WalDirectory::new(&instance);
                     wal.become_replica(wal.final_progress()?)?;
                     recovery_target::remove_all(&instance)?;
+                    if settings.state.is_ahead {
+                        recovery_target::pin_timeline(&instance)?;
+                    }
                     data_directory::make_replica(&instance, &instance.directory)?;
                 }
                 std::io::Result::Ok(())

@@ -93,6 +93,31 @@ async fn a_replica_is_kept_after_a_recovery_that_begins_a_timeline() {
     LocalSet::new().run_until(work).await;
 }
 
+/// The replica has found the history file of the restored primary, as it would with a `restore_command`.
+#[tokio::test]
+async fn a_stopped_replica_is_kept_after_a_point_in_time_recovery_and_can_serve() {
+    let work = async {
+        let Some(mut pair) = replicated_pair("restored-stopped", false).await else { return };
+        pair.nodes[0].base_backup(&pair.backup_path()).await;
+        pair.write_after_backup(0).await;
+        pair.nodes[1].crash().await;
+        pair.restore(0, Some("recovery_target = 'immediate'")).await;
+        let [from, to] =
+            pair.nodes.each_ref().map(|node| node.settings.directory.join("pg_wal/00000002.history"));
+        assert!(Command::new("cp").arg("-a").args([from, to]).status().unwrap().success());
+        pair.promote(0).await;
+        pair.nodes[1].database.set_command(ServicesCommand::Stop);
+        pair.nodes[1].expect_rows_are_kept().await;
+        pair.nodes[0].crash().await;
+        pair.promote(1).await;
+        pair.nodes[1].run("INSERT INTO t VALUES (0)").await;
+        pair.nodes[1].wait_for_rows(1001).await;
+        let instance = Instance::find(&pair.nodes[1].settings).unwrap();
+        until(|| auto_conf::get(&instance, "recovery_target_timeline").unwrap().is_none()).await;
+    };
+    LocalSet::new().run_until(work).await;
+}
+
 #[tokio::test]
 async fn a_replica_is_kept_after_the_restored_primary_has_passed_it_and_removed_its_wal() {
     let work = async {
