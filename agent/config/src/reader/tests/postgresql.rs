@@ -102,6 +102,7 @@ fn a_mistake_gives_one_error() {
         ("role = \"x'; DROP\"", "role", "is not the name of a role"),
         ("role = \"\"", "role", "1 to 63 letters"),
         ("synchronous = \"on\"", "synchronous", "true or false"),
+        ("recovery_timeout = \"1s\"", "1s", "needs `synchronous = true`"),
         ("unit = \"a/b\"", "a/b", "not the name of a unit"),
         ("user = \"root\"", "root", "as in user = \"postgres\""),
         ("user = \"\"", "user", "is empty"),
