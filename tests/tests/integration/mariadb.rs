@@ -359,7 +359,7 @@ mod mysql {
     }
 }
 
-/// The smoke test, which runs in the default tier.
+/// The smoke test, which every CI run includes.
 mod smoke {
     use super::*;
 

@@ -506,7 +506,7 @@ for file in $(dpkg-query --control-path $package | grep -v -e md5sums -e list); 
 dpkg-query -s $package | sed '/^Status:/d; /^Conffiles:/,/^[^ ]/{/^Conffiles:/d; /^ /d}; s/^Version: .*/&+1/' >/srv/new/DEBIAN/control
 dpkg-deb --build -Znone /srv/new /srv/postgresql.deb";
 
-/// The smoke test, which runs in the default tier.
+/// The smoke test, which every CI run includes.
 mod smoke {
     use super::*;
 

@@ -81,7 +81,7 @@ fn a_switchover_to_a_lagging_replica_is_cancelled() -> Result<()> {
     expect_keys(&cluster, &writer, cluster.wait_healthy(Some(1))?, u64::MAX)
 }
 
-/// The smoke test, which runs in the default tier.
+/// The smoke test, which every CI run includes.
 mod smoke {
     use super::*;
 
