@@ -508,7 +508,7 @@ pub(crate) static SUITES: &[Suite] = &[
             RUNNER,
             CONTROLLER,
         ],
-        seconds: 155,
+        seconds: 270,
     },
     Suite {
         name: "postgresql",
