@@ -75,6 +75,7 @@ impl Candidacy {
     }
 
     /// *Lease*: returns the time until which promises support the lease.
+    #[inline]
     pub(super) fn promised_until(&self, cluster: &Cluster) -> Instant {
         let promises = &cluster.promises;
         match &promises.two_node {

@@ -419,6 +419,7 @@ impl Lease {
     }
 
     /// Sets the gate to the expiry of the lease, or closes it if the lease is not held.
+    #[inline]
     fn write_gate(&mut self, by: GateActor, group: GroupId, now: Instant, out: &mut ActionQueue) {
         let held_until = self.held_until().unwrap_or(Instant::ZERO);
         self.gate
