@@ -59,6 +59,9 @@ pub struct InstanceStatus {
     /// Human-readable problem that keeps the server from its role, with the remedy.
     #[serde(rename = "obstacle")]
     pub problem: Option<String>,
+    /// The cause of `problem` on the local node.
+    #[serde(skip)]
+    pub cause: Option<String>,
 }
 
 impl DatabaseStatus {

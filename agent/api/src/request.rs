@@ -45,6 +45,11 @@ pub enum Request {
     Cleanup {
         group: Option<String>,
     },
+    /// Resolves a conflict between the copies of a database: the data of node `from` replace all others.
+    Resync {
+        group: String,
+        from: String,
+    },
     /// Reserves the group for this node, which is the only one with its newest data.
     Reserve {
         group: String,
@@ -203,6 +208,7 @@ impl Request {
             Self::Standby { group } => with_group("standby", group),
             Self::Takeover { group } => with_group("takeover", group),
             Self::Cleanup { group } => with_group("cleanup", group),
+            Self::Resync { group, from } => format!("xbeat resync {group} --from {from}"),
             Self::Maintenance { on: true, .. } => "xbeat maintenance on".to_owned(),
             Self::Maintenance { on: false, without: None } => "xbeat maintenance off".to_owned(),
             Self::Maintenance { on: false, without: Some(node) } => {

@@ -1,6 +1,6 @@
 //! `xbeat explain`: prints entries of the problem reference. It needs neither an agent nor a configuration.
 
-use agent_api::problem::Code;
+use agent_api::problem::{Code, DatabaseCause};
 use clap::Args;
 
 use crate::print::{self, Exit, Failure};
@@ -12,9 +12,18 @@ Each problem in [`xbeat status`](status.md#problems) has one of these codes. `xb
 Words in capitals stand for the problem's subject and details. This page is generated from `agent/api/src/problem/table.rs`.
 ";
 
+const DATABASE_CAUSES: &str = "\
+## Database causes
+
+`database_blocked` and `database_unwritable` name one of these in their `cause`. `xbeat explain CAUSE` prints its text.
+
+| cause | meaning |
+|---|---|
+";
+
 #[derive(Debug, Args)]
 pub(crate) struct ExplainArgs {
-    /// Codes from `xbeat status`, such as node_down [default: list all codes]
+    /// Codes or database causes from `xbeat status`, such as node_down [default: list all codes]
     #[arg(value_name = "CODE")]
     codes: Vec<String>,
     /// Print the whole reference, as Markdown
@@ -31,18 +40,29 @@ pub(crate) fn explain(args: &ExplainArgs) -> Result<Exit, Failure> {
             .map(|code| format!("{:<8}  {}\n", code.entry().severity.word(), code.word()))
             .collect()
     } else {
-        args.codes
-            .iter()
-            .map(|word| find(word).map(Code::reference))
-            .collect::<Result<Vec<_>, _>>()?
-            .join("\n")
+        args.codes.iter().map(|word| entry(word)).collect::<Result<Vec<_>, _>>()?.join("\n")
     };
     print::out(&text)?;
     Ok(Exit::Done)
 }
 
+fn entry(word: &str) -> Result<String, Failure> {
+    match DatabaseCause::from_word(&normalize(word)) {
+        Some(cause) => Ok(format!(
+            "## {}\n\nA cause of database_blocked or database_unwritable. {}\n",
+            cause.word(),
+            cause.help()
+        )),
+        None => find(word).map(Code::reference),
+    }
+}
+
+fn normalize(word: &str) -> String {
+    word.to_ascii_lowercase().replace('-', "_")
+}
+
 fn find(word: &str) -> Result<Code, Failure> {
-    let word = word.to_ascii_lowercase().replace('-', "_");
+    let word = normalize(word);
     Code::from_word(&word).ok_or_else(|| {
         let similar: Vec<&str> =
             Code::ALL.iter().map(|code| code.word()).filter(|known| known.contains(&word)).collect();
@@ -60,8 +80,14 @@ fn reference() -> String {
     codes.sort_by_key(|code| code.word());
     std::iter::once(INTRODUCTION.to_owned())
         .chain(codes.into_iter().map(Code::reference))
+        .chain([database_causes()])
         .collect::<Vec<_>>()
         .join("\n")
+}
+
+fn database_causes() -> String {
+    let rows = DatabaseCause::ALL.iter().map(|cause| format!("| `{}` | {} |\n", cause.word(), cause.help()));
+    DATABASE_CAUSES.to_owned() + &rows.collect::<String>()
 }
 
 #[cfg(test)]
@@ -72,6 +98,11 @@ mod tests {
     #[test]
     fn the_page_has_an_entry_for_each_code() {
         crate::compare::compare("../../../docs/problems.md", &reference());
+    }
+
+    #[test]
+    fn a_database_cause_has_its_own_text() {
+        assert!(entry("Awaits-Checkpoint").is_ok_and(|text| text.ends_with("No action is needed.\n")));
     }
 
     #[test]

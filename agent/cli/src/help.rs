@@ -11,7 +11,10 @@ use clap::error::{ContextKind, ContextValue};
 const SECTIONS: [(&str, &[&str]); 6] = [
     ("Set up", &["init", "join", "token", "keygen", "import", "manifest"]),
     ("Inspect", &["status", "top", "web", "events", "why", "clients", "tune"]),
-    ("Operate", &["takeover", "standby", "maintenance", "reboot", "drill", "cleanup", "confirm-down"]),
+    (
+        "Operate",
+        &["takeover", "standby", "maintenance", "reboot", "drill", "cleanup", "confirm-down", "resync"],
+    ),
     ("Configure and upgrade", &["check", "diff", "push", "reload", "restart", "config", "node"]),
     ("Troubleshoot", &["doctor", "explain", "report", "notice"]),
     ("Run by systemd or DRBD", &["run", "executor", "fence-peer"]),
@@ -87,6 +90,10 @@ const EXAMPLES: &[(&str, &[Example])] = &[
         ],
     ),
     ("cleanup", &[("After fixing a failed service, let the group start here again", "xbeat cleanup web")]),
+    (
+        "resync",
+        &[("When status reports replica_ahead: keep the data of beta", "xbeat resync db --from beta")],
+    ),
     (
         "check",
         &[

@@ -43,6 +43,7 @@ mod push;
 mod reboot;
 mod reload;
 mod report;
+mod resync;
 mod run;
 mod stop_warning;
 mod terminals;
@@ -141,6 +142,8 @@ enum Command {
     Cleanup(GroupArgs),
     /// Confirm that a dead node is powered off, so that its services can start here
     ConfirmDown(confirm_down::ConfirmArgs),
+    /// Choose which node's data a database keeps, after a restore or a reverted volume
+    Resync(resync::ResyncArgs),
     /// Pin a group to the node with the newest data; DRBD's fence-peer handler
     FencePeer,
     /// Replace the running agent with the installed binary, without downtime
@@ -257,6 +260,7 @@ fn run_command(Cli { config, socket, command }: Cli) -> Result<Exit, Failure> {
         Command::Notice(args) => return notice::notice(&config, socket, &args),
         Command::Web(args) => return web::web(&config, socket, &args),
         Command::ConfirmDown(args) => return confirm_down::confirm_down(&config, socket, args),
+        Command::Resync(args) => return resync::resync(&config, socket, args),
         Command::FencePeer => return Ok(Exit::Done),
         Command::Push(args) => return push::push(&config, socket, &args),
         Command::Config(args) => return change::config(&config, socket, &args),

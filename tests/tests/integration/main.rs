@@ -64,6 +64,7 @@ mod replica;
 mod replication;
 mod repository;
 mod restart;
+mod restores;
 mod routed;
 mod routed_sessions;
 mod scenarios;

@@ -128,6 +128,10 @@ fn an_errant_transaction_does_not_mask_an_acknowledged_one() -> Result<()> {
     lose_power_and_boot_the_replica(&mut cluster)?;
     cluster.wait_status_text(1, "it cannot apply its relay log")?;
     cluster.boot(0)?;
+    cluster.wait_holder(0)?;
+    cluster.wait_status_text(0, "`xbeat resync db --from alpha`")?;
+    cluster.wait_answer(1, "SELECT * FROM shop.written", "-1")?;
+    cluster.sh(0, "xbeat resync db --from alpha --yes")?;
     cluster.wait_healthy(Some(0))?;
     cluster.wait_answer(1, "SELECT * FROM shop.written", "1\n2")
 }

@@ -94,7 +94,7 @@ fn restore_a_snapshot(server: Server) -> Result<()> {
     cluster.wait_answer(1, "SELECT COUNT(*) > 100 FROM shop.written", "1")?;
     drop(writers);
     while_stopped("rm -r /var/lib/mysql; mv /var/lib/snapshot /var/lib/mysql")?;
-    cluster.wait_status_text(2, "that the primary no longer has")?;
+    cluster.wait_status_text(2, "that the primary lacks")?;
 
     // The primary reuses the GTIDs of the lost transactions, and a restarted executor has only its state
     // file.
@@ -103,7 +103,7 @@ fn restore_a_snapshot(server: Server) -> Result<()> {
     writers.speed_up()?;
     cluster.wait_answer(0, &format!("SELECT COUNT(*) > {} FROM shop.written", rows.len() + 100), "1")?;
     cluster.sh(1, "systemctl restart xbeat-executor; sleep 3")?;
-    cluster.wait_status_text(1, "that the primary no longer has")?;
+    cluster.wait_status_text(1, "that the primary lacks")?;
     ensure!(numbers(cluster.machines.get(1)?)? == rows, "beta's rows have changed: {}", cluster.describe());
 
     cluster.sh(1, &format!("systemctl stop {unit}; mv /var/lib/mysql /var/lib/mysql.unused"))?;

@@ -395,6 +395,8 @@ fn an_interrupted_clone_completes_and_keeps_the_old_data_until_then() -> Result<
         Ok(alpha.run(&["sh", "-c", demoted])?.status.success().then_some(()))
     })?;
     clock::wait_for("alpha to replicate from beta again", TIMEOUT, || {
+        // The command is refused unless the row was committed.
+        alpha.run(&["xbeat", "resync", GROUP, "--from", "beta", "--yes"])?;
         let follows = query(alpha, "SELECT pg_is_in_recovery() AND min(number) = 1 FROM spacious");
         Ok(follows.is_ok_and(|follows| follows == "t").then_some(()))
     })

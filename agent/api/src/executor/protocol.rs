@@ -8,6 +8,7 @@ use std::time::Duration;
 use agent_config::services::{
     CheckSettings, EtcdSettings, FenceSettings, GroupServices, HookSettings, Probe, ProgramSettings,
 };
+use agent_core::replication::{Watermark, Watermarks};
 use agent_core::{Instant, ServicesCommand, ServicesState};
 use serde::{Deserialize, Serialize};
 
@@ -76,6 +77,9 @@ pub struct ClusterState {
     /// The file with the cluster's keys, which authenticate clones between the nodes. Absent before 0.4.0.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub key_file: Option<PathBuf>,
+    /// What the voters remember about an SQL database. Absent before 0.5.0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub watermarks: Option<Box<Watermarks>>,
 }
 
 /// Everything that the executor must run. It stops whatever is not listed here.
@@ -197,6 +201,9 @@ pub struct GroupReport {
     pub blocker: Option<Problem>,
     /// `warning_texts` with their codes. Absent before 0.4.0.
     pub warnings: Vec<Problem>,
+    /// The watermark that the database proposes. Absent before 0.5.0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub watermark: Option<Watermark>,
 }
 
 impl GroupReport {
@@ -254,6 +261,9 @@ pub struct Replication {
     /// The problem that keeps the service from taking its role, with the remedy.
     #[serde(rename = "obstacle", default)]
     pub problem: Option<String>,
+    /// The word of that problem's [`crate::problem::DatabaseCause`]. Absent before 0.5.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cause: Option<String>,
     /// Whether that problem blocks writes on a primary.
     #[serde(default)]
     pub is_unwritable: bool,
@@ -482,6 +492,7 @@ mod tests {
             can_commit_without_predecessor: true,
             is_switchover_pending: false,
             key_file: None,
+            watermarks: None,
         };
         assert_eq!(serde_json::to_value(&cluster_state).unwrap(), serialized);
         assert_eq!(serde_json::from_value::<ClusterState>(serialized).unwrap(), cluster_state);

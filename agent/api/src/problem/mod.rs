@@ -1,13 +1,15 @@
 //! Problems as values: a code, a severity, a subject and typed details.
 //!
 //! ```text
-//! table      every code, with its message, its remedy and its notification
-//! entry      the columns of that table
-//! field      the types that details can have
-//! template   expands the message templates
-//! wire       the JSON form for the executor's protocol and for peers
+//! table           every code, with its message, its remedy and its notification
+//! entry           the columns of that table
+//! database_cause  the reasons why a database is blocked or unwritable
+//! field           the types that details can have
+//! template        expands the message templates
+//! wire            the JSON form for the executor's protocol and for peers
 //! ```
 
+mod database_cause;
 mod entry;
 mod field;
 mod table;
@@ -16,6 +18,7 @@ mod wire;
 
 use std::fmt;
 
+pub use database_cause::DatabaseCause;
 pub use entry::{Entry, Impact, Notify, Severity};
 pub use field::{Shell, Statements, sanitize, sanitize_json};
 pub use table::{Code, Details};

@@ -656,23 +656,30 @@ problems! {
 
     // Services and checks
 
+    /// The node's data are older than what a synchronous primary acknowledged, as after its volume was reverted to
+    /// a snapshot. It does not serve, and catches up once a node with all commits does.
+    DataReverted = "data_reverted" { local: String, acknowledged: String, primary: String } =>
+        critical("{group} on {node}: its database lacks acknowledged commits, and does not serve. It has {local}, but {primary} acknowledged {acknowledged}.")
+        .remedy("Start a node that has them. To give them up, run $(xbeat resync {group} --from {node}).")
+        .shared().notifies().costs(Standby).explains(&[NOT_REPLICATING, CANNOT_RUN, &[Code::ServiceFailed]]);
+
     /// The primary is running, but commits hang or fail: its disk is hung or full, it does not respond, or it
-    /// was set read-only.
-    DatabaseUnwritable = "database_unwritable" { database: String, reason: Sentence } =>
-        critical("Database {database} of {group} on {node}: {reason}.")
+    /// was set read-only. The details name one of the database causes.
+    DatabaseUnwritable = "database_unwritable" { database: String, reason: Sentence, cause: Option<String> } =>
+        critical("Database {database} of {group} on {node}< ({cause})>: {reason}.")
         .shared().notifies().explains(&[NOT_REPLICATING, CANNOT_RUN, &[Code::ServiceFailed, Code::CommitsBlocked]]);
 
-    /// The primary was restored from a backup or a snapshot, or its log was reset. xbeat cannot know which copy
-    /// is the right one, so the replica keeps its data and does not replicate. To keep the replica's data, power
-    /// the primary off, and run `xbeat maintenance off --without NODE` on the replica, naming the primary's node.
-    ReplicaAhead = "replica_ahead" { local: String, primary: String, discard: Shell } =>
-        critical("<{group} on {node}: >the replica has transactions that the primary no longer has, and does not replicate.< It has {local}, and the primary has {primary}.>")
-        .remedy("If the primary has the right data, run $({discard})< on {node}>.")
-        .shared().notifies().costs(Standby).explains(&[NOT_REPLICATING, &[Code::DatabaseBlocked, Code::NoRedundancy]]);
+    /// The primary was restored or has lost commits, or the replica was written to. xbeat cannot know which copy
+    /// is the right one, so the replica keeps its data and does not replicate. Compare the two, and choose one.
+    ReplicaAhead = "replica_ahead" { local: String, primary: String, holder: String } =>
+        critical("<{group} on {node}: >the replica may have transactions that the primary lacks, and does not replicate.< It has {local}.>< The primary has {primary}.>")
+        .remedy("<To keep the primary's data, run $(xbeat resync {group} --from {holder}). ><To keep the replica's, run $(xbeat resync {group} --from {node}).>")
+        .shared().notifies().costs(Standby).explains(&[NOT_REPLICATING, &[Code::NoRedundancy]]);
 
-    /// The server cannot take its role as primary or replica. The reason includes the remedy.
-    DatabaseBlocked = "database_blocked" { database: String, reason: Sentence } =>
-        warning("Database {database} of {group} on {node}: {reason}.")
+    /// The server cannot take its role as primary or replica. The reason includes the remedy, and the details
+    /// name one of the database causes.
+    DatabaseBlocked = "database_blocked" { database: String, reason: Sentence, cause: Option<String> } =>
+        warning("Database {database} of {group} on {node}< ({cause})>: {reason}.")
         .shared().notifies().explains(&[NOT_REPLICATING, CANNOT_RUN, &[Code::ServiceFailed]]);
 
     /// The group's services cannot start on this node, for a reason that has no code of its own. Nodes of

@@ -8,6 +8,7 @@ use core::time::Duration;
 
 use super::observation::{ErrorKind, Role};
 use super::state::SyncSet;
+use super::watermark::{Position, Watermark};
 
 /// Polling interval of a server in a steady state.
 pub(super) const POLL_STEADY: Duration = Duration::from_secs(1);
@@ -160,8 +161,10 @@ pub enum Notice {
     PeerNewer(String),
     /// A rewind waits for the first checkpoint on the named node.
     NoCheckpoint(String),
-    /// The replica has commits that its primary has lost.
+    /// The node may have commits that its primary lacks, and only the operator may discard.
     Ahead,
+    /// The data end at this position, before the acknowledged watermark.
+    Reverted(Position),
     /// The replica cannot replicate even after fresh clones, so its data are not the cause.
     ClonesExhausted,
 }
@@ -172,6 +175,10 @@ pub enum Failure {
     NoData,
     Resyncing,
     PeerNewer(String),
+    /// The data lack the acknowledged watermark.
+    Reverted,
+    /// The operator has chosen the data of the named node.
+    PeerChosen(String),
     /// The last error of the engine.
     Engine(ErrorKind),
 }
@@ -183,6 +190,8 @@ impl Failure {
             Self::NoData
             | Self::Resyncing
             | Self::PeerNewer(_)
+            | Self::Reverted
+            | Self::PeerChosen(_)
             | Self::Engine(ErrorKind::Corrupt | ErrorKind::NeedsOperator) => true,
             Self::Engine(ErrorKind::Unreachable | ErrorKind::Refused | ErrorKind::Other) => false,
         }
@@ -207,7 +216,9 @@ pub struct Report {
     pub is_outdated: bool,
     /// Set if earlier failures do not count, because no other node can have newer data.
     pub ignores_failures: bool,
-    /// Set once a server that was refused for its data is streaming again.
+    /// The watermark that this node proposes.
+    pub watermark: Option<Watermark>,
+    /// Set once a server that was refused for its data is streaming again, or would no longer be refused.
     pub has_caught_up: bool,
     /// Set if the server's processes should get SIGCONT, since a process stopped by a signal looks like a
     /// hang.

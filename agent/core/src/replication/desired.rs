@@ -4,6 +4,8 @@ use alloc::collections::BTreeSet;
 use alloc::string::String;
 use core::time::Duration;
 
+use super::watermark::Watermarks;
+
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Goal {
     /// No command yet, or maintenance mode on the holder. A primary is still managed.
@@ -56,9 +58,31 @@ pub struct DesiredState {
     pub recovery_timeout: Option<Duration>,
     /// `None` until an agent has connected.
     pub cluster: Option<ClusterView>,
+    /// Empty if the agent is older than 0.5.0.
+    pub watermarks: Watermarks,
 }
 
 impl DesiredState {
+    /// Returns whether `other` may call for another action. A watermark that has only advanced does not.
+    pub fn differs_from(&self, other: &Self) -> bool {
+        self.without_positions() != other.without_positions()
+    }
+
+    fn without_positions(&self) -> Self {
+        Self {
+            watermarks: self.watermarks.without_positions(),
+            ..self.clone()
+        }
+    }
+
+    /// Returns the other node whose data the operator has chosen, until it serves.
+    pub(super) fn chosen_peer(&self) -> Option<&String> {
+        self.watermarks
+            .newest
+            .chosen()
+            .filter(|node| self.peers.contains(*node))
+    }
+
     pub(super) fn holder(&self) -> Option<&String> {
         self.cluster.as_ref()?.holder.as_ref()
     }

@@ -23,6 +23,10 @@ pub(super) struct Leader {
     /// `None` until the server has answered.
     run: Option<String>,
     pub(super) replicas: Replicas,
+    /// Cleared for a server that has started as a primary.
+    pub(super) is_promoted: bool,
+    /// Set once the data were checked against the watermark.
+    pub(super) is_checked: bool,
     barrier: Barrier,
     writes: Writes,
     switchover_pending_since: Option<Instant>,
@@ -63,6 +67,8 @@ impl Leader {
         Self {
             run: None,
             replicas: Replicas::new(state, desired, has_grace),
+            is_promoted,
+            is_checked: false,
             barrier: if needs_barrier {
                 Barrier::Due
             } else {

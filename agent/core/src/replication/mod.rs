@@ -12,6 +12,8 @@
 //! | `leader` | what a primary does: the read barrier, and preparing a switchover |
 //! | `replicas` | the sync set, and the standbys that commits wait for |
 //! | `promotion`, `demotion` | the order of their steps |
+//! | `overwrite` | whether a node's data may be overwritten |
+//! | `revert`, `publisher` | whether the data have the group's `watermark`, and the next one |
 //! | `resync` | when a replica is started, rewound or cloned |
 //! | `restart` | whether a restarted in-memory server may be primary |
 //! | `recovery` | when a crash recovery gives way to a replica |
@@ -28,12 +30,16 @@ mod desired;
 mod health;
 mod leader;
 mod observation;
+mod overwrite;
 mod promotion;
+mod publisher;
 mod recovery;
 mod replicas;
 mod restart;
 mod resync;
+mod revert;
 mod state;
+mod watermark;
 
 pub use controller::{Controller, Phase, Remote};
 pub use decision::{Action, Decision, Failure, Notice, Report, Service, Shutdown, Stall};
@@ -43,3 +49,4 @@ pub use observation::{
     Probes, Progress, Readiness, ReplicaState, Role, Server, Upstream, Wait, WriteBlock,
 };
 pub use state::{PersistentState, SyncSet};
+pub use watermark::{Position, Watermark, WatermarkKind, Watermarks};

@@ -6,6 +6,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use super::state::PersistentState;
+use super::watermark::Position;
 use crate::base::Instant;
 
 /// The intended differences in behaviour between databases.
@@ -19,6 +20,26 @@ pub struct Capabilities {
     pub starts_without_loss: bool,
     /// A restored primary reuses the identifiers of the commits that it has lost, so its replica must compare them before the next write.
     pub reuses_positions: bool,
+}
+
+impl Capabilities {
+    pub const POSTGRESQL: Self = Self {
+        is_volatile: false,
+        resyncs_itself: false,
+        starts_without_loss: true,
+        reuses_positions: false,
+    };
+    /// Also those of MySQL.
+    pub const MARIADB: Self = Self {
+        starts_without_loss: false,
+        reuses_positions: true,
+        ..Self::POSTGRESQL
+    };
+    pub const REDIS: Self = Self {
+        is_volatile: true,
+        resyncs_itself: true,
+        ..Self::POSTGRESQL
+    };
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,11 +60,14 @@ pub struct Observation {
     pub durable: u64,
     /// A counter that changes whenever a transaction that wrote something ends. Constant if the engine has none.
     pub commits: u64,
+    /// All data of a running server. `None` if they are unknown, or in memory.
+    pub position: Option<Position>,
     pub write_block: Option<WriteBlock>,
     /// Seconds since 1970.
     pub wall_clock: u64,
-    /// Observed only when the controller requests it, as are `peers`.
+    /// Observed only when the controller requests it, as are the next two.
     pub upstream: Upstream,
+    pub upstream_position: Option<Position>,
     pub peers: Option<BTreeMap<String, Peer>>,
 }
 
@@ -99,6 +123,8 @@ pub struct PrimaryState {
     pub is_read_only: bool,
     /// The end of the log, in the unit of [`Connection`]'s positions.
     pub position: u64,
+    /// The same with its branch, or with two if that is ambiguous. A server that has these has all data.
+    pub tip: Position,
     /// The synchronous standbys, according to the settings in force.
     pub standbys: BTreeSet<String>,
     /// Cleared while the process that makes commits wait is too busy to read new settings.
@@ -200,7 +226,7 @@ pub enum History {
     Contained,
     /// No difference is known.
     Shared,
-    /// They have commits from an earlier primary, which the present one never had.
+    /// They have commits that the present primary never had.
     Diverged,
     /// The primary no longer has the log that continues them, or the replica cannot apply it.
     Broken,

@@ -81,6 +81,7 @@ impl Promotion {
                 BTreeSet::new()
             };
             state.is_ahead = false;
+            state.source.clear();
             state.alone_since = None;
         }
         if self.prepared.is_none() {
@@ -90,6 +91,16 @@ impl Promotion {
             return Decision::wait(POLL_CHANGING);
         }
         Decision::new(Action::Promote, POLL_URGENT)
+    }
+
+    /// Replaces [`Self::step`] while the data may be incomplete. Applying the rest of the log may complete them.
+    pub(super) fn prepare(&mut self, observation: &Observation) -> Action {
+        self.run = observation.run().cloned();
+        if self.is_prepared() || self.run.is_none() {
+            Action::Wait
+        } else {
+            Action::PreparePromotion
+        }
     }
 
     fn awaits_majority(&self, desired: &DesiredState, state: &PersistentState) -> bool {

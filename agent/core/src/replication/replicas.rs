@@ -298,6 +298,11 @@ impl Replicas {
             .collect()
     }
 
+    /// Returns how much of the log a connected replica has replayed.
+    pub(super) fn replayed(&self, node: &str) -> Option<u64> {
+        best_connection(&self.connections, node)?.replayed
+    }
+
     /// Returns the nodes whose name another client uses. Commits may wait for that client instead.
     pub(super) fn impersonated(&self) -> Vec<String> {
         self.replicas

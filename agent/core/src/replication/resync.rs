@@ -16,6 +16,7 @@ use super::desired::DesiredState;
 use super::observation::{
     Capabilities, Data, ErrorKind, History, Hold, Observation, Role, Server, Upstream, WriteBlock,
 };
+use super::overwrite::Overwrite;
 use crate::base::Instant;
 
 const BACKOFF: Duration = Duration::from_secs(10);
@@ -91,11 +92,18 @@ impl Resync {
     }
 
     /// Returns the kind of resync that the data need before the server can stream.
-    fn required_method(&self, observation: &Observation, now: Instant) -> Option<Method> {
+    fn required_method(
+        &self,
+        observation: &Observation,
+        overwrite: Overwrite,
+        now: Instant,
+    ) -> Option<Method> {
         let is_stopped = matches!(observation.server, Server::Stopped(_));
         let needs_rewind = match (observation.data, observation.history()?) {
-            (_, History::Ahead | History::Foreign) => return None,
-            (Data::Absent, _) | (_, History::Broken) => return Some(Method::Clone),
+            (_, History::Foreign) => return None,
+            _ if overwrite == Overwrite::Forbidden => return None,
+            _ if overwrite == Overwrite::ByClone => return Some(Method::Clone),
+            (Data::Absent, _) | (_, History::Ahead | History::Broken) => return Some(Method::Clone),
             (Data::Damaged, _) => return is_stopped.then_some(Method::Clone),
             _ if is_stopped && self.attempts.is_corrupt => return Some(Method::Clone),
             (Data::Primary, _) if is_stopped && !self.was_demoted => true,
@@ -121,9 +129,10 @@ impl Resync {
         &self,
         observation: &Observation,
         from: &str,
+        overwrite: Overwrite,
         now: Instant,
     ) -> Option<Result<Action, Option<Notice>>> {
-        let method = self.required_method(observation, now)?;
+        let method = self.required_method(observation, overwrite, now)?;
         let is_exhausted = self.attempts.useless_clones >= CLONES_MAX && observation.data != Data::Absent;
         Some(match method {
             _ if !is_ready(observation) => {

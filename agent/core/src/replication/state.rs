@@ -32,8 +32,10 @@ pub struct PersistentState {
     pub standbys: BTreeSet<String>,
     /// For an in-memory server: the last run that had all data.
     pub run: String,
-    /// Set once the data were seen to have commits that the primary has lost.
+    /// Set once the data may have commits that must not be discarded without an operator.
     pub is_ahead: bool,
+    /// The node from which the server last replicated. Empty once xbeat has made it primary.
+    pub source: String,
     /// For an in-memory primary: since when no replica has been connected, in seconds since 1970.
     pub alone_since: Option<u64>,
 }

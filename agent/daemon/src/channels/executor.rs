@@ -13,6 +13,7 @@ use agent_api::sentence::Sentence;
 use agent_api::states::State as _;
 use agent_common::ids::{MAX_GROUPS, MAX_NODES};
 use agent_common::{GroupId, NodeId, NodeSet, Progress};
+use agent_core::replication::Watermarks;
 use agent_core::{Instant, PeerState, ServicesCommand, ServicesReport, ServicesState, Snapshot};
 use agent_kernel::waker::Waker;
 
@@ -332,6 +333,8 @@ pub enum ExecutorRequest {
     Event { kind: String, event: serde_json::Value },
     /// The state of maintenance mode.
     Maintenance(bool),
+    /// What the voters remember about a group's database.
+    Watermarks { group: GroupId, watermarks: Box<Watermarks> },
     /// Clear the failures of these groups, then report whether the executor received the request.
     Cleanup { groups: Vec<String>, done: Box<dyn FnOnce(Result<(), ForwardError>) + Send> },
 }

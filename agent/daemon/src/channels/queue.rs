@@ -43,6 +43,11 @@ impl<T> Sender<T> {
         is_queued
     }
 
+    /// Makes the next [`Sender::wake_reader`] wake the reader, for news that it finds elsewhere.
+    pub const fn request_wake(&mut self) {
+        self.needs_wake = true;
+    }
+
     /// Wakes the reader if an item was queued since the last call.
     pub fn wake_reader(&mut self) {
         if std::mem::take(&mut self.needs_wake) {

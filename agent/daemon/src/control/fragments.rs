@@ -1,6 +1,6 @@
 //! Fragments and reassembles the texts that nodes exchange in heartbeats.
 //!
-//! `problems/peer_reports.rs` and `transitions/outages.rs` define the texts.
+//! `problems/peer_reports.rs`, `transitions/outages.rs` and `watermarks/text.rs` define the texts.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -46,6 +46,11 @@ impl PeerTexts {
         self.unsent.retain(|fragment| fragment.topic != topic);
         self.unsent.extend(split(topic, &text));
         self.sent.insert(topic, text);
+    }
+
+    /// Returns whether `text` is the last one that was queued.
+    pub(super) fn is_sent(&self, topic: Topic, text: &str) -> bool {
+        self.sent.get(&topic).is_some_and(|sent| sent == text)
     }
 
     pub(super) const fn unsent(&mut self) -> &mut VecDeque<ReportFragment> {

@@ -16,6 +16,7 @@ mod removed_services;
 pub(super) mod restart;
 mod services;
 mod transitions;
+mod watermarks;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -50,6 +51,7 @@ use crate::control::events::history::History;
 use crate::control::events::maintenance::MaintenanceOrigin;
 use crate::control::heartbeat_gaps::file::HistogramFile;
 use crate::control::main_loop::restart::{PrecheckResult, Requester, RestartPhase};
+use crate::control::main_loop::watermarks::WatermarkState;
 use crate::control::problems::peer_reports::Throttle;
 use crate::control::reachability::schedule::{ProbeEvent, Schedule};
 use crate::control::signals::SignalAction;
@@ -124,6 +126,7 @@ pub(super) struct MainLoop {
     histogram_file: HistogramFile,
     /// The time up to which the agent's uptime has been added to the gap histograms.
     uptime_recorded_until: Instant,
+    watermarks: WatermarkState,
 }
 
 impl MainLoop {
@@ -167,6 +170,7 @@ impl MainLoop {
             bgp_passwords: file_changes::watch_bgp_passwords(settings),
             histogram_file,
             uptime_recorded_until: clock::now(),
+            watermarks: WatermarkState::new(&context.agent, persistent_state.maintenance.number),
             context: ControlContext { agent: AgentInfo { transitions, ..context.agent }, ..context },
         })
     }
@@ -189,6 +193,7 @@ impl MainLoop {
         loop {
             let transitions_due = self.context.agent.transitions.next_due();
             let report_due = self.report_due;
+            let watermarks_due = self.watermarks.due;
             tokio::select! {
                 biased;
                 ready = self.rt_exited.readable() => {
@@ -224,6 +229,7 @@ impl MainLoop {
                     self.report_due = None;
                     self.report_problems();
                 }
+                () = transitions::wait_until(watermarks_due) => self.update_watermarks(),
                 event = self.probes.next() => self.handle_probe_event(event),
                 _ = housekeeping.tick() => self.run_housekeeping(),
                 _ = admission_retry.tick() => self.admission.retry(),
@@ -233,6 +239,7 @@ impl MainLoop {
         self.publish_transitions(Instant::NEVER);
         self.update_histograms();
         self.histogram_file.close(&self.context.agent.gaps.histograms, clock::now());
+        self.watermarks.close(&self.context.agent.settings);
         self.publish_now(EventKind::agent("ended"), Severity::Info);
         Ok(())
     }
@@ -261,6 +268,7 @@ impl MainLoop {
             self.schedule_report();
         }
         self.send_maintenance_state();
+        self.update_watermarks();
         let dropped = self.context.agent.stats.dropped.load(Ordering::Relaxed);
         if dropped > self.dropped {
             self.publish_now(EventKind::missed(dropped - self.dropped), Severity::Warning);
@@ -269,6 +277,13 @@ impl MainLoop {
     }
 
     fn apply_thread_event(&mut self, message: &ThreadEvent) {
+        if let ThreadEvent::Transition(Transition {
+            change: Change::Peer { peer, to: PeerState::Dead, .. },
+            ..
+        }) = message
+        {
+            self.watermarks.mark_dead(*peer);
+        }
         match message {
             ThreadEvent::PeerIdentified { at, node, name, release } => {
                 self.context.agent.releases.record(*node, *release, *at);
@@ -405,6 +420,7 @@ impl MainLoop {
         self.context.agent.process.disk_failure = self.history.disk_failure(clock::now());
         self.context.agent.process.unsaved = self.context.store.failure();
         self.send_maintenance_state();
+        self.update_watermarks();
         self.release_synced_groups();
         self.update_histograms();
         self.histogram_file.save_if_due(&self.context.agent.gaps.histograms, clock::now());
@@ -496,6 +512,7 @@ impl MainLoop {
                 self.submit_operation(found.map(OperatorCommand::Reserve), client);
             }
             Request::Cleanup { group } => self.cleanup(group, client),
+            Request::Resync { group, from } => client.finish(self.resync(&group, &from)),
             Request::ConfirmDown { node } => {
                 self.submit_operation(self.find_node(&node).map(OperatorCommand::ConfirmDown), client)
             }

@@ -3,6 +3,7 @@
 //! Heartbeats continue if it hangs, because it shares only bounded queues and atomics with the realtime
 //! threads, and no lock.
 
+mod background_file;
 pub mod deadline_admission;
 pub mod events;
 pub mod fragments;
@@ -16,6 +17,7 @@ pub mod status;
 pub mod store;
 pub mod transitions;
 pub mod voters;
+mod watermarks;
 
 use std::io;
 use std::sync::Arc;

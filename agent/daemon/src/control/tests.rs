@@ -450,8 +450,13 @@ fn a_command_waits_for_its_result() {
         }
     }
     let role = ReplicationRole::Primary { replicas: Vec::new(), commits: Commits::Degraded };
-    let report =
-        golden::database_report(Replication { role, problem: None, is_unwritable: false, newest_age: None });
+    let report = golden::database_report(Replication {
+        role,
+        problem: None,
+        cause: None,
+        is_unwritable: false,
+        newest_age: None,
+    });
     agent
         .services
         .write(ExecutorView { groups: [("web".to_owned(), report)].into(), ..ExecutorView::default() });

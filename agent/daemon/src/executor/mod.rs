@@ -34,6 +34,7 @@ use agent_common::{GroupId, NodeId};
 use agent_config::services::CheckMode;
 use agent_config::settings::Settings;
 use agent_core::config::Start;
+use agent_core::replication::Watermarks;
 use agent_core::{Instant, ServicesCommand, ServicesReport, ServicesState};
 use agent_kernel::clock;
 use agent_kernel::waker::Waker;
@@ -142,6 +143,8 @@ struct ManagedGroup {
     last_command: u32,
     /// The cluster state last sent to this executor.
     cluster_state: Option<GroupContext>,
+    /// The control thread's watermarks, for an SQL database.
+    watermarks: Option<Box<Watermarks>>,
     processes: Processes,
 }
 
@@ -205,6 +208,9 @@ impl ExecutorClient {
             replicates: services.has_replicated_database(),
             last_command: 0,
             cluster_state: None,
+            watermarks: services
+                .has_sql_database()
+                .then(|| Box::new(Watermarks { is_pending: true, ..Watermarks::default() })),
             processes: Processes::default(),
         });
         let fenced = settings.fenced_nodes();
@@ -330,6 +336,7 @@ impl ExecutorClient {
                 can_commit_without_predecessor: state.can_commit_without_predecessor,
                 is_switchover_pending: state.is_switchover_pending,
                 key_file: self.key_file.clone(),
+                watermarks: group.watermarks.clone(),
             }))?;
             group.cluster_state = Some(state);
         }
@@ -373,6 +380,13 @@ impl ExecutorClient {
                 ExecutorRequest::Maintenance(is_on) => {
                     self.configuration.in_maintenance = is_on;
                     self.configure()?;
+                    self.send_cluster_state()?;
+                }
+                ExecutorRequest::Watermarks { group, watermarks } => {
+                    if let Some(group) = self.groups.iter_mut().find(|known| known.id == group) {
+                        group.watermarks = Some(watermarks);
+                        group.cluster_state = None;
+                    }
                     self.send_cluster_state()?;
                 }
                 ExecutorRequest::Cleanup { groups, done } => {
@@ -482,6 +496,9 @@ impl ExecutorClient {
             .is_some_and(|before| events::has_other_problems(before, &report))
         {
             self.queues.thread_events.put(ThreadEvent::ServiceProblems { at: now }, &self.stats);
+        }
+        if self.view.groups.get(&report.group).is_none_or(|before| before.watermark != report.watermark) {
+            self.queues.thread_events.request_wake();
         }
         // Must come last: the report may trigger a failover, and the failure event is needed to explain that.
         self.queues.mailbox.report(id, summary);

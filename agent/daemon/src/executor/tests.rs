@@ -103,6 +103,7 @@ fn report(phase: Phase, failure: Option<(&str, u64)>) -> GroupReport {
     let failure = failure.map(|(reason, at)| Failure { reason: reason.to_owned(), at: Instant(at) });
     GroupReport {
         blocker: None,
+        watermark: None,
         warnings: Vec::new(),
         group: "web".to_owned(),
         number: 4,
@@ -188,6 +189,7 @@ fn cluster_state(dead: &[&str], committed: u32) -> Request {
         can_commit_without_predecessor: true,
         is_switchover_pending: false,
         key_file: Some("/etc/xbeat/keys.toml".into()),
+        watermarks: Some(Box::new(Watermarks { is_pending: true, ..Watermarks::default() })),
     })
 }
 
@@ -376,6 +378,7 @@ fn replication_changes_become_events() {
         executor.report(&Report::Group(Box::new(database_report(Replication {
             role,
             problem: None,
+            cause: None,
             is_unwritable: false,
             newest_age: None,
         }))));
@@ -410,6 +413,7 @@ fn a_stall_wakes_the_control_thread_without_an_event() {
         executor.report(&Report::Group(Box::new(database_report(Replication {
             role: ReplicationRole::Primary { replicas: Vec::new(), commits: Commits::Local },
             problem: is_stalled.then(|| "commits do not complete".to_owned()),
+            cause: None,
             is_unwritable: is_stalled,
             newest_age: None,
         }))));

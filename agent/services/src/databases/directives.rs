@@ -68,6 +68,11 @@ impl Directives {
                 can_commit_without_predecessor: view.can_commit_without_predecessor,
                 is_switchover_pending: view.is_switchover_pending,
             }),
+            watermarks: self
+                .cluster
+                .as_ref()
+                .and_then(|(_, view)| view.watermarks.as_deref().cloned())
+                .unwrap_or_default(),
         }
     }
 
@@ -89,6 +94,7 @@ impl Directives {
             assumed_role,
             is_managed: self.command != ServicesCommand::Unmanage && !self.in_maintenance,
             in_maintenance: self.in_maintenance,
+            watermark: desired.watermarks.newest.position.clone(),
             interval,
             live_peers: desired.peers.iter().filter(|node| !desired.is_dead(node)).cloned().collect(),
             node: desired.node,

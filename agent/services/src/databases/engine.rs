@@ -12,10 +12,10 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use agent_api::executor::protocol::Lag;
-use agent_api::problem::Problem;
+use agent_api::problem::{DatabaseCause, Problem};
 use agent_config::services::ServiceKind;
 use agent_core::replication::{
-    Capabilities, ErrorKind, Observation, Peer, PersistentState, Progress, Role, Shutdown, Upstream,
+    Capabilities, ErrorKind, Observation, Peer, PersistentState, Position, Progress, Role, Shutdown, Upstream,
 };
 use thiserror::Error;
 
@@ -53,6 +53,16 @@ impl EngineError {
         }
     }
 
+    pub(super) fn to_reason(&self) -> Reason {
+        let cause = match self {
+            Self::Refused(_) => DatabaseCause::LocalAccessDenied,
+            Self::Corrupt(_) => DatabaseCause::DataDamaged,
+            Self::NeedsOperator(_) => DatabaseCause::Misconfigured,
+            Self::Unreachable(_) | Self::Other(_) => DatabaseCause::OperationFailed,
+        };
+        Reason::new(cause, self.to_string())
+    }
+
     pub(super) fn map_text(mut self, change: impl FnOnce(&str) -> String) -> Self {
         let (Self::Unreachable(text)
         | Self::Refused(text)
@@ -71,6 +81,20 @@ impl EngineError {
 impl From<io::Error> for EngineError {
     fn from(error: io::Error) -> Self {
         Self::Other(error.to_string())
+    }
+}
+
+/// The reason why a server is not in its role, or does not accept writes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Reason {
+    pub(super) cause: DatabaseCause,
+    /// The details and the remedy, for the operator.
+    pub(super) text: String,
+}
+
+impl Reason {
+    pub(super) fn new(cause: DatabaseCause, text: impl Into<String>) -> Self {
+        Self { cause, text: text.into() }
     }
 }
 
@@ -95,6 +119,8 @@ pub(super) struct Context<S> {
     /// its configuration.
     pub(super) is_managed: bool,
     pub(super) in_maintenance: bool,
+    /// The last position of any primary that the voters remember.
+    pub(super) watermark: Position,
     /// The current polling interval.
     pub(super) interval: Duration,
 }
@@ -112,9 +138,9 @@ pub(super) struct Description {
     /// The directories that a commit writes to, and their owner.
     pub(super) disks: Option<(Owner, Vec<PathBuf>)>,
     /// The problem that keeps the server from assuming its role, with the remedy.
-    pub(super) problem: Option<String>,
+    pub(super) problem: Option<Reason>,
     /// A lower-priority problem, shown only if there is no other.
-    pub(super) hint: Option<String>,
+    pub(super) hint: Option<Reason>,
     /// The explanation for a slow promotion.
     pub(super) backlog: Option<String>,
     pub(super) warnings: Vec<Problem>,
@@ -133,10 +159,8 @@ pub(super) struct Description {
     pub(super) make_writable_command: String,
     /// The SQL statement that shows which sessions hold locks.
     pub(super) list_locks_statement: &'static str,
-    /// What the local data and the primary's contain, if they were compared.
-    pub(super) positions: Option<[String; 2]>,
-    /// The operator command that stops the server, and moves the data directory aside.
-    pub(super) discard_command: String,
+    /// Describes the data up to a position.
+    pub(super) format_position: Option<fn(&Position) -> String>,
 }
 
 /// The database-specific operations that the runner calls on behalf of the controller.
@@ -160,6 +184,10 @@ pub(super) trait Engine {
     /// Observes the server on `node`. Called only for in-memory databases (`is_volatile`).
     async fn observe_peer(&self, _snapshot: &Self::Snapshot, _node: &str) -> Peer {
         Peer::Unreachable
+    }
+    /// Returns the position of the primary that was just compared.
+    fn upstream_position(&self, _snapshot: &Self::Snapshot) -> Option<Position> {
+        None
     }
     fn describe(&self, snapshot: &Self::Snapshot) -> Description;
     /// Returns a job that opens a new session and closes it again.

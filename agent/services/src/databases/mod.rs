@@ -43,6 +43,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use agent_api::executor::protocol::{ClusterState, Commits, Replication, ReplicationRole};
+use agent_api::problem::DatabaseCause;
 use agent_config::services::{Mariadb, Redis, ServiceKind};
 use agent_core::ServicesCommand;
 use agent_core::replication::Service;
@@ -163,8 +164,14 @@ impl Database {
     }
 
     pub(crate) fn set_cluster_view(&self, node: &str, cluster_view: &ClusterState) {
-        self.update_directives(|directives| {
-            directives.cluster = Some((node.to_owned(), cluster_view.clone()))
+        // The watermark advances every second, and can wait for the next observation.
+        self.directives.send_if_modified(|directives| {
+            let before = directives.cluster.replace((node.to_owned(), cluster_view.clone()));
+            let is_changed = before.is_none_or(|(name, view)| {
+                name != node || without_positions(&view) != without_positions(cluster_view)
+            });
+            directives.generation += u64::from(is_changed);
+            is_changed
         });
     }
 
@@ -291,6 +298,11 @@ impl Database {
     }
 }
 
+fn without_positions(view: &ClusterState) -> ClusterState {
+    let watermarks = view.watermarks.as_ref().map(|watermarks| Box::new(watermarks.without_positions()));
+    ClusterState { watermarks, ..view.clone() }
+}
+
 /// Runs the runner and restarts it after a panic, which is reported in the status until the next observation.
 async fn keep_running(run: RunnerFn, channel: Channel, host: Rc<Host>) {
     let on_panic = || report_panic(&channel);
@@ -303,6 +315,7 @@ fn report_panic(channel: &Channel) {
         status.replication = Some(Replication {
             role,
             problem: Some(RUNNER_PANICKED.to_owned()),
+            cause: Some(DatabaseCause::OperationFailed.word().to_owned()),
             is_unwritable: false,
             newest_age: None,
         });

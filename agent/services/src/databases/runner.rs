@@ -114,9 +114,8 @@ impl<E: Engine> Runner<E> {
         }
         let Some(job) = self.job.take_if(|job| job.is_finished()) else { return };
         let result = job.join().await;
-        self.supervisor
-            .controller
-            .job_finished(result.as_ref().copied().map_err(EngineError::kind), clock::now());
+        let Supervisor { controller, desired, .. } = &mut self.supervisor;
+        controller.job_finished(result.as_ref().copied().map_err(EngineError::kind), desired, clock::now());
         self.supervisor.inputs.resync = None;
         self.supervisor.set_error(result.err());
     }
@@ -160,7 +159,8 @@ impl<E: Engine> Runner<E> {
             Remote::Nothing => {}
             Remote::Upstream(node) => {
                 observation.upstream =
-                    supervisor.run_cancellable(engine.observe_upstream(snapshot, &node)).await?
+                    supervisor.run_cancellable(engine.observe_upstream(snapshot, &node)).await?;
+                observation.upstream_position = engine.upstream_position(snapshot);
             }
             Remote::Peers(nodes) => {
                 let mut peers = BTreeMap::new();
@@ -508,7 +508,7 @@ impl Supervisor {
     /// Runs a step that clients must never wait for. Cancels it, and returns `None`, if the desired state
     /// changes.
     async fn run_cancellable<T>(&mut self, step: impl Future<Output = T>) -> Option<T> {
-        self.run_until(step, |_, before, newest| before != newest).await
+        self.run_until(step, |_, before, newest| before.differs_from(newest)).await
     }
 
     async fn run_until<T>(

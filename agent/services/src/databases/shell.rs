@@ -16,15 +16,6 @@ pub fn move_aside_command(directory: &Path) -> String {
     format!("mv {} {}", quote_path(directory), quote_path(Path::new(&unused)))
 }
 
-/// Returns the command that stops a server, and renames its data directory.
-pub(super) fn discard_with_unit_command(unit: &str, directory: &Path) -> String {
-    format!(
-        "systemctl stop {} && {}",
-        shell_word(unit.trim_end_matches(".service")),
-        move_aside_command(directory)
-    )
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -11,6 +11,7 @@ use super::owner::Owner;
 const FILE: &str = "xbeat";
 const AHEAD_MARKER: &str = "newer than the primary";
 const ALONE_SINCE_PREFIX: &str = "without replicas since ";
+const SOURCE_PREFIX: &str = "replicated from ";
 const HEADING: &str = "# Written by xbeat: these data belong to a group. On a node that follows, those of its primary replace them.\n";
 
 /// Reads the state, or returns `None` if the data never belonged to the group. The file does not store the
@@ -22,10 +23,11 @@ pub(super) fn read(owner: &Owner, directory: &Path) -> io::Result<Option<Persist
         Err(error) => return Err(error),
     };
     let mut lines = text.lines().filter(|line| !line.starts_with('#'));
-    let [sync_set, run, marker] = std::array::from_fn(|_| lines.next().unwrap_or_default());
+    let [sync_set, run, marker, source] = std::array::from_fn(|_| lines.next().unwrap_or_default());
     Ok(Some(PersistentState {
         run: run.to_owned(),
         is_ahead: marker == AHEAD_MARKER,
+        source: source.strip_prefix(SOURCE_PREFIX).unwrap_or_default().to_owned(),
         alone_since: marker.strip_prefix(ALONE_SINCE_PREFIX).and_then(|seconds| seconds.parse().ok()),
         ..PersistentState::from_sync_set_line(sync_set)
     }))
@@ -38,6 +40,9 @@ pub(super) fn write(owner: &Owner, directory: &Path, state: &PersistentState) ->
         text += AHEAD_MARKER;
     } else if let Some(seconds) = state.alone_since {
         text += &format!("{ALONE_SINCE_PREFIX}{seconds}");
+    }
+    if !state.source.is_empty() {
+        text += &format!("\n{SOURCE_PREFIX}{}\n", state.source);
     }
     let path = path(directory);
     if owner.try_read(&path)?.is_some_and(|before| before == text) {
@@ -64,7 +69,9 @@ mod tests {
             is_ahead: true,
             ..PersistentState::from_sync_set_line("3 8 beta")
         };
-        for state in [ahead, PersistentState { alone_since: Some(7), ..PersistentState::default() }] {
+        let replica = PersistentState { source: "beta".to_owned(), ..PersistentState::default() };
+        for state in [ahead, replica, PersistentState { alone_since: Some(7), ..PersistentState::default() }]
+        {
             write(&owner, directory.path(), &state).unwrap();
             assert_eq!(read(&owner, directory.path()).unwrap(), Some(state));
         }

@@ -2,16 +2,18 @@
 //! description.
 
 use agent_api::executor::protocol::{Commits, ReplicaReport, Replication, ReplicationRole};
-use agent_api::problem::{Details, Problem, Shell};
+use agent_api::problem::{DatabaseCause, Details, Problem};
 use agent_config::value::show_duration;
 use agent_core::replication::{
-    Controller, Data, DesiredState, Failure, Notice, Observation, Phase, Server, Service, Stall, SyncSet,
+    Controller, Data, DesiredState, Failure, Notice, Observation, Phase, Position, Server, Service, Stall,
+    SyncSet, Watermark,
 };
 
-use super::engine::{Description, EngineError};
+use super::engine::{Description, EngineError, Reason};
 use crate::sequence::Outcome;
 
 const RESYNCING: &str = "its data is being replaced";
+const REVERTED: &str = "its data lacks commits that were acknowledged";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Status {
@@ -26,6 +28,7 @@ pub(crate) struct Status {
     pub(crate) replication: Option<Replication>,
     pub(crate) warnings: Vec<Problem>,
     pub(crate) sync_set: SyncSet,
+    pub(crate) watermark: Option<Watermark>,
     /// The flags are those of [`agent_core::replication::Report`].
     pub(crate) ignores_failures: bool,
     pub(crate) has_caught_up: bool,
@@ -74,6 +77,7 @@ impl Reporter<'_> {
             let known = before.failure.clone().filter(|(known, _)| known == attempt);
             known.unwrap_or_else(|| (*attempt, self.outcome(failure)))
         });
+        let reason = self.reason();
         Status {
             generation,
             service: report.service,
@@ -82,12 +86,14 @@ impl Reporter<'_> {
             unit: description.unit.clone(),
             replication: Some(Replication {
                 role: self.role(),
-                problem: self.problem(),
+                cause: reason.as_ref().map(|reason| reason.cause.word().to_owned()),
+                problem: reason.map(|reason| reason.text),
                 is_unwritable: self.is_unwritable(),
                 newest_age: description.last_commit_age,
             }),
-            warnings: self.ahead_problem().into_iter().chain(description.warnings.clone()).collect(),
+            warnings: self.data_problem().into_iter().chain(description.warnings.clone()).collect(),
             sync_set: report.sync_set.clone(),
+            watermark: report.watermark.clone(),
             ignores_failures: report.ignores_failures,
             has_caught_up: report.has_caught_up,
             is_last_resort: report.is_last_resort,
@@ -96,13 +102,34 @@ impl Reporter<'_> {
         }
     }
 
-    fn ahead_problem(&self) -> Option<Problem> {
-        let description = &self.inputs.description;
-        (self.controller.report().notice == Some(Notice::Ahead)).then(|| {
-            let [local, primary] = description.positions.clone().unwrap_or_default();
-            Details::ReplicaAhead { local, primary, discard: Shell(description.discard_command.clone()) }
-                .into()
-        })
+    /// Returns the conflict that only an operator, or another node, can resolve.
+    fn data_problem(&self) -> Option<Problem> {
+        let observation = &self.inputs.observation;
+        let watermarks = &self.desired.watermarks;
+        let notice = self.controller.report().notice.as_ref()?;
+        let details = if let Notice::Reverted(position) = notice {
+            Details::DataReverted {
+                local: self.describe(Some(position)),
+                acknowledged: self.describe(Some(&watermarks.newest.position)),
+                primary: watermarks.newest.node.clone(),
+            }
+        } else if *notice == Notice::Ahead {
+            // A stopped server has at least what it acknowledged.
+            let acknowledged = watermarks.own.as_ref().map(|own| &own.position);
+            Details::ReplicaAhead {
+                local: self.describe(observation.position.as_ref().or(acknowledged)),
+                primary: self.describe(observation.upstream_position.as_ref()),
+                holder: self.desired.upstream().cloned().unwrap_or_default(),
+            }
+        } else {
+            return None;
+        };
+        Some(details.into())
+    }
+
+    fn describe(&self, position: Option<&Position>) -> String {
+        let format = self.inputs.description.format_position;
+        format.zip(position).map(|(format, position)| format(position)).unwrap_or_default()
     }
 
     fn is_unwritable(&self) -> bool {
@@ -123,6 +150,8 @@ impl Reporter<'_> {
             }
             Failure::Resyncing => RESYNCING.to_owned(),
             Failure::PeerNewer(node) => peer_is_newer(node),
+            Failure::Reverted => REVERTED.to_owned(),
+            Failure::PeerChosen(node) => format!("the operator has chosen the data of {node}"),
             Failure::Engine(_) => self.last_error().unwrap_or_default(),
         };
         if failure.is_permanent() { Outcome::Impossible(reason) } else { Outcome::Failed(reason) }
@@ -130,7 +159,7 @@ impl Reporter<'_> {
 
     fn exit(&self) -> Option<Outcome> {
         match self.controller.report().service {
-            Service::Hung => self.problem().map(Outcome::Failed),
+            Service::Hung => self.reason().map(|reason| Outcome::Failed(reason.text)),
             Service::Stopped if self.inputs.has_observation_failed => {
                 self.last_error().map(Outcome::Impossible)
             }
@@ -188,9 +217,10 @@ impl Reporter<'_> {
     }
 
     /// Returns the most fundamental problem that keeps the server from its role.
-    fn problem(&self) -> Option<String> {
+    fn reason(&self) -> Option<Reason> {
+        let last_error = self.inputs.error.as_ref().map(EngineError::to_reason);
         if self.inputs.has_observation_failed || self.controller.is_resyncing() {
-            return self.last_error();
+            return last_error;
         }
         let report = self.controller.report();
         let description = &self.inputs.description;
@@ -198,11 +228,11 @@ impl Reporter<'_> {
         let is_explained = self.inputs.observation.write_block.is_some();
         let local_stall = report.stall.filter(|stall| stall.is_local() && !is_explained);
         let causes = [
-            local_stall.map(|stall| self.stall(stall)),
+            local_stall.map(|stall| Reason::new(stall_cause(stall), self.stall(stall))),
             description.problem.clone(),
-            report.stall.map(|stall| self.stall(stall)),
-            report.notice.as_ref().map(|notice| self.notice(notice)),
-            self.last_error(),
+            report.stall.map(|stall| Reason::new(stall_cause(stall), self.stall(stall))),
+            report.notice.as_ref().map(|notice| Reason::new(notice_cause(notice), self.notice(notice))),
+            last_error,
             description.hint.clone(),
         ];
         causes.into_iter().flatten().next()
@@ -273,15 +303,40 @@ impl Reporter<'_> {
             ),
             Notice::PeerNewer(peer) => format!("its server was restarted, and stays read-only because {peer} has newer data: `xbeat maintenance off` lets {peer} serve"),
             Notice::NoCheckpoint(peer) => format!("its resync waits for the first checkpoint of the primary on {peer}"),
-            Notice::Ahead => format!(
-                "{node} has transactions that the primary no longer has, so that was restored to an earlier state, or reset. If the primary has \
-                 the right data, run `{}` on {node}; otherwise see `xbeat explain replica_ahead`",
-                description.discard_command
-            ),
+            Notice::Ahead => format!("{node} may have transactions that the primary lacks, so it waits until you choose a copy with `xbeat resync`"),
+            Notice::Reverted(_) => REVERTED.to_owned(),
             Notice::ClonesExhausted => "the replica still cannot replicate after a fresh clone: fix the error in its log, then run \
                                         `systemctl restart xbeat-executor`"
                 .to_owned(),
         }
+    }
+}
+
+const fn stall_cause(stall: Stall) -> DatabaseCause {
+    match stall {
+        Stall::Disk => DatabaseCause::DiskHung,
+        Stall::Unresponsive => DatabaseCause::ServerUnresponsive,
+        Stall::Login => DatabaseCause::LoginHung,
+        Stall::Log => DatabaseCause::LogStalled,
+        Stall::Standby => DatabaseCause::CommitsAwaitReplica,
+    }
+}
+
+const fn notice_cause(notice: &Notice) -> DatabaseCause {
+    match notice {
+        Notice::LoginRefused => DatabaseCause::ConnectionsRefused,
+        Notice::WritersLocked => DatabaseCause::WritersLocked,
+        Notice::ReadOnly => DatabaseCause::ReadOnly,
+        Notice::NameTaken(_) => DatabaseCause::ReplicaNameTaken,
+        Notice::Unconfirmed(_) => DatabaseCause::CommitsUnconfirmed,
+        Notice::NoMajority => DatabaseCause::PromotionUnstored,
+        Notice::PromotionSlow => DatabaseCause::PromotionSlow,
+        Notice::PeerUnreachable(_) => DatabaseCause::PeerUncompared,
+        Notice::PeerNewer(_) => DatabaseCause::PeerNewer,
+        Notice::NoCheckpoint(_) => DatabaseCause::AwaitsCheckpoint,
+        Notice::Ahead => DatabaseCause::DataConflict,
+        Notice::Reverted(_) => DatabaseCause::CommitsMissing,
+        Notice::ClonesExhausted => DatabaseCause::ClonesExhausted,
     }
 }
 

@@ -636,6 +636,7 @@ impl Group {
             in_sync_replicas: database.sync_set.nodes,
             must_prepare: database.must_prepare,
             is_outdated: database.is_outdated,
+            watermark: database.watermark,
             ..GroupReport::default()
         };
         self.unknown.iter().for_each(|unknown| unknown.add_to_report(&mut report));

@@ -10,8 +10,12 @@ use crate::replication::decision::{
     Action, Decision, Failure, Notice, POLL_CHANGING, POLL_STEADY, Shutdown, Stall,
 };
 use crate::replication::desired::{DesiredState, Goal};
-use crate::replication::observation::{Data, ErrorKind, History, Hold, Observation, Role, Server};
+use crate::replication::observation::{
+    Data, ErrorKind, History, Hold, Observation, PrimaryState, Role, Server,
+};
+use crate::replication::overwrite::Overwrite;
 use crate::replication::promotion::Promotion;
+use crate::replication::publisher::Sample;
 use crate::replication::restart::{Comparison, is_latest_snapshot};
 
 impl Controller {
@@ -41,6 +45,9 @@ impl Controller {
         desired: &DesiredState,
         now: Instant,
     ) -> Decision {
+        if let Some(decision) = self.refuse_start(attempt, desired, now) {
+            return decision;
+        }
         let role = match observation.data {
             Data::Primary => Role::Primary,
             Data::Replica => Role::Replica,
@@ -102,26 +109,22 @@ impl Controller {
                 .cloned()
                 .collect(),
         );
-        // The evidence disappears once the primary has written more, and has removed its old log.
-        self.state.is_ahead = match observation.history() {
-            Some(History::Ahead) => true,
-            Some(History::Contained) => false,
-            Some(History::Shared | History::Diverged | History::Broken | History::Foreign) | None => {
-                self.state.is_ahead
-            }
-        };
-        if self.state.is_ahead {
-            self.report.notice = Some(Notice::Ahead);
-        }
+        let overwrite = self.decide_overwrite(observation, desired);
         // A start or resync on a hung disk would fail, and be mistaken for damaged data.
         let may_restart = !desired.in_maintenance && !self.health.is_disk_hung(now);
 
         let from = desired
             .upstream()
-            .filter(|_| may_restart && !self.state.is_ahead && !self.capabilities.resyncs_itself);
-        let plan = from.and_then(|from| self.resync.plan(observation, from, now));
+            .filter(|_| may_restart && !self.capabilities.resyncs_itself);
+        let plan = from.and_then(|from| self.resync.plan(observation, from, overwrite, now));
         match (plan, &observation.server) {
-            (Some(Ok(action)), _) => Decision::new(action, POLL_CHANGING),
+            (Some(Ok(action)), _) => {
+                if let Some(from) = from {
+                    self.publisher
+                        .resync_begins(from, observation.upstream_position.as_ref(), desired);
+                }
+                Decision::new(action, POLL_CHANGING)
+            }
             (Some(Err(notice)), Server::Stopped(_)) => {
                 self.report.notice = notice;
                 Decision::wait(POLL_CHANGING)
@@ -141,6 +144,27 @@ impl Controller {
                 self.stream(may_restart, observation, desired, now)
             }
         }
+    }
+
+    fn decide_overwrite(&mut self, observation: &Observation, desired: &DesiredState) -> Overwrite {
+        if self.capabilities.resyncs_itself {
+            return Overwrite::Allowed;
+        }
+        let refused = self.revert.refused();
+        let overwrite = self
+            .overwrite
+            .evaluate(observation, refused, desired, &mut self.state);
+        // Reverted data are judged once they have been compared with a primary.
+        let is_undecided = refused.is_some() && observation.upstream_position.is_none();
+        if overwrite == Overwrite::Forbidden && !is_undecided && desired.watermarks.newest.chosen().is_none()
+        {
+            self.report.notice = Some(Notice::Ahead);
+        }
+        if let Some(node) = desired.expected_upstream().filter(|_| observation.is_streaming()) {
+            self.state.source.clone_from(node);
+            self.publisher.follow();
+        }
+        overwrite
     }
 
     fn stream(
@@ -192,6 +216,9 @@ impl Controller {
         if observed_role == ObservedRole::Restarted
             && let Some(decision) = self.compare_with_peers(observation, desired, now)
         {
+            return decision;
+        }
+        if let Some(decision) = self.refuse_promotion(observation, desired, now) {
             return decision;
         }
         let Some(promotion) = &mut self.promotion else {
@@ -253,18 +280,28 @@ impl Controller {
     }
 
     fn yield_to_newer(&mut self, node: String, desired: &DesiredState, now: Instant) -> Decision {
+        self.yield_to(
+            BTreeSet::from([node.clone()]),
+            Failure::PeerNewer(node),
+            desired,
+            now,
+        )
+    }
+
+    /// Fails the attempt once `nodes` can be elected.
+    pub(super) fn yield_to(
+        &mut self,
+        nodes: BTreeSet<String>,
+        failure: Failure,
+        desired: &DesiredState,
+        now: Instant,
+    ) -> Decision {
         if let Some(promotion) = self
             .promotion
             .as_mut()
             .filter(|promotion| !promotion.is_yielding())
         {
-            promotion.yield_to(
-                BTreeSet::from([node.clone()]),
-                Failure::PeerNewer(node),
-                desired,
-                &mut self.state,
-                now,
-            );
+            promotion.yield_to(nodes, failure, desired, &mut self.state, now);
         }
         self.finish_yielding(desired, now)
     }
@@ -310,6 +347,9 @@ impl Controller {
         desired: &DesiredState,
         now: Instant,
     ) -> Decision {
+        if let Some(decision) = self.refuse_primary(observation, desired, now) {
+            return decision;
+        }
         let is_refusing = observation.server == Server::Refusing;
         let Some(leader) = &mut self.leader else {
             return Decision::wait(if is_refusing || observation.primary().is_some() {
@@ -344,7 +384,6 @@ impl Controller {
                 now,
             );
         }
-        self.state.is_ahead = false;
         if self.capabilities.is_volatile {
             let is_alone = primary
                 .connections
@@ -359,11 +398,39 @@ impl Controller {
         }
         let decision = leader.lead(primary, &self.state, desired, now);
         self.report.notice = leader.notice(primary, &self.state, now);
+        if desired.is_holder() && desired.chosen_peer().is_none() {
+            self.claim_data(primary, observation, desired, now);
+        }
         if is_disk_hung {
             Decision::wait(POLL_STEADY)
         } else {
             decision
         }
+    }
+
+    /// Records that this primary's data are the group's.
+    fn claim_data(
+        &mut self,
+        primary: &PrimaryState,
+        observation: &Observation,
+        desired: &DesiredState,
+        now: Instant,
+    ) {
+        self.state.is_ahead = false;
+        self.state.source.clear();
+        self.overwrite.mark_primary();
+        if let Some((leader, position)) = self.leader.as_ref().zip(observation.position.as_ref()) {
+            let sample = Sample {
+                primary,
+                position,
+                replicas: &leader.replicas,
+                state: &self.state,
+                may_be_restored: self.revert.may_be_restored(),
+                is_promoted: leader.is_promoted,
+            };
+            self.publisher.update(sample, desired, now);
+        }
+        self.revert.admit(desired);
     }
 
     pub(super) fn demoting(

@@ -21,6 +21,7 @@
 
 mod actions;
 mod phase;
+mod refusal;
 mod report;
 #[cfg(test)]
 mod tests;
@@ -37,10 +38,13 @@ use super::desired::{DesiredState, Goal};
 use super::health::Health;
 use super::leader::Leader;
 use super::observation::{Capabilities, Data, ErrorKind, Observation, Probes, Progress, Server};
+use super::overwrite::OverwriteRule;
 use super::promotion::Promotion;
+use super::publisher::Publisher;
 use super::recovery::Recovery;
 use super::restart::Restart;
 use super::resync::Resync;
+use super::revert::RevertCheck;
 use super::state::PersistentState;
 use crate::base::Instant;
 
@@ -152,6 +156,11 @@ pub struct Controller {
     restart: Restart,
     health: Health,
     recovery: Recovery,
+    revert: RevertCheck,
+    overwrite: OverwriteRule,
+    publisher: Publisher,
+    /// The last attempt whose primary was killed, because its data were reverted.
+    reverted: Option<u64>,
     /// Set for a replica that has lost a live primary, and would be slow to replace it.
     is_slow_successor: bool,
     /// The last attempt that produced a primary.
@@ -181,6 +190,10 @@ impl Controller {
             restart: Restart::new(now),
             health: Health::default(),
             recovery: Recovery::default(),
+            revert: RevertCheck::new(now),
+            overwrite: OverwriteRule::default(),
+            publisher: Publisher::default(),
+            reverted: None,
             is_slow_successor: false,
             served: None,
             is_killed: false,
@@ -225,6 +238,8 @@ impl Controller {
         let goal = self.effective_goal(desired);
         let observed_role = self.observed_role(observation);
         let needs_comparison = self.capabilities.is_volatile && observation.stored.is_some();
+        // A voter may know of a restore.
+        let can_compare = !desired.watermarks.is_pending || observation.data == Data::Absent;
         match (goal, observed_role, desired.upstream()) {
             (EffectiveGoal::Serve, ObservedRole::Down, _)
             | (EffectiveGoal::Serve | EffectiveGoal::Reopen, ObservedRole::Restarted, _)
@@ -244,7 +259,7 @@ impl Controller {
                 EffectiveGoal::Follow,
                 ObservedRole::Down | ObservedRole::Replica | ObservedRole::Restarted | ObservedRole::Foreign,
                 Some(node),
-            ) => Remote::Upstream(node.clone()),
+            ) if can_compare => Remote::Upstream(node.clone()),
             _ => Remote::Nothing,
         }
     }
@@ -257,6 +272,7 @@ impl Controller {
         self.resync
             .observe(observation, self.health.is_disk_hung(now), now);
         self.observe_recovery(observation, desired, now);
+        self.revert.observe(observation, desired, now);
         self.enter(transition(goal, observed_role), observation, desired, now);
         let mut decision = match self.phase {
             Phase::Stopped | Phase::Resyncing => self.stopped(goal, observation, desired, now),
@@ -292,6 +308,7 @@ impl Controller {
             Some(Job::Clone(transfer)) => (transfer, self.resync.doubled(CLONE_STALL_TIMEOUT), POLL_STEADY),
             Some(Job::Cloned) if desired.goal == Goal::Replica && !desired.in_maintenance => {
                 self.job = Some(Job::Install);
+                self.state.is_ahead = false;
                 return Decision::new(Action::Install, POLL_CHANGING);
             }
             Some(Job::Cloned | Job::Install | Job::Start { .. }) | None => {
@@ -405,7 +422,10 @@ impl Controller {
     }
 
     /// Handles the result of a job.
-    pub fn job_finished(&mut self, result: Result<(), ErrorKind>, now: Instant) {
+    pub fn job_finished(&mut self, result: Result<(), ErrorKind>, desired: &DesiredState, now: Instant) {
+        if result.is_ok() && self.job == Some(Job::Install) {
+            self.overwrite.mark_related(desired, &mut self.state);
+        }
         match (self.job.take(), result) {
             (Some(Job::Start { attempt }), _) => {
                 self.resync.start_ended(result.err(), now);

@@ -33,6 +33,7 @@ impl Controller {
             failure,
             is_outdated,
             is_last_resort: self.was_stalled,
+            watermark: self.publisher.proposal().cloned(),
             ..Report::default()
         };
     }
@@ -52,7 +53,7 @@ impl Controller {
     pub(super) fn update_report(&mut self, observation: &Observation, desired: &DesiredState, now: Instant) {
         let notice = self.report.notice.take();
         self.reset_report(self.service(observation));
-        self.report.notice = notice;
+        self.report.notice = self.reverted_notice(desired).or(notice);
         self.update_sync_set(observation, desired);
         if self.phase == Phase::Primary && self.report.service == Service::Primary {
             self.lacked_data = false;
@@ -78,13 +79,24 @@ impl Controller {
             matches!(observation.data, Data::Absent | Data::Damaged) && desired.holder().is_none();
         self.report_health(desired, now);
         self.report.is_last_resort |= lacks_data;
-        self.report.has_caught_up = self.lacked_data && observation.is_streaming();
+        self.report.has_caught_up =
+            self.lacked_data && (observation.is_streaming() || self.is_refusal_lifted(desired));
         // Such a server was in sync until its primary stopped.
         let has_outlived_primary = observation
             .replica()
             .is_some_and(|replica| !replica.is_streaming && replica.run == self.state.run);
         self.report.ignores_failures =
             self.capabilities.is_volatile && desired.goal == Goal::Replica && has_outlived_primary;
+    }
+
+    /// Returns the notice about reverted data, unless a primary is about to update them.
+    fn reverted_notice(&self, desired: &DesiredState) -> Option<Notice> {
+        let is_blocked = self.revert.is_still_behind(desired) && desired.upstream().is_none();
+        self.revert
+            .refused()
+            .filter(|_| is_blocked)
+            .cloned()
+            .map(Notice::Reverted)
     }
 
     /// Chooses the sync set to report. A stopped primary keeps reporting its set until another node holds the

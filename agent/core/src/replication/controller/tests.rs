@@ -16,18 +16,12 @@ use crate::replication::observation::{
     Probes, Progress, Readiness, ReplicaState, Role, Server, Upstream, Wait, WriteBlock,
 };
 use crate::replication::state::PersistentState;
+use crate::replication::watermark::Watermarks;
 
-const ON_DISK: Capabilities = Capabilities {
-    is_volatile: false,
-    resyncs_itself: false,
-    starts_without_loss: true,
-    reuses_positions: false,
-};
-const IN_MEMORY: Capabilities = Capabilities {
-    is_volatile: true,
-    resyncs_itself: true,
-    ..ON_DISK
-};
+mod watermarks;
+
+const ON_DISK: Capabilities = Capabilities::POSTGRESQL;
+const IN_MEMORY: Capabilities = Capabilities::REDIS;
 const SERVE: Goal = Goal::Primary { attempt: 1 };
 
 fn beta() -> String {
@@ -111,6 +105,7 @@ impl Node {
             in_maintenance: false,
             stall_timeout: Duration::from_secs(30),
             recovery_timeout: None,
+            watermarks: Watermarks::default(),
             cluster: Some(ClusterView {
                 holder: Some(holder),
                 can_commit_without_predecessor: true,
@@ -786,19 +781,20 @@ fn resync_escalates_and_never_loops() {
         (40, &rewind),
     ] {
         assert_eq!(node.step(seconds * 1000), *expected, "{seconds}");
-        node.controller.job_finished(failed, at(seconds * 1000));
+        node.controller
+            .job_finished(failed, &node.desired, at(seconds * 1000));
     }
 
     let mut node = Node::new(ON_DISK, Goal::Replica, replica(false), Data::Replica);
     node.observation.upstream = upstream(History::Broken);
     for _ in 0..2 {
         assert_eq!(node.step(0), clone);
-        node.controller.job_finished(Ok(()), at(0));
+        node.controller.job_finished(Ok(()), &node.desired, at(0));
         assert_eq!(
             node.controller.step_resync(0, &node.desired, at(0)).action,
             Action::Install
         );
-        node.controller.job_finished(Ok(()), at(0));
+        node.controller.job_finished(Ok(()), &node.desired, at(0));
     }
     node.step(0);
     assert_eq!(node.report().notice, Some(Notice::ClonesExhausted));
@@ -810,10 +806,11 @@ fn rewind_of_corrupt_data_is_not_retried_but_a_refused_clone_is() {
     node.observation.upstream = upstream(History::Shared);
     for millis in [0, 10_000, 20_000, 30_000] {
         assert_eq!(node.step(millis), Action::Rewind { from: beta() });
-        node.controller.job_finished(Err(ErrorKind::Corrupt), at(millis));
+        node.controller
+            .job_finished(Err(ErrorKind::Corrupt), &node.desired, at(millis));
         assert_eq!(node.step(millis), Action::Clone { from: beta() });
         node.controller
-            .job_finished(Err(ErrorKind::NeedsOperator), at(millis));
+            .job_finished(Err(ErrorKind::NeedsOperator), &node.desired, at(millis));
     }
 }
 
@@ -822,7 +819,8 @@ fn clone_timeout_grows_after_a_failure() {
     let mut node = Node::new(ON_DISK, Goal::Replica, Server::Stopped(Hold::None), Data::Absent);
     node.observation.upstream = upstream(History::Shared);
     node.step(0);
-    node.controller.job_finished(Err(ErrorKind::Other), at(0));
+    node.controller
+        .job_finished(Err(ErrorKind::Other), &node.desired, at(0));
     node.step(10_000);
     let actions =
         [1_209_000, 1_210_000].map(|millis| node.controller.step_resync(0, &node.desired, at(millis)).action);

@@ -1,10 +1,7 @@
-//! Saves the heartbeat gap histograms to `silences.json`. A separate thread does the writing, so a hung disk
-//! blocks nothing else.
+//! Saves the heartbeat gap histograms to `silences.json`.
 
 use std::io::{self, ErrorKind};
-use std::path::{Path, PathBuf};
-use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
-use std::thread::Builder;
+use std::path::Path;
 use std::time::Duration;
 
 use agent_config::files;
@@ -12,17 +9,15 @@ use agent_core::Instant;
 use tracing::warn;
 
 use super::histograms::DailyHistograms;
+use crate::control::background_file::{BackgroundFile, FLUSH_TIMEOUT};
 
 const FILE_NAME: &str = "silences.json";
 /// Read limit in bytes. Histograms of the maximum size stay below it.
 const FILE_MAX: u64 = 16 * 1024 * 1024;
-const MODE: u32 = 0o600;
 /// Regular save interval. A crash loses the short gaps of at most this period.
 const SAVE_INTERVAL: Duration = Duration::from_secs(15 * 60);
 /// A gap that made a node late is saved at once, but at most once per this interval.
 const URGENT_SAVE_INTERVAL: Duration = Duration::from_secs(60);
-/// Time that the agent waits for a write at shutdown.
-const FLUSH_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// The most important change that has not been saved yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -34,15 +29,11 @@ pub(in crate::control) enum Unsaved {
 }
 
 pub(in crate::control) struct HistogramFile {
-    path: PathBuf,
+    file: BackgroundFile,
     unsaved: Unsaved,
     saved_at: Instant,
     /// Earliest time for the next urgent save.
     next_urgent_save: Instant,
-    /// Delivers the result of the write in progress.
-    writing: Option<Receiver<bool>>,
-    /// Set after a failed write, so that repeated failures are logged only once.
-    has_failed: bool,
 }
 
 impl HistogramFile {
@@ -54,12 +45,13 @@ impl HistogramFile {
             DailyHistograms::default()
         });
         let file = Self {
-            path,
+            file: BackgroundFile::new(
+                path,
+                "`xbeat tune` will lose the newest heartbeat gaps when this agent exits",
+            ),
             unsaved: Unsaved::Uptime,
             saved_at: now,
             next_urgent_save: now,
-            writing: None,
-            has_failed: false,
         };
         (file, histograms)
     }
@@ -72,7 +64,7 @@ impl HistogramFile {
     pub(in crate::control) fn save_if_due(&mut self, histograms: &DailyHistograms, now: Instant) {
         let is_urgent = self.unsaved == Unsaved::Late && now >= self.next_urgent_save;
         let is_due = is_urgent || now.since(self.saved_at) >= SAVE_INTERVAL;
-        if is_due && self.wait(Duration::ZERO) {
+        if is_due && self.file.wait(Duration::ZERO) {
             self.save(histograms, now);
         }
     }
@@ -81,22 +73,10 @@ impl HistogramFile {
     pub(in crate::control) fn close(&mut self, histograms: &DailyHistograms, now: Instant) {
         let is_worth_saving =
             self.unsaved > Unsaved::Uptime || now.since(self.saved_at) >= URGENT_SAVE_INTERVAL;
-        if self.wait(FLUSH_TIMEOUT) && is_worth_saving {
+        if self.file.wait(FLUSH_TIMEOUT) && is_worth_saving {
             self.save(histograms, now);
-            self.wait(FLUSH_TIMEOUT);
+            self.file.wait(FLUSH_TIMEOUT);
         }
-    }
-
-    /// Waits up to `timeout` for the write in progress. Returns whether none is in progress any more.
-    fn wait(&mut self, timeout: Duration) -> bool {
-        let Some(writing) = &self.writing else { return true };
-        self.has_failed = match writing.recv_timeout(timeout) {
-            Ok(is_written) => !is_written,
-            Err(RecvTimeoutError::Disconnected) => true,
-            Err(RecvTimeoutError::Timeout) => return false,
-        };
-        self.writing = None;
-        true
     }
 
     /// Starts a write. Each write contains all the data, so the next one makes up for a failure.
@@ -104,23 +84,7 @@ impl HistogramFile {
         self.unsaved = Unsaved::Uptime;
         self.saved_at = now;
         self.next_urgent_save = now.after(URGENT_SAVE_INTERVAL);
-        let text = serde_json::to_string(histograms).unwrap_or_default();
-        let path = self.path.clone();
-        let is_logged = self.has_failed;
-        let (done, writing) = mpsc::channel();
-        let thread = Builder::new().name("silences".to_owned()).spawn(move || {
-            let result = files::replace(&path, &text, MODE);
-            if let (Err(error), false) = (&result, is_logged) {
-                let path = path.display();
-                let why = files::error_text(error);
-                warn!(
-                    "cannot write {path}: {why}. `xbeat tune` will lose the newest heartbeat gaps when this agent exits"
-                );
-            }
-            // Fails if the agent has stopped waiting.
-            let _ = done.send(result.is_ok());
-        });
-        self.writing = thread.ok().map(|_| writing);
+        self.file.write(serde_json::to_string(histograms).unwrap_or_default());
     }
 }
 
@@ -170,7 +134,7 @@ mod tests {
         ] {
             file.mark_unsaved(change);
             file.save_if_due(&with_uptime(hours), START.after(Duration::from_secs(seconds)));
-            assert!(file.wait(Duration::from_secs(60)));
+            assert!(file.file.wait(Duration::from_secs(60)));
             assert_eq!(
                 HistogramFile::open(temp_dir.path(), START).1,
                 with_uptime(saved),
@@ -207,8 +171,8 @@ mod tests {
             let (mut file, found) = HistogramFile::open(directory, START);
             file.mark_unsaved(Unsaved::Gaps);
             file.close(&with_uptime(1), START);
-            assert!(file.wait(Duration::from_secs(60)));
-            assert_eq!((found, file.has_failed), (DailyHistograms::default(), has_failed));
+            assert!(file.file.wait(Duration::from_secs(60)));
+            assert_eq!((found, file.file.has_failed()), (DailyHistograms::default(), has_failed));
         }
         assert_eq!(read(&path).unwrap(), with_uptime(1));
     }

@@ -83,11 +83,17 @@ impl MainLoop {
                 settings,
             );
         }
+        // An unchanged text counts too: it shows that a returning peer has no newer one.
+        if let Topic::Watermark(group) = fragment.topic
+            && !peer_texts.is_arriving(node, fragment.topic)
+        {
+            self.watermarks.receive(node, group, peer_texts.text(node, fragment.topic), settings);
+        }
     }
 
     /// Queues unsent fragments for the realtime thread. Half of the queue stays free for commands; the
     /// remaining fragments are sent shortly afterwards.
-    fn flush_fragments(&mut self) {
+    pub(super) fn flush_fragments(&mut self) {
         let unsent = self.context.agent.peer_texts.unsent();
         let commands = &mut self.context.queues.commands;
         while commands.free_slots() > COMMANDS / 2

@@ -31,10 +31,11 @@ fn blocked(database: &DatabaseStatus, me: &str) -> Option<Problem> {
     let own = database.nodes.iter().find(|instance| instance.node == me)?;
     let reason = own.problem.as_ref()?.into();
     let database = database.name.clone();
+    let cause = own.cause.clone();
     let details = if own.is_unwritable {
-        Details::DatabaseUnwritable { database, reason }
+        Details::DatabaseUnwritable { database, reason, cause }
     } else {
-        Details::DatabaseBlocked { database, reason }
+        Details::DatabaseBlocked { database, reason, cause }
     };
     Some(details.on(me))
 }
@@ -123,11 +124,12 @@ mod tests {
             (
                 |status| {
                     status.node = "beta".to_owned();
-                    replica(status, Commits::Degraded, InstanceState::Stopped).problem =
-                        Some("its disk is full".to_owned());
+                    let replica = replica(status, Commits::Degraded, InstanceState::Stopped);
+                    replica.problem = Some("its disk is full".to_owned());
+                    replica.cause = Some("disk_full".to_owned());
                 },
                 Code::DatabaseBlocked,
-                "Database pg of web on beta: its disk is full.",
+                "Database pg of web on beta (disk_full): its disk is full.",
             ),
         ]);
     }

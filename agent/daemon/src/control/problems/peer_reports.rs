@@ -151,7 +151,9 @@ pub(in crate::control) fn problems_from_legacy(
     group: &GroupStatus,
 ) -> Vec<Problem> {
     let blocked = report.blocker.iter().map(|reason| match group.databases.first() {
-        Some(database) => Details::DatabaseBlocked { database: database.name.clone(), reason: reason.into() },
+        Some(database) => {
+            Details::DatabaseBlocked { database: database.name.clone(), reason: reason.into(), cause: None }
+        }
         None => Details::ServicesBlocked { reason: reason.into() },
     });
     let service_warnings = report.warnings.iter().map(|text| Details::ServiceWarning { text: text.into() });

@@ -102,6 +102,7 @@ fn local_status(replication: &Replication) -> InstanceStatus {
     let data = InstanceStatus {
         state: Known(InstanceState::from_role(&replication.role)),
         problem: replication.problem.clone(),
+        cause: replication.cause.clone(),
         is_unwritable: replication.is_unwritable,
         newest_age: replication.newest_age,
         ..InstanceStatus::default()

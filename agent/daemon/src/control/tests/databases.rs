@@ -96,6 +96,7 @@ fn the_status_is_healthy_only_if_the_next_failure_loses_nothing() {
         let replication = role.clone().map(|role| Replication {
             role,
             problem: None,
+            cause: None,
             is_unwritable: false,
             newest_age: None,
         });
@@ -118,6 +119,7 @@ fn a_blocking_problem_is_shown_instead_of_its_effect() {
         Some(Replication {
             role: Replica { upstream: None, lag: None },
             problem,
+            cause: None,
             is_unwritable: false,
             newest_age: None,
         }),
@@ -141,7 +143,7 @@ fn replication_lag_is_known_on_both_nodes() {
     ] {
         let mut status = status_on(
             me,
-            Some(Replication { role, problem: None, is_unwritable: false, newest_age: None }),
+            Some(Replication { role, problem: None, cause: None, is_unwritable: false, newest_age: None }),
             true,
         );
         status.nodes[1].state = Known(if is_beta_up { PeerState::Up } else { PeerState::Dead });
@@ -154,6 +156,7 @@ fn asynchronous_primary(replicas: Vec<ReplicaReport>) -> Replication {
     Replication {
         role: Primary { replicas, commits: Commits::Local },
         problem: None,
+        cause: None,
         is_unwritable: false,
         newest_age: None,
     }

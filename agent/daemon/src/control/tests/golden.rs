@@ -241,6 +241,7 @@ fn services() -> ExecutorView {
         |name: &str, passes, failure| CheckReport { name: name.to_owned(), passes, failure, warning: None };
     let web = GroupReport {
         blocker: None,
+        watermark: None,
         warnings: Vec::new(),
         group: "web".to_owned(),
         number: 3,

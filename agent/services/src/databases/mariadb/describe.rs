@@ -1,7 +1,7 @@
 //! Builds the server's status for the operator: lag, problems and warnings.
 
 use agent_api::executor::protocol::Lag;
-use agent_api::problem::{Details, Problem};
+use agent_api::problem::{DatabaseCause, Details, Problem};
 use agent_config::services::Dialect;
 use agent_core::replication::Data;
 
@@ -12,9 +12,8 @@ use super::peer::PeerState;
 use super::replication_lag::LagWarning;
 use super::version::Version;
 use super::wire::WireError;
-use super::{MariadbEngine, Snapshot, dialect};
-use crate::databases::engine::Description;
-use crate::databases::shell::discard_with_unit_command;
+use super::{MariadbEngine, Snapshot, dialect, history};
+use crate::databases::engine::{Description, Reason};
 
 impl MariadbEngine {
     pub(super) fn description(&self, snapshot: &Snapshot) -> Description {
@@ -43,19 +42,22 @@ impl MariadbEngine {
             is_synchronous: info.map(|info| info.is_semi_sync_source),
             make_writable_command: format!("{} -e 'SET GLOBAL read_only = 0'", instance.dialect.word()),
             list_locks_statement: "SHOW FULL PROCESSLIST",
-            positions: info.zip(snapshot.peer.info()).map(|(local, primary)| {
-                [local, primary].map(|server| format!("{} transactions", server.position))
+            format_position: Some(match instance.dialect {
+                Dialect::Mariadb => history::format_mariadb,
+                Dialect::Mysql => history::format_mysql,
             }),
-            discard_command: discard_with_unit_command(&instance.unit, &instance.directory),
             ..Description::default()
         }
     }
 
-    fn switchover_problem(&self, snapshot: &Snapshot) -> Option<String> {
+    fn switchover_problem(&self, snapshot: &Snapshot) -> Option<Reason> {
         let id = snapshot.activity.long_write.filter(|id| self.blocking_write == Some(*id))?;
-        Some(format!(
-            "a switchover must wait for the long-running statement of session {id}: `SHOW PROCESSLIST` on {} shows it",
-            snapshot.context.node
+        Some(Reason::new(
+            DatabaseCause::SwitchoverDelayed,
+            format!(
+                "a switchover must wait for the long-running statement of session {id}: `SHOW PROCESSLIST` on {} shows it",
+                snapshot.context.node
+            ),
         ))
     }
 
@@ -93,48 +95,62 @@ impl MariadbEngine {
 
 impl Snapshot {
     /// Returns a problem with missing or foreign data. These take precedence over all other problems.
-    fn data_problem(&self) -> Option<String> {
+    fn data_problem(&self) -> Option<Reason> {
         let node = &self.context.node;
         if self.data() == Data::Absent && !self.has_upstream {
-            return Some(format!(
-                "{node} has no database yet: create the first one on the node that is to provide the group's data"
+            return Some(Reason::new(
+                DatabaseCause::NoDatabase,
+                format!(
+                    "{node} has no database yet: create the first one on the node that is to provide the group's data"
+                ),
             ));
         }
         (self.is_foreign() && self.has_upstream).then(|| {
-let directory = self.instance.directory.display();
-let move_aside = self.instance.move_aside_commands();
-            format!("{directory} has data that the group never had, so xbeat leaves it untouched: if it is not needed, run {move_aside} on {node}")
+            let directory = self.instance.directory.display();
+            let move_aside = self.instance.move_aside_commands();
+            Reason::new(DatabaseCause::ForeignData, format!("{directory} has data that the group never had, so xbeat leaves it untouched: if it is not needed, run {move_aside} on {node}"))
         })
     }
 
-    fn server_problem(&self) -> Option<String> {
+    fn server_problem(&self) -> Option<Reason> {
         // A server without data is replaced by a clone, so xbeat does not need to log in.
         if let Some(refusal) = self.refusal.as_ref().filter(|_| self.data() != Data::Absent) {
-            return Some(self.explain(refusal));
+            return Some(Reason::new(DatabaseCause::LocalAccessDenied, self.explain(refusal)));
         }
         let is_primary = self.data() == Data::Primary;
         if let Some(directory) = &self.files.full_disk {
             let effect = if is_primary { "clients cannot write" } else { "this node could not serve" };
-            return Some(format!("{effect}: the disk of {} is full: free up space", directory.display()));
+            return Some(Reason::new(
+                DatabaseCause::DiskFull,
+                format!("{effect}: the disk of {} is full: free up space", directory.display()),
+            ));
         }
         let info = self.info.as_ref()?;
         if info.has_other_domains {
-            return Some("its transactions are in more than one GTID domain, so xbeat cannot determine which server is ahead: docs/mariadb.md shows how to remove all but domain 0".to_owned());
+            return Some(Reason::new(
+                DatabaseCause::Misconfigured,
+                "its transactions are in more than one GTID domain, so xbeat cannot determine which server is ahead: docs/mariadb.md shows how to remove all but domain 0",
+            ));
         }
         (is_primary && !info.can_be_primary).then(|| {
-let service = self.instance.short_unit_name();
-let node = &self.context.node;
-            format!("no other node can replicate from it until it is restarted: when a short downtime is acceptable, run `systemctl restart {service}` on {node}")
+            let service = self.instance.short_unit_name();
+            let node = &self.context.node;
+            Reason::new(DatabaseCause::Misconfigured, format!("no other node can replicate from it until it is restarted: when a short downtime is acceptable, run `systemctl restart {service}` on {node}"))
         })
     }
 
     /// Returns a problem with the connection or the replication between the two servers.
-    fn peer_problem(&self) -> Option<String> {
+    fn peer_problem(&self) -> Option<Reason> {
         let node = &self.context.node;
         if let PeerState::Refused(cause) = &self.peer {
             // A server that has not been cloned yet lacks the replication account.
             let is_needed = self.has_upstream || self.activity.replica_session.is_some();
-            return is_needed.then(|| format!("{node} cannot query the other node's server: {cause}"));
+            return is_needed.then(|| {
+                Reason::new(
+                    DatabaseCause::PrimaryInaccessible,
+                    format!("{node} cannot query the other node's server: {cause}"),
+                )
+            });
         }
         let status = self
             .info
@@ -143,7 +159,10 @@ let node = &self.context.node;
             .replica_status
             .as_ref()?;
         let error = status.apply_error.or(status.receive_error)?;
-        Some(format!("it is not replicating ({error}): `SHOW REPLICA STATUS` on {node} has the details"))
+        Some(Reason::new(
+            DatabaseCause::ReplicationError,
+            format!("it is not replicating ({error}): `SHOW REPLICA STATUS` on {node} has the details"),
+        ))
     }
 
     /// Returns why xbeat cannot query the local server, with the remedy.

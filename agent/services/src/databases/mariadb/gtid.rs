@@ -53,6 +53,10 @@ impl GtidState {
         Self(history)
     }
 
+    pub(super) const fn last_sequences(&self) -> &BTreeMap<u32, u64> {
+        &self.0
+    }
+
     /// Returns the last transaction that both servers have, or `None` if there is none or it cannot be
     /// determined.
     fn last_common(&self, other: &Self) -> Option<Gtid> {

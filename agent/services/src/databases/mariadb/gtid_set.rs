@@ -59,6 +59,12 @@ impl GtidSet {
         self.0.get(origin).into_iter().flatten().any(|known| known.0 <= first && last <= known.1)
     }
 
+    /// Returns the number of each server's last untagged transaction.
+    pub(super) fn last_numbers(&self) -> impl Iterator<Item = (u128, u64)> {
+        let untagged = self.0.iter().filter(|((_, tag), _)| tag.is_empty());
+        untagged.filter_map(|((server, _), ranges)| Some((*server, ranges.last()?.1)))
+    }
+
     /// Returns the ranges of untagged transactions.
     pub(super) fn untagged_ranges(&self) -> Vec<GtidRange> {
         let mut gtid_ranges = Vec::new();

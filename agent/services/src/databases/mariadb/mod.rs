@@ -66,7 +66,9 @@ use std::rc::Rc;
 
 use agent_config::services::{Mariadb, ServiceKind};
 use agent_core::Instant;
-use agent_core::replication::{Capabilities, Observation, PersistentState, Role, Shutdown, Upstream};
+use agent_core::replication::{
+    Capabilities, Observation, PersistentState, Position, Role, Shutdown, Upstream,
+};
 use agent_kernel::cgroup;
 use futures_util::future::OptionFuture;
 use nix::unistd::Pid;
@@ -155,12 +157,7 @@ impl Engine for MariadbEngine {
     type Settings = Mariadb;
     type Snapshot = Snapshot;
 
-    const CAPABILITIES: Capabilities = Capabilities {
-        is_volatile: false,
-        resyncs_itself: false,
-        starts_without_loss: false,
-        reuses_positions: true,
-    };
+    const CAPABILITIES: Capabilities = Capabilities::MARIADB;
 
     fn new(host: Rc<Host>) -> Self {
         Self {
@@ -191,6 +188,10 @@ impl Engine for MariadbEngine {
     async fn observe_upstream(&mut self, snapshot: &mut Snapshot, _: &str) -> Upstream {
         snapshot.has_upstream = true;
         self.replica.compare(snapshot)
+    }
+
+    fn upstream_position(&self, snapshot: &Snapshot) -> Option<Position> {
+        snapshot.peer.primary().map(|primary| primary.history.position())
     }
 
     fn describe(&self, snapshot: &Snapshot) -> Description {

@@ -64,6 +64,7 @@ impl MariadbEngine {
             stored: snapshot.stored_state(),
             durable: snapshot.info.as_ref().map_or(0, |info| info.applied),
             commits: snapshot.info.as_ref().map_or(0, |info| info.applied),
+            position: snapshot.info.as_ref().map(|info| info.history.position()),
             write_block: snapshot.files.full_disk.as_ref().map(|_| WriteBlock::DiskFull),
             ..Observation::default()
         };
@@ -320,6 +321,7 @@ impl Snapshot {
         PrimaryState {
             is_read_only: info.is_read_only,
             position: info.position,
+            tip: info.history.tip(self.peer.info().map(|peer| &peer.history)),
             standbys: self.context.peers.iter().filter(|_| is_sync_standby).cloned().collect(),
             reads_settings: true,
             has_blocked_writer: self.activity.has_blocked_writer,

@@ -40,12 +40,6 @@ impl PostgresqlEngine {
         }
         settings.is_replica =
             snapshot.info.as_ref().map_or(snapshot.files.data() != Data::Primary, |info| info.is_replica);
-        let is_streaming = snapshot.info.as_ref().is_some_and(|info| info.is_streaming);
-        if !settings.is_replica {
-            settings.source.clear();
-        } else if let Some(node) = context.expected_upstream.as_ref().filter(|_| is_streaming) {
-            settings.source.clone_from(node);
-        }
         settings.exits_on_crash = context.settings.synchronous && !context.in_maintenance;
         settings
     }

@@ -1,12 +1,9 @@
 //! Builds the server's status for the operator: lag, problems and warnings.
 
-use agent_config::shell::shell_word;
+use agent_api::problem::DatabaseCause;
 
-use super::instance::Instance;
-use super::wal::format_lsn;
-use super::{PostgresqlEngine, Snapshot, catalog_lock};
-use crate::databases::engine::Description;
-use crate::databases::shell::{discard_with_unit_command, move_aside_command, quote_path};
+use super::{PostgresqlEngine, Snapshot, catalog_lock, data_directory, position};
+use crate::databases::engine::{Description, Reason};
 
 const PAUSED: &str = "its replay is paused, so a failover would wait for the backlog: run `SELECT pg_wal_replay_resume()` there";
 
@@ -41,65 +38,55 @@ impl PostgresqlEngine {
             is_synchronous: info.map(|info| !info.standbys.is_empty()),
             ignores_standbys: self.warnings.as_ref().is_some_and(|warnings| !warnings.waits_for_standbys),
             list_locks_statement: "SELECT pid, pg_blocking_pids(pid), query FROM pg_stat_activity",
-            positions: positions(snapshot),
-            discard_command: discard_command(instance),
+            format_position: Some(position::format),
             ..Description::default()
         }
     }
 
     /// Returns a known reason why clients cannot write, or could not after a promotion.
-    fn write_problem(&self, snapshot: &Snapshot) -> Option<String> {
+    fn write_problem(&self, snapshot: &Snapshot) -> Option<Reason> {
         let is_primary = snapshot.info.as_ref().is_some_and(|info| !info.is_replica);
         if snapshot.files.is_full {
             let effect = if is_primary { "clients cannot write" } else { "this node could not serve" };
-            return Some(format!(
-                "{effect}: the disk of {} is full: free up space",
-                snapshot.server.instance.directory.display()
+            return Some(Reason::new(
+                DatabaseCause::DiskFull,
+                format!(
+                    "{effect}: the disk of {} is full: free up space",
+                    snapshot.server.instance.directory.display()
+                ),
             ));
         }
         if self.catalog_lock.is_held() && snapshot.files.postmaster.is_some() {
-            return Some(catalog_lock::PROBLEM.to_owned());
+            return Some(Reason::new(DatabaseCause::WritersLocked, catalog_lock::PROBLEM));
         }
         let info = snapshot.info.as_ref()?;
         match self.override_problem().filter(|_| snapshot.context.settings.synchronous) {
-            Some(cause) if !is_primary => Some(format!("commits would hang if this node served: {cause}")),
-            Some(cause) if info.has_hanging_commit => Some(format!("commits wait for a replica: {cause}")),
+            Some(cause) if !is_primary => Some(Reason::new(
+                DatabaseCause::Misconfigured,
+                format!("commits would hang if this node served: {cause}"),
+            )),
+            Some(cause) if info.has_hanging_commit => Some(Reason::new(
+                DatabaseCause::Misconfigured,
+                format!("commits wait for a replica: {cause}"),
+            )),
             Some(_) | None => info.is_at_connection_limit.then(|| {
                 let effect = if is_primary { "are refused" } else { "would be refused after a failover" };
-                format!("new clients {effect}: raise `max_connections`, or have the clients use fewer")
+                Reason::new(
+                    DatabaseCause::ConnectionsRefused,
+                    format!("new clients {effect}: raise `max_connections`, or have the clients use fewer"),
+                )
             }),
         }
     }
 
-    fn hint(&self, snapshot: &Snapshot) -> Option<String> {
+    fn hint(&self, snapshot: &Snapshot) -> Option<Reason> {
         let is_paused =
             snapshot.info.as_ref().is_some_and(|info| info.is_paused && !info.has_recovery_target);
         self.override_problem()
             .or_else(|| {
-                snapshot.files.start_disabled_by.as_deref().map(super::data_directory::start_disabled_message)
+                snapshot.files.start_disabled_by.as_deref().map(data_directory::start_disabled_message)
             })
-            .or_else(|| is_paused.then(|| PAUSED.to_owned()))
-    }
-}
-
-fn positions(snapshot: &Snapshot) -> Option<[String; 2]> {
-    let (local, (_, primary)) = snapshot.wal_end.zip(snapshot.upstream.as_ref())?;
-    let ends = [(local.timeline, local.position), (primary.timeline, primary.position)];
-    Some(
-        ends.map(|(timeline, position)| format!("WAL up to {} on timeline {timeline}", format_lsn(position))),
-    )
-}
-
-fn discard_command(instance: &Instance) -> String {
-    let directory = &instance.directory;
-    match &instance.unit {
-        Some(unit) => discard_with_unit_command(unit, directory),
-        // xbeat would restart the server at once, but not without its data.
-        None => format!(
-            "pid=$(head -1 {} 2>/dev/null); {} && {{ [ -z \"$pid\" ] || runuser -u {} -- kill -QUIT \"$pid\"; }}",
-            quote_path(&directory.join("postmaster.pid")),
-            move_aside_command(directory),
-            shell_word(&instance.owner.name)
-        ),
+            .map(|text| Reason::new(DatabaseCause::Misconfigured, text))
+            .or_else(|| is_paused.then(|| Reason::new(DatabaseCause::ReplayPaused, PAUSED)))
     }
 }

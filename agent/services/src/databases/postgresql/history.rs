@@ -9,19 +9,20 @@
 //! | has forked by a point-in-time recovery | ahead |
 //! | lacks WAL that this replica received from it | ahead |
 //! | has other WAL, or less, on the same timeline | ahead |
+//! | lacks WAL of this replica, which was promoted by hand | ahead |
 //! | lacks WAL of this former primary, or of a third node | diverged |
 
 use std::io;
 use std::path::Path;
 
-use agent_core::replication::{Data, History};
+use agent_core::replication::{Data, History, PersistentState};
 
-use super::Snapshot;
 use super::instance::Instance;
 use super::programs::Programs;
 use super::server::path_string;
 use super::upstream::{Upstream, UpstreamStatus};
-use super::wal::{Timelines, WalFile, parse_lsn};
+use super::wal::{Timelines, WalFile, format_lsn, parse_lsn};
+use super::{Snapshot, position};
 use crate::databases::engine::EngineError;
 use crate::databases::owner::Owner;
 use crate::util::blocking;
@@ -52,11 +53,13 @@ impl WalEnd {
         })?;
         let Some(info) = &snapshot.info else { return Ok(control) };
         // `pg_control` records a timeline switch only at a restartpoint, but the WAL segment exists immediately.
-        let end = Self { position: info.position, ..control };
-        let entries = blocking::run(move || owner.entries(&directory.join("pg_wal"))).await?;
-        let files = entries.iter().filter_map(|entry| WalFile::parse(entry.file_name()?.to_str()?));
-        let copies = files.filter(|file| *file == Self { timeline: file.timeline, ..end }.last_segment());
-        Ok(Self { timeline: copies.map(|file| file.timeline).fold(end.timeline, u32::max), ..end })
+        let Self { timeline, segment_size, .. } = control;
+        let position = info.position;
+        let newest = blocking::run(move || {
+            position::timeline_at(&owner, &directory.join("pg_wal"), position, segment_size)
+        })
+        .await?;
+        Ok(Self { timeline: timeline.max(newest.unwrap_or_default()), position, segment_size })
     }
 
     fn parse(output: &str) -> Option<Self> {
@@ -112,42 +115,92 @@ impl LocalData {
     }
 }
 
-/// Compares the local data, which ends at `local`, with the primary. `source` is the node from which it last
-/// streamed.
+/// The primary on another node.
+pub(super) struct Primary<'a> {
+    pub(super) upstream: &'a Upstream,
+    pub(super) status: &'a UpstreamStatus,
+    /// `None` if its history file is missing.
+    pub(super) timelines: Option<Timelines>,
+}
+
+/// Compares the local data, which ends at `local`, with the primary.
 pub(super) async fn compare(
     snapshot: &Snapshot,
     local: WalEnd,
-    source: &str,
-    (upstream, primary): (&Upstream, &UpstreamStatus),
+    state: &PersistentState,
+    primary: &Primary<'_>,
     programs: &Programs,
 ) -> Result<History, EngineError> {
-    let is_stopped = snapshot.info.is_none();
-    if local.timeline != primary.timeline {
-        let history = upstream.timeline_history(programs, primary.timeline).await?;
-        if history.is_empty() && primary.timeline > local.timeline {
-            return Ok(History::Shared);
-        }
-        let data = LocalData {
-            timeline: local.timeline,
-            position: snapshot.info.as_ref().map_or(local.position, |info| info.replayed),
-            is_stopped,
-            is_from_primary: snapshot.files.data() == Data::Replica && source == upstream.node,
-            is_pair: snapshot.context.peers.len() == 1,
-        };
-        return Ok(data.compare(&Timelines::parse(&history, primary.timeline)));
-    }
-    if is_stopped {
-        return Ok(History::Shared);
-    }
-    if local.position > primary.position {
+    let Primary { upstream, status, timelines } = primary;
+    if snapshot.files.data() == Data::Primary && !state.source.is_empty() {
         return Ok(History::Ahead);
     }
+    let replayed = snapshot.info.as_ref().map(|info| info.replayed);
+    if local.timeline == status.timeline {
+        return match replayed {
+            None => Ok(History::Shared),
+            Some(_) if local.position > status.position => Ok(History::Ahead),
+            Some(_) => compare_wal(snapshot, local, (upstream, local.timeline), programs).await,
+        };
+    }
+    if timelines.is_none() && status.timeline > local.timeline {
+        return Ok(History::Shared);
+    }
+    let timelines = timelines.clone().unwrap_or_else(|| Timelines::parse("", status.timeline));
+    let data = LocalData {
+        timeline: local.timeline,
+        position: replayed.unwrap_or(local.position),
+        is_stopped: replayed.is_none(),
+        is_from_primary: state.source == upstream.node,
+        is_pair: snapshot.context.peers.len() == 1,
+    };
+    let history = data.compare(&timelines);
+    let position = match history {
+        // After a restore, a timeline that the primary descends from may have other WAL than the local one.
+        History::Shared if state.is_ahead => replayed,
+        History::Ahead => idle_fork(snapshot, programs).await,
+        History::Shared | History::Contained | History::Diverged | History::Broken | History::Foreign => None,
+    };
+    let Some(position) = position else { return Ok(history) };
+    let end = WalEnd { position, ..local };
+    // A new timeline begins with a copy of the segment that has the fork.
+    let timeline = timelines.at(end.last_segment().successor().start(end.segment_size));
+    let compared = compare_wal(snapshot, end, (upstream, timeline), programs).await?;
+    Ok(if compared == History::Shared { history } else { compared })
+}
+
+/// Returns where the local timeline began, if the primary has come as far, and no transaction has ended on it.
+/// Such a replica was promoted by hand, and stopped before it had anything of its own.
+async fn idle_fork(snapshot: &Snapshot, programs: &Programs) -> Option<u64> {
+    let mut ancestors = snapshot.position.clone()?;
+    let (timeline, _) = ancestors.branches.pop_last()?;
+    let (_, &fork) = ancestors.branches.last_key_value()?;
+    let primary = snapshot.upstream_position.as_ref()?;
+    if primary.lacks(&ancestors) || primary.branches.contains_key(&timeline) {
+        return None;
+    }
+    let wal = path_string(&snapshot.server.instance.directory.join("pg_wal"));
+    let [start, end] = [fork, snapshot.info.as_ref()?.replayed].map(format_lsn);
+    let arguments =
+        ["-p", &wal, "-t", &timeline.to_string(), "-s", &start, "-e", &end, "-r", "Transaction", "-n", "1"];
+    let records = programs.output("pg_waldump", arguments, CAPTURE_TIMEOUT).await.ok()?;
+    (!records.contains("rmgr:")).then_some(fork)
+}
+
+/// Compares the last WAL before `local` with the primary's segment of `timeline`.
+async fn compare_wal(
+    snapshot: &Snapshot,
+    local: WalEnd,
+    (upstream, timeline): (&Upstream, u32),
+    programs: &Programs,
+) -> Result<History, EngineError> {
     let segment = local.last_segment();
+    let remote = WalEnd { timeline, ..local }.last_segment();
     let owner = snapshot.server.instance.owner.clone();
     let file = snapshot.server.instance.directory.join("pg_wal").join(segment.to_string());
     let length = local.position.saturating_sub(segment.start(local.segment_size));
     let (from, sample) = blocking::run(move || read_sample(&owner, &file, length)).await.unwrap_or_default();
-    let remote_hex = upstream.read_wal(programs, &segment.to_string(), from, sample.len() as u64).await?;
+    let remote_hex = upstream.read_wal(programs, &remote.to_string(), from, sample.len() as u64).await?;
     // Either server may have removed the segment.
     Ok(if sample.is_empty() || remote_hex.len() != 2 * sample.len() {
         History::Shared

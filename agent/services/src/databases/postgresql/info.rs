@@ -5,6 +5,7 @@ use std::time::Duration;
 use agent_core::replication::{Connection, Wait};
 use nix::unistd::Pid;
 
+use super::data_directory::WAL_SEGMENT_SIZE;
 use super::instance::XBEAT_CONF;
 use super::session::{Row, Session, SessionError};
 use super::settings;
@@ -18,6 +19,8 @@ const INFO: &str = "SELECT pg_is_in_recovery() AS replica, \
      CASE WHEN pg_is_in_recovery() THEN greatest(pg_last_wal_receive_lsn(), pg_last_wal_replay_lsn()) \
      ELSE pg_current_wal_flush_lsn() END - '0/0' AS position, \
      pg_last_wal_replay_lsn() - '0/0' AS replayed, \
+     pg_last_wal_receive_lsn() IS NOT NULL AS received, w.received_tli, \
+     pg_size_bytes(current_setting('wal_segment_size')) AS segment_size, \
      w.status, w.last_msg_send_time <> w.last_msg_receipt_time AS has_received, \
      extract(epoch FROM clock_timestamp() - w.last_msg_receipt_time) AS silence, \
      extract(epoch FROM current_setting('wal_receiver_timeout')::interval) AS timeout, \
@@ -75,6 +78,11 @@ pub(super) struct ServerInfo {
     pub(super) replayed: u64,
     /// A primary's current timeline.
     pub(super) timeline: u32,
+    /// The timeline that a replica's WAL receiver streams, or 0.
+    received_timeline: u32,
+    /// Cleared for a replica that has not requested WAL from a primary since its start.
+    pub(super) has_received_wal: bool,
+    pub(super) segment_size: u64,
     pub(super) lag: Lag,
     /// On a replica that is not streaming, the age of its latest commit.
     pub(super) last_commit_age: Option<Duration>,
@@ -110,6 +118,11 @@ pub(super) struct ServerInfo {
 }
 
 impl ServerInfo {
+    /// Returns the timeline, unless the server is a replica that does not stream.
+    pub(super) fn current_timeline(&self) -> Option<u32> {
+        Some(self.timeline.max(self.received_timeline)).filter(|timeline| *timeline > 0)
+    }
+
     /// Queries the server. `waited` is the last result's `waiting`.
     pub(super) async fn query(session: &Session, waited: Option<(Wait, u64)>) -> Result<Self, SessionError> {
         let row = session.row(INFO).await?;
@@ -143,6 +156,9 @@ impl ServerInfo {
             position,
             replayed: row.number("replayed").unwrap_or_default(),
             timeline: row.number("timeline").unwrap_or_default(),
+            received_timeline: row.number("received_tli").filter(|_| is_streaming).unwrap_or_default(),
+            has_received_wal: row.is_true("received"),
+            segment_size: row.number("segment_size").filter(|size| *size > 0).unwrap_or(WAL_SEGMENT_SIZE),
             last_commit_age: (is_replica && !is_streaming && row.text("late").is_some())
                 .then(|| row.seconds("late")),
             lag,

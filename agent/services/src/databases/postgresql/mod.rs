@@ -5,6 +5,7 @@
 //! describe            builds the status shown to the operator
 //! upstream_check      checks the primary on another node
 //! history             compares the replica's WAL history with the primary's
+//! position            determines the server's position for the watermark
 //! primary             actions on a primary, including demotion
 //! replica             starts a server, and keeps a replica streaming
 //! promotion           promotes a replica
@@ -55,6 +56,7 @@ pub(super) mod inspection;
 mod instance;
 mod listen_addresses;
 mod observe;
+mod position;
 pub(super) mod prerequisites;
 mod primary;
 mod programs;
@@ -83,11 +85,13 @@ use std::time::Duration;
 use agent_api::executor::protocol::Lag;
 use agent_config::services::{Postgresql, ServiceKind};
 use agent_core::Instant;
-use agent_core::replication::{self, Capabilities, Connection, Observation, PersistentState, Role, Shutdown};
+use agent_core::replication::{
+    self, Capabilities, Connection, Observation, PersistentState, Position, Role, Shutdown,
+};
 use agent_kernel::cgroup;
 use nix::unistd::Pid;
 
-use super::engine::{ActionResult, Context, Description, Engine, EngineError, Job, failed_job};
+use super::engine::{ActionResult, Context, Description, Engine, EngineError, Job, Reason, failed_job};
 use super::host::{Host, Task};
 use crate::sequence::Outcome;
 use crate::util::blocking;
@@ -139,6 +143,7 @@ pub(super) struct PostgresqlEngine {
     /// Set once the hot standby limits have been checked for the current pause in WAL replay.
     is_pause_checked: bool,
     overrides: hot_standby_limits::Overrides,
+    timelines: Option<position::KnownTimelines>,
 }
 
 pub(super) struct Snapshot {
@@ -149,22 +154,18 @@ pub(super) struct Snapshot {
     connections: Vec<(Connection, Lag)>,
     /// The lease holder's server and its status, if it was queried and responded.
     upstream: Option<(Upstream, UpstreamStatus)>,
-    /// The end of the local WAL, if it was compared with that server's.
-    wal_end: Option<history::WalEnd>,
+    /// The positions of the local server, and of that one.
+    position: Option<Position>,
+    upstream_position: Option<Position>,
     exit: Option<Outcome>,
-    problem: Option<String>,
+    problem: Option<Reason>,
 }
 
 impl Engine for PostgresqlEngine {
     type Settings = Postgresql;
     type Snapshot = Snapshot;
 
-    const CAPABILITIES: Capabilities = Capabilities {
-        is_volatile: false,
-        resyncs_itself: false,
-        starts_without_loss: true,
-        reuses_positions: false,
-    };
+    const CAPABILITIES: Capabilities = Capabilities::POSTGRESQL;
 
     fn new(host: Rc<Host>) -> Self {
         Self {
@@ -189,6 +190,7 @@ impl Engine for PostgresqlEngine {
             cleanup: None,
             is_pause_checked: false,
             overrides: hot_standby_limits::Overrides::default(),
+            timelines: None,
         }
     }
 
@@ -205,6 +207,10 @@ impl Engine for PostgresqlEngine {
 
     async fn observe_upstream(&mut self, snapshot: &mut Snapshot, node: &str) -> replication::Upstream {
         self.compare(snapshot, node).await
+    }
+
+    fn upstream_position(&self, snapshot: &Snapshot) -> Option<Position> {
+        snapshot.upstream_position.clone()
     }
 
     fn describe(&self, snapshot: &Snapshot) -> Description {

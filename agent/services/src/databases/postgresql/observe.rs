@@ -3,6 +3,7 @@
 use std::io;
 use std::rc::Rc;
 
+use agent_api::problem::DatabaseCause;
 use agent_config::services::Postgresql;
 use agent_core::replication::{self, Dataset, Hold, Observation, PrimaryState, ReplicaState, WriteBlock};
 use agent_kernel::clock;
@@ -15,8 +16,8 @@ use super::programs::Programs;
 use super::server::{Server, UNIT_JOB_TIMEOUT};
 use super::session::{Session, SessionError};
 use super::settings::{self, Settings};
-use super::{GRACE_PERIOD, PostgresqlEngine, Snapshot, directory_swap, stuck_shutdown};
-use crate::databases::engine::{Context, EngineError};
+use super::{GRACE_PERIOD, PostgresqlEngine, Snapshot, directory_swap, position, stuck_shutdown};
+use crate::databases::engine::{Context, EngineError, Reason};
 use crate::databases::shell::move_aside_command;
 use crate::sequence::Outcome;
 use crate::util::blocking;
@@ -54,7 +55,8 @@ impl PostgresqlEngine {
             info: None,
             connections: Vec::new(),
             upstream: None,
-            wal_end: None,
+            position: None,
+            upstream_position: None,
             exit: None,
             problem: None,
         };
@@ -72,6 +74,7 @@ impl PostgresqlEngine {
             stored,
             durable: snapshot.info.as_ref().map_or(0, |info| info.position),
             commits: snapshot.info.as_ref().map_or(0, |info| info.commits),
+            position: snapshot.position.clone(),
             write_block: self.write_block(&snapshot),
             ..Observation::default()
         };
@@ -157,6 +160,7 @@ impl PostgresqlEngine {
         match result {
             Ok(info) => {
                 self.unresponsive_since = None;
+                snapshot.position = self.local_position(snapshot, &info).await;
                 let server = self.classify(&info, snapshot);
                 snapshot.info = Some(info);
                 server
@@ -202,7 +206,8 @@ impl PostgresqlEngine {
             if snapshot.connections.iter().all(|(connection, _)| connection.position().is_none()) {
                 let prerequisites = Prerequisites::query(&session, role).await.ok();
                 snapshot.problem = prerequisites.and_then(|prerequisites| {
-                    prerequisites.blocking_problem(role, &AdminCommands::new(instance))
+                    let text = prerequisites.blocking_problem(role, &AdminCommands::new(instance))?;
+                    Some(Reason::new(DatabaseCause::Misconfigured, text))
                 });
             }
         }
@@ -228,6 +233,7 @@ impl PostgresqlEngine {
             run: info.run_id.clone(),
             is_read_only: false,
             position: info.position,
+            tip: snapshot.position.as_ref().map(position::tip).unwrap_or_default(),
             standbys: settings::parse_standbys(&info.standbys),
             reads_settings: info.reads_settings,
             connections: snapshot.connections.iter().map(|(connection, _)| connection.clone()).collect(),
@@ -267,7 +273,8 @@ impl PostgresqlEngine {
             let cause = error
                 .remedy(instance)
                 .map_or_else(|| format!(": {error}"), |remedy| format!(" ({error}): {remedy}"));
-            snapshot.problem = Some(format!("the server is running, but xbeat cannot query it{cause}"));
+            let text = format!("the server is running, but xbeat cannot query it{cause}");
+            snapshot.problem = Some(Reason::new(DatabaseCause::LocalAccessDenied, text));
         }
         if error.is_refusal() { replication::Server::Refusing } else { replication::Server::Unresponsive }
     }

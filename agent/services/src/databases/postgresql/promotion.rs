@@ -48,6 +48,7 @@ impl PostgresqlEngine {
         if let Err(error) = self.require_progress(snapshot).await {
             warn!("cannot record the state of the WAL archive: {error}");
         }
+        self.reserve_timelines(snapshot).await?;
         restore_command::apply_timeout(snapshot).await
     }
 

@@ -45,8 +45,6 @@ pub(super) struct Settings {
     pub(super) exits_on_crash: bool,
     /// The connection string for the primary. Empty if no primary is known yet.
     pub(super) primary_conninfo: String,
-    /// The node from which this replica last streamed. Empty if the server has been primary since.
-    pub(super) source: String,
     /// Set if the server is a replica.
     pub(super) is_replica: bool,
     /// The replica's slot on the primary, or empty.
@@ -109,8 +107,8 @@ impl Settings {
         line("xbeat.group", &self.group);
         line("xbeat.successors", &self.state.sync_set_line());
         line("xbeat.proven", &self.verified_nodes.iter().map(String::as_str).collect::<Vec<_>>().join(" "));
-        if !self.source.is_empty() {
-            line("xbeat.source", &self.source);
+        if !self.state.source.is_empty() {
+            line("xbeat.source", &self.state.source);
         }
         if self.state.is_ahead {
             line("xbeat.ahead", "on");
@@ -149,12 +147,12 @@ impl Settings {
             group: value("xbeat.group"),
             state: PersistentState {
                 standbys,
+                source: value("xbeat.source"),
                 is_ahead: value("xbeat.ahead") == "on",
                 ..PersistentState::from_sync_set_line(&value("xbeat.successors"))
             },
             exits_on_crash: value(RESTART_AFTER_CRASH) == "off",
             primary_conninfo: value("primary_conninfo"),
-            source: value("xbeat.source"),
             is_replica: value(MAX_SLOT_WAL_KEEP_SIZE) == REPLICA_SLOT_KEEP_SIZE,
             slot: value("primary_slot_name"),
             standby_slots: value(SYNCHRONIZED_STANDBY_SLOTS)
@@ -240,11 +238,11 @@ mod tests {
             state: PersistentState {
                 standbys: ["beta", "gamma"].map(str::to_owned).into(),
                 is_ahead: true,
+                source: "beta".to_owned(),
                 ..PersistentState::from_sync_set_line("3 8 beta")
             },
             exits_on_crash: true,
             primary_conninfo: r"host='10.0.0.2' user='o\'neil' application_name='alpha'".to_owned(),
-            source: "beta".to_owned(),
             is_replica: true,
             slot: "xbeat_alpha".to_owned(),
             standby_slots: ["xbeat_beta", "xbeat_gamma"].map(str::to_owned).into(),

@@ -12,6 +12,7 @@ use super::instance::Instance;
 use super::prerequisites::AdminCommands;
 use super::programs::Programs;
 use super::slots::slot_name;
+use super::wal::{FIRST_TIMELINE, Timelines};
 use crate::databases::engine::EngineError;
 
 /// Query timeout, after which the server is considered down.
@@ -203,6 +204,19 @@ impl Upstream {
         let statement =
             format!("SELECT encode(pg_read_binary_file('pg_wal/{file}', {from}, {length}, true), 'hex')");
         self.value(programs, &statement).await
+    }
+
+    /// Returns a timeline with its ancestors, or `None` if its history file is missing.
+    pub(super) async fn timelines(
+        &self,
+        programs: &Programs,
+        newest: u32,
+    ) -> Result<Option<Timelines>, EngineError> {
+        if newest == FIRST_TIMELINE {
+            return Ok(Some(Timelines::parse("", newest)));
+        }
+        let history = self.timeline_history(programs, newest).await?;
+        Ok((!history.is_empty()).then(|| Timelines::parse(&history, newest)))
     }
 
     /// Returns the history file of a timeline, or an empty string if it does not exist.

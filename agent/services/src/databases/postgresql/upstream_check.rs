@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use agent_api::problem::Problem;
+use agent_api::problem::{DatabaseCause, Problem};
 use agent_core::Instant;
 use agent_core::replication::{self, Data, History};
 use agent_kernel::clock;
@@ -11,8 +11,8 @@ use agent_kernel::clock;
 use super::channel_binding::{BindingPolicy, BindingResult, missing_problem};
 use super::history::WalEnd;
 use super::upstream::{Upstream, UpstreamStatus};
-use super::{GRACE_PERIOD, PostgresqlEngine, Snapshot, data_directory, history};
-use crate::databases::engine::EngineError;
+use super::{GRACE_PERIOD, PostgresqlEngine, Snapshot, data_directory, history, position};
+use crate::databases::engine::{EngineError, Reason};
 use crate::databases::shell::{move_aside_command, quote_path};
 
 /// Interval at which channel binding is retried on a server that lacks it, since TLS may have been enabled.
@@ -107,7 +107,7 @@ impl PostgresqlEngine {
             }
         };
         if self.upstream_check.record_failure() {
-            snapshot.problem = Some(problem);
+            snapshot.problem = Some(Reason::new(DatabaseCause::PrimaryInaccessible, problem));
         }
         state
     }
@@ -147,9 +147,12 @@ impl PostgresqlEngine {
         if let Some(other_group) =
             status.group.as_ref().filter(|other_group| !group.is_empty() && *other_group != group)
         {
-            snapshot.problem = Some(format!(
-                "port {} of {} belongs to the server of group {other_group}: set this group's `port` next to `directory`",
-                upstream.port, upstream.node
+            snapshot.problem = Some(Reason::new(
+                DatabaseCause::PrimaryInaccessible,
+                format!(
+                    "port {} of {} belongs to the server of group {other_group}: set this group's `port` next to `directory`",
+                    upstream.port, upstream.node
+                ),
             ));
             return replication::Upstream::Unknown;
         }
@@ -159,13 +162,17 @@ impl PostgresqlEngine {
         let compared = if snapshot.files.may_follow(status.system_id, self.settings.system_id) {
             self.compare_history(snapshot, (&upstream, &status)).await.map(|history| (history, None))
         } else {
-            Ok((History::Foreign, Some(foreign_data_message(snapshot, &upstream.node, &status))))
+            let text = foreign_data_message(snapshot, &upstream.node, &status);
+            Ok((History::Foreign, Some(Reason::new(DatabaseCause::ForeignData, text))))
         };
         let is_checkpointed = status.checkpoint_timeline == status.timeline;
         snapshot.upstream = Some((upstream, status));
         let (state, problem) = match compared {
             Ok((history, problem)) => (replication::Upstream::Primary { history, is_checkpointed }, problem),
-            Err(error) => (replication::Upstream::Unknown, Some(error.to_string())),
+            Err(error) => (
+                replication::Upstream::Unknown,
+                Some(Reason::new(DatabaseCause::PrimaryInaccessible, error.to_string())),
+            ),
         };
         snapshot.problem = problem.or(snapshot.problem.take());
         state
@@ -174,19 +181,22 @@ impl PostgresqlEngine {
     async fn compare_history(
         &self,
         snapshot: &mut Snapshot,
-        primary: (&Upstream, &UpstreamStatus),
+        (upstream, status): (&Upstream, &UpstreamStatus),
     ) -> Result<History, EngineError> {
+        let programs = self.programs(snapshot);
+        let timelines = upstream.timelines(&programs, status.timeline).await?;
+        snapshot.upstream_position =
+            timelines.as_ref().map(|timelines| position::new(status.system_id, timelines, status.position));
         if matches!(snapshot.files.data(), Data::Absent | Data::Damaged) {
             return Ok(History::Shared);
         }
-        let programs = self.programs(snapshot);
         let local = match WalEnd::read(snapshot, &programs).await {
             // A damaged `pg_control` must not prevent the clone.
             Err(_) if snapshot.files.postmaster.is_none() => return Ok(History::Shared),
             local => local?,
         };
-        snapshot.wal_end = Some(local);
-        history::compare(snapshot, local, &self.settings.source, primary, &programs).await
+        let primary = history::Primary { upstream, status, timelines };
+        history::compare(snapshot, local, &self.settings.state, &primary, &programs).await
     }
 }
 

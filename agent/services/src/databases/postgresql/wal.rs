@@ -1,11 +1,12 @@
 //! Names WAL files, and parses timeline histories. This module does no IO.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 /// The reason that a history file gives for a promotion. A point-in-time recovery names its target instead.
 const PROMOTION_REASON: &str = "no recovery target specified";
 /// The first timeline, which has no history file.
-const FIRST_TIMELINE: u32 = 1;
+pub(super) const FIRST_TIMELINE: u32 = 1;
 
 /// A WAL segment or a timeline history file. Files sort like their names, and so in the order of a history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -24,6 +25,11 @@ impl WalFile {
         let [high, low] = [position >> 32, (position % (1 << 32)) / segment_size]
             .map(|number| u32::try_from(number).unwrap_or(u32::MAX));
         Self { timeline, segment: Some((high, low)) }
+    }
+
+    /// Returns the history file of a timeline.
+    pub(super) const fn from_timeline(timeline: u32) -> Self {
+        Self { timeline, segment: None }
     }
 
     pub(super) fn parse(name: &str) -> Option<Self> {
@@ -98,6 +104,20 @@ impl Timelines {
         self.forks.iter().find(|fork| position <= fork.position).map_or(self.newest, |fork| fork.parent)
     }
 
+    /// Returns the end of each timeline that the WAL up to `position` is on. A fork ends one timeline, and
+    /// begins the next.
+    pub(super) fn ends(&self, position: u64) -> BTreeMap<u32, u64> {
+        let forks = self.forks.iter().map(|fork| (fork.parent, fork.position));
+        let mut ends = BTreeMap::new();
+        for (timeline, end) in forks.chain([(self.newest, u64::MAX)]) {
+            ends.insert(timeline, end.min(position));
+            if position < end {
+                break;
+            }
+        }
+        ends
+    }
+
     /// Returns the forks that began a later timeline than `timeline`, oldest first.
     pub(super) fn forks_after(&self, timeline: u32) -> &[Fork] {
         let first = self.forks.iter().rposition(|fork| fork.parent <= timeline);
@@ -167,6 +187,14 @@ mod tests {
             [1, 2, 3].map(|timeline| timelines.forks_after(timeline)[0].has_target),
             [false, false, true]
         );
+    }
+
+    #[test]
+    fn each_timeline_ends_at_its_fork_or_at_the_position() {
+        let timelines = Timelines::parse(HISTORY, 4);
+        assert_eq!(timelines.ends(9), [(1, 9)].into());
+        assert_eq!(timelines.ends(0xFF00_0158), [(1, 0xFF00_0158), (3, 0xFF00_0158)].into());
+        assert_eq!(timelines.ends(1 << 40), [(1, 0xFF00_0158), (3, 0x1_0200_0000), (4, 1 << 40)].into());
     }
 
     #[test]

@@ -34,7 +34,7 @@ use self::conf::NO_PRIMARY;
 pub(crate) use self::packages::resolve_package_defaults;
 pub use self::packages::with_package_defaults;
 use self::session::{Info, Session};
-use super::engine::{ActionResult, Context, Description, Engine, EngineError, Job};
+use super::engine::{ActionResult, Context, Description, Engine, EngineError, Job, Reason};
 use super::host::Host;
 use super::owner::Owner;
 use super::state_file;
@@ -60,7 +60,7 @@ pub(super) struct Snapshot {
     /// The error with which a running server rejects xbeat.
     refusal: Option<String>,
     exit: Option<Outcome>,
-    problem: Option<String>,
+    problem: Option<Reason>,
 }
 
 impl RedisEngine {
@@ -97,12 +97,7 @@ impl Engine for RedisEngine {
     type Settings = Redis;
     type Snapshot = Snapshot;
 
-    const CAPABILITIES: Capabilities = Capabilities {
-        is_volatile: true,
-        resyncs_itself: true,
-        starts_without_loss: true,
-        reuses_positions: false,
-    };
+    const CAPABILITIES: Capabilities = Capabilities::REDIS;
 
     fn new(host: Rc<Host>) -> Self {
         Self { host, owner: None, session: None, last_info: None, upstream_probe: None }
@@ -153,7 +148,7 @@ impl Engine for RedisEngine {
         let host = Rc::clone(&self.host);
         let context = snapshot.context.clone();
         let conf = snapshot.conf.clone();
-        let problem = snapshot.problem.clone();
+        let problem = snapshot.problem.clone().map(|reason| reason.text);
         Box::pin(async move {
             // Without xbeat's `replicaof` line the server starts as a primary, and its old replicas would
             // resync from its stale data.

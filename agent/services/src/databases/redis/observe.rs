@@ -4,6 +4,7 @@ use std::io;
 use std::time::Duration;
 
 use agent_api::executor::protocol::Lag;
+use agent_api::problem::DatabaseCause;
 use agent_config::services::Redis;
 use agent_core::replication::{
     Connection, Data, Dataset, Observation, Peer, PersistentState, PrimaryState, ReplicaState, Role, Server,
@@ -16,7 +17,7 @@ use tokio::time::timeout;
 use super::conf::{self, Conf, DETACH_LINE, NO_PRIMARY};
 use super::session::{self, Info, ReplicaInfo, Session};
 use super::{RedisEngine, Snapshot, rdb};
-use crate::databases::engine::{Context, Description, EngineError};
+use crate::databases::engine::{Context, Description, EngineError, Reason};
 use crate::databases::owner::Owner;
 use crate::databases::state_file;
 
@@ -32,7 +33,7 @@ struct DiskState {
     /// The creation time of the RDB snapshot. Read only if the state has a time to compare it with.
     saved_at: Option<u64>,
     /// The reason why xbeat's `replicaof` line cannot be added to the configuration.
-    problem: Option<String>,
+    problem: Option<Reason>,
 }
 
 impl DiskState {
@@ -45,7 +46,12 @@ impl DiskState {
         if may_write && state.is_some() && !conf.starts_detached() {
             let error = conf.detach_on_start(&database.config).err();
             problem = error.map(|error| {
-                format!("{error}: add `{DETACH_LINE}` there, so that the server does not start as a primary")
+                Reason::new(
+                    DatabaseCause::Misconfigured,
+                    format!(
+                        "{error}: add `{DETACH_LINE}` there, so that the server does not start as a primary"
+                    ),
+                )
             });
             conf = Conf::read_as(conf.owner, &database.config)?;
         }
@@ -157,9 +163,12 @@ impl RedisEngine {
         let Some(info) = &snapshot.info else { return };
         let file = snapshot.context.settings.config.display();
         if snapshot.is_foreign {
-            snapshot.problem = Some(format!(
-                "the server of {file} has data that the group never had, so xbeat leaves it untouched: if it is not needed, run `{0} REPLICAOF NO ONE` there, then `{0} FLUSHALL`",
-                snapshot.conf.client_command()
+            snapshot.problem = Some(Reason::new(
+                DatabaseCause::ForeignData,
+                format!(
+                    "the server of {file} has data that the group never had, so xbeat leaves it untouched: if it is not needed, run `{0} REPLICAOF NO ONE` there, then `{0} FLUSHALL`",
+                    snapshot.conf.client_command()
+                ),
             ));
             return;
         }
@@ -178,7 +187,8 @@ impl RedisEngine {
                 }
             });
         }
-        snapshot.problem = problem.clone().or(snapshot.problem.take());
+        let reason = problem.as_ref().map(|text| Reason::new(DatabaseCause::PrimaryInaccessible, text));
+        snapshot.problem = reason.or(snapshot.problem.take());
     }
 }
 
@@ -248,7 +258,11 @@ impl Snapshot {
             is_unsafe_to_start: !self.conf.starts_detached(),
             exit: self.exit.clone(),
             disks: needs_disk.then(|| (self.conf.owner.clone(), vec![self.conf.directory.clone()])),
-            problem: self.refusal.clone().or_else(|| self.write_problem()),
+            problem: self
+                .refusal
+                .as_ref()
+                .map(|text| Reason::new(DatabaseCause::LocalAccessDenied, text))
+                .or_else(|| self.write_problem()),
             hint: self.problem.clone(),
             warnings: settings
                 .addresses
@@ -262,15 +276,19 @@ impl Snapshot {
         }
     }
 
-    fn write_problem(&self) -> Option<String> {
+    fn write_problem(&self) -> Option<Reason> {
         let info = self.info.as_ref()?;
         let file = self.context.settings.config.display();
         if info.is_full && !info.is_replica {
-            return Some(format!(
+            let text = format!(
                 "the server of {file} has reached its `maxmemory`, and refuses writes: raise it on all nodes, or choose another `maxmemory-policy`"
-            ));
+            );
+            return Some(Reason::new(DatabaseCause::MemoryFull, text));
         }
-        info.cannot_save.then(|| format!("the server of {file} refuses writes, because it cannot save its data: free up space on its disk, and check its log"))
+        info.cannot_save.then(|| {
+            let text = format!("the server of {file} refuses writes, because it cannot save its data: free up space on its disk, and check its log");
+            Reason::new(DatabaseCause::DiskFull, text)
+        })
     }
 }
 

@@ -251,13 +251,13 @@ async fn a_replica_ahead_of_its_restored_primary_is_kept() {
         copy(&backup, data);
         pair.promote(0).await;
         let beta = &pair.nodes[1];
-        beta.wait_for(|status| problem(status).contains("was restored to an earlier state")).await;
+        beta.wait_for(|status| problem(status).contains("that the primary lacks")).await;
         assert!(!Instance::find(&beta.settings).unwrap().sibling("xbeat-copy").exists());
         // The replica restarts, and the primary continues with different rows.
         beta.crash().await;
         pair.nodes[0].run("INSERT INTO t SELECT generate_series(20000, 30000)").await;
         pair.nodes[1].database.set_command(ServicesCommand::Stop);
-        pair.nodes[1].wait_for(|status| problem(status).contains("was restored to an earlier state")).await;
+        pair.nodes[1].wait_for(|status| problem(status).contains("that the primary lacks")).await;
         pair.nodes[0].crash().await;
         pair.promote(1).await;
         pair.nodes[1].wait_for_rows(10_000).await;

@@ -15,7 +15,7 @@ impl Nodes<2> {
         let replica = &self.nodes[1 - primary];
         replica.wait_for_rows(1000).await;
         let instance = Instance::find(&replica.settings).unwrap();
-        until(|| Settings::read(&instance).unwrap().source == NODES[primary]).await;
+        until(|| Settings::read(&instance).unwrap().state.source == NODES[primary]).await;
     }
 
     /// Restores the backup on the primary, and starts it by hand. With `target`, it begins a new timeline.
@@ -41,8 +41,8 @@ impl Nodes<2> {
 }
 
 impl Node {
-    /// Watches that the replica keeps its rows, and returns the command that discards them.
-    async fn expect_rows_are_kept(&self) -> String {
+    /// Watches that the replica keeps its rows.
+    async fn expect_rows_are_kept(&self) {
         let ahead = |status: &Status| {
             status.warnings.iter().find(|problem| problem.code() == Code::ReplicaAhead).cloned()
         };
@@ -50,8 +50,7 @@ impl Node {
         tokio::time::sleep(STARVATION_WATCH).await;
         assert_eq!(self.sql("SELECT count(*) AS found FROM t").await.as_deref(), Some("1000"));
         let problem = ahead(&self.database.status()).unwrap();
-        assert!(problem.to_string().contains("and the primary has WAL up to"), "{problem}");
-        problem.remedy().commands()[0].line.clone()
+        assert!(problem.to_string().contains("The primary has WAL up to"), "{problem}");
     }
 }
 
@@ -64,9 +63,10 @@ async fn a_replica_on_a_later_timeline_is_kept_until_the_operator_discards_it() 
         pair.write_after_backup(1).await;
         pair.restore(1, None).await;
         pair.promote(1).await;
+        pair.nodes[0].expect_rows_are_kept().await;
+        pair.cluster_view.watermarks.get_or_insert_default().choose("beta", ["alpha".to_owned()].into());
+        pair.publish_view();
         let alpha = &pair.nodes[0];
-        let discard = alpha.expect_rows_are_kept().await;
-        assert!(Command::new("sh").args(["-c", &discard]).status().unwrap().success(), "{discard}");
         alpha
             .wait_for(|status| {
                 is_streaming(status)
@@ -127,7 +127,7 @@ async fn a_replica_is_kept_after_the_restored_primary_has_passed_it_and_removed_
         pair.restore(0, None).await;
         pair.promote(0).await;
         let [alpha, beta] = &pair.nodes;
-        beta.wait_for(|status| problem(status).contains("was restored to an earlier state")).await;
+        beta.wait_for(|status| problem(status).contains("that the primary lacks")).await;
         alpha.run("ALTER SYSTEM SET wal_keep_size = 0").await;
         alpha.run("SELECT pg_reload_conf()").await;
         for _ in 0..4 {
@@ -137,6 +137,32 @@ async fn a_replica_is_kept_after_the_restored_primary_has_passed_it_and_removed_
         }
         pair.restart_executors();
         pair.nodes[1].expect_rows_are_kept().await;
+    };
+    LocalSet::new().run_until(work).await;
+}
+
+#[tokio::test]
+async fn a_replica_that_was_promoted_by_hand_is_kept_only_if_it_has_committed() {
+    let work = async {
+        for has_committed in [false, true] {
+            let name = format!("promoted-by-hand-{has_committed}");
+            let Some(mut pair) = replicated_pair(&name, false).await else { return };
+            let beta = &pair.nodes[1];
+            let instance = Instance::find(&beta.settings).unwrap();
+            until(|| Settings::read(&instance).unwrap().state.source == "alpha").await;
+            beta.database.set_command(ServicesCommand::Unmanage);
+            beta.run("SELECT pg_promote()").await;
+            if has_committed {
+                beta.run("INSERT INTO t SELECT generate_series(101, 1000)").await;
+            }
+            pair.nodes[0].run("INSERT INTO t VALUES (0)").await;
+            pair.restart_executors();
+            if has_committed {
+                pair.nodes[1].expect_rows_are_kept().await;
+            } else {
+                pair.nodes[1].wait_for_rows(101).await;
+            }
+        }
     };
     LocalSet::new().run_until(work).await;
 }

@@ -1,0 +1,194 @@
+//! Tests what the controller publishes as the watermark, and what it concludes from one.
+
+use super::*;
+use crate::replication::watermark::{Position, Watermark, WatermarkKind};
+
+fn position(end: u64) -> Position {
+    Position {
+        system: 7,
+        branches: [(1, end)].into(),
+    }
+}
+
+fn watermark(kind: WatermarkKind, node: &str, end: u64) -> Watermark {
+    Watermark {
+        kind,
+        node: node.to_owned(),
+        position: position(end),
+        ..Watermark::default()
+    }
+}
+
+impl Node {
+    /// Runs a step of a primary at `end`, and returns its watermark.
+    fn publish(&mut self, end: u64, replica: Option<u64>, millis: u64) -> Watermark {
+        self.observation.position = Some(position(end));
+        let primary = PrimaryState {
+            tip: position(end),
+            ..primary(end, replica)
+        };
+        self.lead(primary, millis);
+        self.report().watermark.clone().unwrap_or_default()
+    }
+}
+
+#[test]
+fn a_position_is_acknowledged_once_every_electable_replica_has_replayed_it() {
+    use WatermarkKind::{Acknowledged, Flushed};
+    let mut node = Node::serving();
+    for (millis, end, replayed, expected) in [
+        (1000, 100, 100, 100),
+        (2000, 200, 150, 100),
+        (3000, 300, 250, 200),
+        (3100, 310, 310, 200),
+        (4000, 310, 310, 310),
+    ] {
+        let found = node.publish(end, Some(replayed), millis);
+        assert_eq!(
+            (found.kind, found.position),
+            (Acknowledged, position(expected)),
+            "{millis}"
+        );
+    }
+    node.cluster().dead.insert(beta());
+    assert_eq!(
+        node.publish(400, None, 5000).position,
+        position(310),
+        "beta can still be elected"
+    );
+    node.commit();
+    let alone = node.publish(400, None, 5001);
+    assert_eq!((alone.kind, alone.position), (Flushed, position(400)));
+}
+
+#[test]
+fn a_replica_is_promoted_only_with_the_acknowledged_watermark() {
+    use WatermarkKind::{Acknowledged, Cleared, Flushed};
+    for (kind, end, is_promoted) in [
+        (Acknowledged, 50, true),
+        (Acknowledged, 49, false),
+        (Flushed, 49, true),
+        (Cleared, 49, true),
+    ] {
+        let mut node = Node::new(ON_DISK, SERVE, replica(false), Data::Replica);
+        node.desired.watermarks.newest = watermark(kind, "beta", 50);
+        node.observation.position = Some(position(end));
+        assert_eq!(node.step(0), Action::PreparePromotion);
+        node.done(&Action::PreparePromotion, 0);
+        node.commit();
+        assert_eq!(node.step(1) == Action::Promote, is_promoted, "{kind:?} {end}");
+        assert_eq!(node.report().failure, None, "it may have more to replay");
+        node.step(2000);
+        assert_eq!(node.report().failure.is_none(), is_promoted);
+        assert_eq!(node.report().sync_set.includes("beta"), !is_promoted);
+    }
+}
+
+#[test]
+fn a_refusal_is_reported_until_service_is_forced() {
+    let mut node = Node::new(ON_DISK, SERVE, replica(false), Data::Replica);
+    node.desired.watermarks.newest = watermark(WatermarkKind::Acknowledged, "beta", 50);
+    node.observation.position = Some(position(9));
+    node.step(0);
+    node.done(&Action::PreparePromotion, 0);
+    node.step(2000);
+    assert_eq!(node.report().notice, Some(Notice::Reverted(position(9))));
+    assert!(!node.report().has_caught_up);
+    node.desired.watermarks.abandon(&[beta()].into());
+    node.step(3000);
+    assert!(node.report().notice.is_none() && node.report().has_caught_up);
+}
+
+#[test]
+fn a_promotion_waits_for_the_voters_only_after_a_start() {
+    for (millis, expected) in [(1000, Action::Wait), (30_000, Action::Promote)] {
+        let mut node = Node::new(ON_DISK, SERVE, replica(false), Data::Replica);
+        node.desired.watermarks.is_pending = true;
+        node.step(millis);
+        node.done(&Action::PreparePromotion, millis);
+        node.commit();
+        assert_eq!(node.step(millis), expected);
+    }
+}
+
+#[test]
+fn a_primary_that_lacks_the_watermark_was_restored_only_in_maintenance_mode() {
+    for was_in_maintenance in [false, true] {
+        let mut node = Node::new(ON_DISK, Goal::Observe, Server::Stopped(Hold::None), Data::Primary);
+        node.desired.watermarks.newest = watermark(WatermarkKind::Acknowledged, "alpha", 50);
+        node.desired.in_maintenance = was_in_maintenance;
+        node.step(0);
+        node.desired.in_maintenance = false;
+        node.desired.goal = SERVE;
+        let found = node.publish(9, None, 1);
+        assert_eq!(found.unrelated.contains("beta"), was_in_maintenance);
+        assert_eq!(node.report().notice.is_some(), !was_in_maintenance);
+    }
+}
+
+#[test]
+fn data_are_overwritten_only_without_evidence_or_once_they_are_given_up() {
+    type Change = fn(&mut Node);
+    let evidence: [(&str, Change); 4] = [
+        ("ahead", |node| {
+            node.observation.upstream = upstream(History::Ahead)
+        }),
+        ("acknowledged", |node| {
+            node.desired.watermarks.own = Some(watermark(WatermarkKind::Acknowledged, "alpha", 51));
+        }),
+        ("written to", |node| {
+            node.observation.stored.get_or_insert_default().source = beta()
+        }),
+        ("restored", |node| {
+            node.desired.watermarks.newest.unrelated = ["alpha".to_owned()].into()
+        }),
+    ];
+    let diverged = || {
+        let mut node = Node::new(ON_DISK, Goal::Replica, replica(false), Data::Replica);
+        node.desired.watermarks.own = Some(watermark(WatermarkKind::Acknowledged, "alpha", 50));
+        node.observation.upstream = upstream(History::Diverged);
+        node.observation.upstream_position = Some(position(50));
+        node
+    };
+    assert_eq!(diverged().step(0), Action::Rewind { from: beta() });
+    for (case, change) in evidence {
+        let mut node = diverged();
+        change(&mut node);
+        assert_eq!(node.step(0), follow(None), "{case}");
+        assert_eq!(node.report().notice, Some(Notice::Ahead), "{case}");
+        node.desired
+            .watermarks
+            .choose("beta", ["alpha".to_owned()].into());
+        assert_eq!(node.step(1), Action::Clone { from: beta() }, "{case}");
+    }
+}
+
+#[test]
+fn a_primary_gives_way_to_the_node_that_the_operator_has_chosen() {
+    let mut node = Node::serving();
+    node.lead(primary(100, None), 5000);
+    node.commit();
+    node.desired
+        .watermarks
+        .choose("beta", ["alpha".to_owned()].into());
+    assert_eq!(node.lead(primary(100, None), 5001), Action::Kill);
+    node.done(&Action::Kill, 5001);
+    node.observation.server = Server::Stopped(Hold::None);
+    node.step(5002);
+    assert!(node.report().is_outdated && node.report().sync_set.includes("beta"));
+    node.commit();
+    node.step(5003);
+    assert_eq!(node.report().failure, Some((1, Failure::PeerChosen(beta()))));
+}
+
+#[test]
+fn a_resync_clears_the_watermark_of_an_earlier_primary() {
+    for (author, is_cleared) in [("alpha", true), ("beta", false)] {
+        let mut node = Node::new(ON_DISK, Goal::Replica, Server::Stopped(Hold::None), Data::Absent);
+        node.desired.watermarks.newest = watermark(WatermarkKind::Acknowledged, author, 50);
+        node.observation.upstream = upstream(History::Shared);
+        assert_eq!(node.step(0), Action::Clone { from: beta() });
+        let kind = node.report().watermark.as_ref().map(|proposal| proposal.kind);
+        assert_eq!(kind, is_cleared.then_some(WatermarkKind::Cleared));
+    }
+}
