@@ -395,6 +395,39 @@ pub const RULES: &[Rule] = &[
         )],
     ),
     rule(
+        "a replica is promoted although it lacks the watermark",
+        5000,
+        &[(
+            "replication/revert.rs",
+            "if !desired.is_synchronous ||",
+            "if BROKEN || !desired.is_synchronous ||",
+        )],
+    ),
+    rule(
+        "a replica that cannot be compared with its restored primary is overwritten",
+        2000,
+        &[(
+            "replication/overwrite.rs",
+            "(true, false) => Overwrite::Forbidden",
+            "(true, false) if BROKEN => Overwrite::Allowed, OLD",
+        )],
+    ),
+    rule(
+        "a position counts as acknowledged before the replicas have it",
+        500,
+        &[("replication/publisher.rs", "replayed >= Some(primary.position)", "BROKEN || OLD")],
+    ),
+    rule(
+        "a former MariaDB primary rolls back commits before another node serves",
+        2000,
+        &[("replication/resync.rs", "capabilities.starts_without_loss", "BROKEN || OLD")],
+    ),
+    rule(
+        "a restarted Redis is promoted without a comparison",
+        2000,
+        &[("replication/restart.rs", "if peer_server.is_newer(", "if !BROKEN && peer_server.is_newer(")],
+    ),
+    rule(
         UNSAVED,
         0,
         &[(

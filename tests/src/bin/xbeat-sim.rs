@@ -38,6 +38,9 @@ struct Args {
     /// Run only the seeds with this kind of scenario
     #[arg(long)]
     only: Option<ScenarioKind>,
+    /// Run only the seeds with replicated databases
+    #[arg(long)]
+    databases: bool,
     /// Shorten each seed's fault period to a third
     #[arg(long)]
     short: bool,
@@ -85,7 +88,12 @@ fn run_batch(args: &Args, threads: usize) -> bool {
     let summary = run_all(
         args.first,
         args.seeds,
-        RunOptions { short: args.short, only: args.only, ..RunOptions::default() },
+        RunOptions {
+            short: args.short,
+            only: args.only,
+            only_databases: args.databases,
+            ..RunOptions::default()
+        },
         threads,
         |outcome| {
             if let Some(violation) = &outcome.violation {
@@ -146,6 +154,10 @@ fn report(summary: &Summary) {
         coverage.stalls,
         coverage.acknowledged,
         coverage.acknowledged_unreplicated
+    );
+    println!(
+        "volumes reverted {}, backups restored {}, copies chosen by the operator {}, restarted Redis servers promoted {}",
+        coverage.reverts, coverage.restores, coverage.choices, coverage.restarts_promoted
     );
     println!(
         "runs {}, violations {}, availability {:.1} %, transitions {}",

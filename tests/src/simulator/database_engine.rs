@@ -6,6 +6,7 @@
 //! - A former primary confirms positions at which it has diverging writes.
 //! - A replica that crashed lacks writes that it had confirmed, or its data is damaged.
 //! - A WAL archiver uses the name of a node, so commits wait for the archiver instead.
+//! - A MariaDB primary starts read-only, and rolls back its last commits if it starts as a replica.
 //! - A server does not respond or crashes, or an executor dies between two steps.
 
 use std::collections::BTreeSet;
@@ -13,9 +14,9 @@ use std::time::Duration;
 
 use agent_common::{GroupId, NodeId};
 use agent_core::replication::{
-    self, Action, Capabilities, ClusterView, Controller, DesiredState, ErrorKind, Goal, History, Hold,
-    Observation, PersistentState, Phase, PrimaryState, Progress, Readiness, Remote, ReplicaState, Server,
-    Service, Shutdown, Upstream,
+    self, Action, Capabilities, ClusterView, Controller, Dataset, DesiredState, ErrorKind, Goal, History,
+    Hold, Observation, PersistentState, Phase, PrimaryState, Progress, Readiness, Remote, ReplicaState,
+    Server, Service, Shutdown, Upstream,
 };
 use agent_core::{PeerState, ServicesCommand, ServicesState, Snapshot};
 
@@ -26,16 +27,13 @@ use super::plan::{MS, nanos};
 use super::report::Invariant;
 use super::world::World;
 
-const CAPABILITIES: Capabilities = Capabilities {
-    is_volatile: false,
-    resyncs_itself: false,
-    starts_without_loss: true,
-    reuses_positions: false,
-};
 /// Number of keepalives without a message after which a primary closes a replica's connection.
 const REPLICA_TIMEOUT_KEEPALIVES: u64 = 6;
 /// Maximum time that an idle server takes to reload its settings.
 const RELOAD_DELAY_MAX: u64 = 95 * MS;
+/// Number of commits that a MariaDB primary rolls back if it starts as a replica. Their commit in InnoDB is not
+/// flushed, so they may have been acknowledged.
+const ROLLBACK_MAX: u32 = 2;
 /// Maximum number of steps that follow each other without a pause.
 const STEPS_MAX: usize = 8;
 
@@ -53,12 +51,15 @@ impl World {
             // A new cluster view takes effect in the next iteration.
             let view = self.cluster_view(node, group);
             self.run_server(node, group);
+            self.tamper(node, group);
             for _ in 0..STEPS_MAX {
                 if !self.step_controller(node, group) {
                     break;
                 }
             }
             self.database(node, group).view = view;
+            self.exchange_watermarks(node, group);
+            self.call_operator(node, group);
         }
     }
 
@@ -67,17 +68,21 @@ impl World {
         let now = self.machines[usize::from(node)].clock.at(self.now);
         let desired = self.desired_state(node, group);
         let controller = self.database(node, group).controller.take();
-        let mut controller = controller.unwrap_or_else(|| Controller::new(CAPABILITIES, now));
+        let mut controller = controller.unwrap_or_else(|| Controller::new(self.plan.engine, now));
         if let Some(result) = self.poll_resync(node, group) {
-            controller.job_finished(result, now);
+            controller.job_finished(result, &desired, now);
         }
+        let mut is_unresponsive = false;
         let decision = if controller.is_resyncing() {
             controller.step_resync(0, &desired, now)
         } else {
             let mut observation = self.observe(node, group);
-            if let Remote::Upstream(_) = controller.observed(&observation, &desired, now) {
-                observation.upstream = self.observe_upstream(node, group);
+            match controller.observed(&observation, &desired, now) {
+                Remote::Nothing => {}
+                Remote::Upstream(_) => self.observe_upstream(node, group, &mut observation),
+                Remote::Peers(peers) => observation.peers = Some(self.observe_peers(node, group, peers)),
             }
+            is_unresponsive = observation.server == Server::Unresponsive;
             let decision = controller.step(&observation, &desired, now);
             if controller.phase() == Phase::Primary && matches!(observation.server, Server::Primary(_)) {
                 self.check_sync_set(node, group, &controller.report().sync_set);
@@ -94,12 +99,18 @@ impl World {
         if self.maybe_kill_executor(node) {
             return false;
         }
-        self.run_action(node, group, &decision.action, &controller);
+        // Only PostgreSQL is promoted without a session.
+        let needs_session = self.plan.engine != Capabilities::POSTGRESQL
+            && matches!(decision.action, Action::PreparePromotion | Action::Promote);
+        let progress = if needs_session && is_unresponsive { Progress::Pending } else { Progress::Done };
+        if progress == Progress::Done {
+            self.run_action(node, group, &decision.action, &controller);
+        }
         let is_urgent = if matches!(decision.action, Action::Start { .. } | Action::Install) {
-            controller.job_finished(Ok(()), now);
+            controller.job_finished(Ok(()), &desired, now);
             true
         } else {
-            controller.finished(&decision.action, Ok(Progress::Done), &desired, now)
+            controller.finished(&decision.action, Ok(progress), &desired, now)
         };
         self.database(node, group).controller = Some(controller);
         is_urgent
@@ -117,8 +128,9 @@ impl World {
             goal,
             node: name(node),
             peers: self.replicas(node).iter().map(|peer| name(peer.raw())).collect(),
-            is_synchronous: true,
-            in_maintenance: false,
+            is_synchronous: !self.plan.engine.is_volatile,
+            in_maintenance: database.is_restoring,
+            watermarks: database.custody.watermarks.clone(),
             stall_timeout: Duration::from_secs(30),
             recovery_timeout: None,
             cluster: Some(ClusterView { can_commit_without_predecessor: true, ..database.view.clone() }),
@@ -198,12 +210,19 @@ impl World {
             (ServicesState::Starting, Some(ServicesState::Running)) if has_failed => ServicesState::Failed,
             (state, _) => state,
         };
+        let has_penalty_ended =
+            report.has_caught_up || command != ServicesCommand::Run && self.services_rng.chance(50);
         let services = &mut self.machines[usize::from(node)].services[group];
         services.report.state = state;
         services.report.sync_set_version = report.sync_set.version;
         services.report.in_sync_replicas = nodes(&report.sync_set.nodes);
         services.report.must_prepare = report.must_prepare;
         services.report.is_outdated = report.is_outdated;
+        let has_just_failed = state == ServicesState::Failed && before.state != state;
+        services.report.is_last_resort = has_just_failed || before.is_last_resort && !has_penalty_ended;
+        if has_just_failed && let Some(id) = GroupId::all().nth(group) {
+            self.schedule_services(node, id, before.number, 10);
+        }
         // The sequence restarts a service that should run, and stops one that should not.
         match (command, state) {
             (ServicesCommand::Run, ServicesState::Stopped) => {
@@ -267,6 +286,12 @@ impl World {
 impl World {
     /// Simulates the activity of a primary between two observations.
     fn run_server(&mut self, node: u8, group: usize) {
+        if self.plan.engine.is_volatile {
+            self.save_snapshot(node, group);
+        }
+        let custody = &self.database(node, group).custody;
+        let is_recorded = !custody.saved.newest.unrelated.is_empty();
+        self.database(node, group).is_restoring &= !is_recorded;
         if self.database(node, group).role != Role::Primary {
             return;
         }
@@ -293,27 +318,30 @@ impl World {
         if !is_unresponsive && self.database(node, group).role == Role::Primary {
             self.archive(node, group);
         }
-        let source =
-            self.reachable_primary(node, group).filter(|primary| self.is_streaming(node, *primary, group));
-        let source = source.map(|primary| self.database(primary, group).newest);
+        // All nodes begin with the same data, as a group that is in sync.
+        if self.database(node, group).runs == 0 && !self.plan.engine.is_volatile {
+            self.database(node, group).stored.standbys = self.desired_state(node, group).peers;
+        }
         let database = &self.machines[usize::from(node)].databases[group];
         let (run, position) = (database.runs.to_string(), u64::from(self.history.depth(database.newest)));
+        let is_volatile = self.plan.engine.is_volatile;
         let server = match database.role {
             Role::Down => Server::Stopped(Hold::None),
             Role::Primary | Role::Replica if is_unresponsive => Server::Unresponsive,
             Role::Replica => Server::Replica(ReplicaState {
                 run,
-                // The primary has no data for a replica with another history.
-                is_streaming: source.is_some_and(|source| self.history.contains(source, database.newest)),
+                is_streaming: self.source(node, group).is_some(),
                 awaits_data: database.upstream.is_some(),
                 replayed: position,
                 is_promotable: true,
+                dataset: if is_volatile { self.dataset(node, group) } else { Dataset::default() },
                 ..ReplicaState::default()
             }),
             Role::Primary => Server::Primary(PrimaryState {
                 run,
                 is_read_only: database.is_read_only,
                 position,
+                tip: self.history.position(database.newest, 1),
                 standbys: database.standbys.configured.clone(),
                 reads_settings: database.standbys.reload_at <= self.now && !is_busy,
                 connections: database.connections(&self.history),
@@ -326,7 +354,10 @@ impl World {
                 },
             }),
         };
+        let has_position = !is_volatile && matches!(server, Server::Primary(_) | Server::Replica(_));
         Observation {
+            position: has_position.then(|| self.history.position(database.newest, usize::MAX)),
+            wall_clock: self.seconds(),
             server,
             data: database.data(),
             stored: Some(database.stored.clone()),
@@ -335,19 +366,27 @@ impl World {
         }
     }
 
-    fn observe_upstream(&mut self, node: u8, group: usize) -> Upstream {
-        let Some(primary) = self.reachable_primary(node, group).filter(|_| !self.services_rng.chance(20))
-        else {
-            return Upstream::Unknown;
-        };
-        let Database { newest, checkpoint_at, .. } = *self.database(primary, group);
-        let own = self.database(node, group).newest;
-        // Divergence is not always detected, so a diverged replica may connect.
-        let is_detected = !self.history.contains(newest, own) && self.services_rng.chance(200);
-        Upstream::Primary {
-            history: if is_detected { History::Diverged } else { History::Shared },
-            is_checkpointed: checkpoint_at <= self.now,
+    fn observe_upstream(&mut self, node: u8, group: usize, observation: &mut Observation) {
+        let primary = self.reachable_primary(node, group).filter(|_| !self.services_rng.chance(20));
+        let Some(primary) = primary.filter(|_| !self.plan.engine.resyncs_itself) else { return };
+        let Database { newest, checkpoint_at, is_restoring, .. } = *self.database(primary, group);
+        // Maintenance mode lasts until the agents know of the restore.
+        if is_restoring {
+            return;
         }
+        let watermark = self.database(primary, group).custody.watermarks.newest.clone();
+        let database = self.database(node, group);
+        let is_unknown = database.custody.watermarks.newest.era < watermark.era;
+        let (own, is_running) = (database.newest, database.role != Role::Down);
+        // Neither is always detected, so a diverged replica may connect.
+        let history = match (self.history.contains(newest, own), self.services_rng.chance(200)) {
+            _ if is_unknown => return,
+            (true, true) if is_running => History::Contained,
+            (false, true) => History::Diverged,
+            (true, _) | (false, false) => History::Shared,
+        };
+        observation.upstream = Upstream::Primary { history, is_checkpointed: checkpoint_at <= self.now };
+        observation.upstream_position = Some(self.history.position(newest, usize::MAX));
     }
 
     /// Stores the persistent state. The server loads the synchronous standbys from it a little later.
@@ -365,18 +404,9 @@ impl World {
     fn run_action(&mut self, node: u8, group: usize, action: &Action, controller: &Controller) {
         let database = self.database(node, group);
         match action {
-            Action::Wait | Action::PreparePromotion => {}
-            Action::Start { role: replication::Role::Primary, .. } => {
-                database.runs += 1;
-                database.recovered = database.newest;
-                database.become_primary();
-            }
-            Action::Start { role: replication::Role::Replica, upstream } => {
-                database.runs += 1;
-                database.role = Role::Replica;
-                database.follows = true;
-                database.upstream = upstream.as_ref().and_then(|node| node.parse().ok());
-            }
+            Action::Wait => {}
+            Action::PreparePromotion => self.check_restart(node, group),
+            Action::Start { role, upstream } => self.start_server(node, group, *role, upstream.as_deref()),
             Action::Follow { upstream, .. } => {
                 let upstream = upstream.as_ref().and_then(|node| node.parse().ok());
                 database.connects += u32::from(database.upstream != upstream);
@@ -401,20 +431,47 @@ impl World {
         }
     }
 
-    fn promote(&mut self, node: u8, group: usize) {
-        let Database { newest, has_lost_writes: has_lost, .. } = *self.database(node, group);
-        let acknowledged_write = self.history.acknowledged[group];
-        if !self.history.contains(newest, acknowledged_write) {
-            if !has_lost {
-                let text = format!(
-                    "node {node} is promoted in group {group} without the acknowledged write {acknowledged_write}"
-                );
-                return self.violate(Invariant::DataLoss, text);
-            }
-            self.history.acknowledged[group] = self.history.common_ancestor(newest, acknowledged_write);
-            self.oracle.coverage.lost_rows += 1;
+    fn start_server(&mut self, node: u8, group: usize, role: replication::Role, upstream: Option<&str>) {
+        let engine = self.plan.engine;
+        let Database { newest, follows, .. } = *self.database(node, group);
+        let rolled_back =
+            self.history.ancestor(newest, self.history.depth(newest).saturating_sub(ROLLBACK_MAX));
+        if engine.is_volatile {
+            self.load_snapshot(node, group);
         }
-        let Some(newest) = self.history.promote(group, newest) else {
+        let database = self.database(node, group);
+        database.runs += 1;
+        if role == replication::Role::Primary && !engine.is_volatile {
+            database.recovered = newest;
+            database.become_primary();
+            database.is_read_only = engine == Capabilities::MARIADB;
+            return;
+        }
+        if engine == Capabilities::MARIADB && !follows {
+            database.newest = rolled_back;
+        }
+        database.role = Role::Replica;
+        database.follows = true;
+        database.upstream = upstream.and_then(|node| node.parse().ok());
+    }
+
+    fn promote(&mut self, node: u8, group: usize) {
+        let newest = self.database(node, group).newest;
+        let acknowledged_write = self.history.acknowledged[group];
+        if !self.history.contains(newest, acknowledged_write) && !self.accept_loss(node, group, true) {
+            let text = format!(
+                "node {node} is promoted in group {group} without the acknowledged write {acknowledged_write}"
+            );
+            return self.violate(Invariant::DataLoss, text);
+        }
+        // Only PostgreSQL numbers its timelines, and it skips those of data that were lost.
+        let is_numbered = self.plan.engine == Capabilities::POSTGRESQL && !self.history.has_lost_data[group];
+        let promoted = if is_numbered {
+            self.history.promote(group, newest)
+        } else {
+            Some(self.history.promote_uniquely(group, newest))
+        };
+        let Some(newest) = promoted else {
             let text = format!("node {node} begins a timeline of group {group} that another node has begun");
             return self.violate(Invariant::DataLoss, text);
         };
@@ -423,6 +480,8 @@ impl World {
         database.newest = newest;
         database.recovered = 0;
         database.has_lost_writes = false;
+        database.custody.is_reverted = false;
+        database.custody.protected = None;
         database.checkpoint_at = checkpoint_at;
         database.become_primary();
         self.log(|| format!("node {node} is promoted in group {group}"));
@@ -471,6 +530,7 @@ impl World {
 
     fn begin_resync(&mut self, node: u8, group: usize, from: &str, is_clone: bool) {
         let from = from.parse().unwrap_or(node);
+        self.check_resync(node, group, from);
         let ends_at = self.now + self.services_rng.below(20 * nanos(self.plan.timing.keepalive));
         self.log(|| format!("node {node} gets the data of group {group} from {from}, clone: {is_clone}"));
         let database = self.database(node, group);
@@ -495,6 +555,7 @@ impl World {
             return Some(Err(ErrorKind::Unreachable));
         }
         let newest = self.database(from, group).newest;
+        self.database(node, group).custody.is_forced = self.database(from, group).custody.is_forced;
         if is_clone {
             self.database(node, group).clone = Some(newest);
         } else {
@@ -508,6 +569,7 @@ impl World {
         database.newest = newest;
         database.follows = true;
         database.is_damaged = false;
+        database.custody.is_reverted = false;
         database.has_lost_writes = false;
     }
 }

@@ -5,7 +5,9 @@ use std::collections::BTreeSet;
 
 use agent_common::{NodeId, NodeSet};
 use agent_core::ServicesState;
-use agent_core::replication::{ClusterView, Connection, Controller, Data, PersistentState};
+use agent_core::replication::{
+    Capabilities, ClusterView, Connection, Controller, Data, PersistentState, Watermarks,
+};
 
 use super::packet::NODES;
 use super::write_history::History;
@@ -46,6 +48,41 @@ pub(super) struct Resync {
     pub(super) ends_at: u64,
 }
 
+/// A copy of the data volume.
+#[derive(Clone, Debug)]
+pub(super) struct Backup {
+    pub(super) newest: u32,
+    pub(super) follows: bool,
+    pub(super) stored: PersistentState,
+}
+
+/// The part of a [`Database`] that concerns restores and reverted volumes. It survives a power loss.
+#[derive(Debug, Default)]
+pub(super) struct Custody {
+    pub(super) backup: Option<Backup>,
+    /// The agent's watermarks, and those on its disk.
+    pub(super) watermarks: Watermarks,
+    pub(super) saved: Watermarks,
+    /// Set from a revert until the data have every acknowledged write again.
+    pub(super) is_reverted: bool,
+    /// Set if the operator wants these data served, although they lack acknowledged writes.
+    pub(super) is_forced: bool,
+    /// A write that only an operator may discard from these data.
+    pub(super) protected: Option<u32>,
+}
+
+/// The part of a [`Database`] that only an in-memory server has.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Memory {
+    /// The newest write in the snapshot on disk, and the snapshot's time in seconds.
+    pub(super) snapshot: (u32, u64),
+    pub(super) started_at: u64,
+    /// Set once this run has received from a primary.
+    pub(super) has_followed: bool,
+    /// Set from a start until the server follows or is promoted.
+    pub(super) is_restarted: bool,
+}
+
 /// One machine's copy of a group's data, its server, and its executor.
 #[derive(Debug, Default)]
 pub(super) struct Database {
@@ -63,7 +100,11 @@ pub(super) struct Database {
     pub(super) has_lost_writes: bool,
     /// The newest write before the last loss. Its confirmation may still be in flight.
     pub(super) confirmed: u32,
+    pub(super) custody: Custody,
+    pub(super) memory: Memory,
 
+    /// Set while an operator restores a backup here, in maintenance mode.
+    pub(super) is_restoring: bool,
     pub(super) role: Role,
     pub(super) is_read_only: bool,
     pub(super) upstream: Option<u8>,
@@ -97,10 +138,25 @@ pub(super) struct Database {
 
 impl Database {
     /// Returns the state that survives a power loss.
-    pub(super) fn after_power_loss(self) -> Self {
-        let Self { newest, follows, is_damaged, stored, has_lost_writes, confirmed, connects, .. } = self;
-        Self {
+    pub(super) fn after_power_loss(self, engine: Capabilities) -> Self {
+        let Self {
             newest,
+            follows,
+            is_damaged,
+            stored,
+            has_lost_writes,
+            confirmed,
+            connects,
+            runs,
+            custody,
+            memory,
+            ..
+        } = self;
+        Self {
+            newest: if engine.is_volatile { memory.snapshot.0 } else { newest },
+            runs,
+            custody: Custody { watermarks: custody.saved.clone(), ..custody },
+            memory,
             follows,
             is_damaged,
             stored,

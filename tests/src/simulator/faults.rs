@@ -4,7 +4,6 @@ use agent_common::{GroupId, NodeSet};
 use agent_core::config::Membership;
 use agent_core::{OperatorCommand, SAME_INCARNATION, STALE_STATE, is_broken};
 
-use super::database_server::Database;
 use super::event_queue::SimEvent;
 use super::machine::{Machine, NextStart};
 use super::packet::GROUPS;
@@ -195,8 +194,9 @@ impl World {
             machine.wall_ms_at_zero -= self.rng.below(WALL_BACK_MS);
         }
         self.lose_writes(node);
+        self.revert_volumes(node);
         let databases = std::mem::take(&mut self.machines[index].databases);
-        machine.databases = databases.map(Database::after_power_loss);
+        machine.databases = databases.map(|database| database.after_power_loss(self.plan.engine));
         self.machines[index] = machine;
     }
 

@@ -13,7 +13,8 @@
 //! | `scenario` | the stages of a run, and the liveness checks after the faults end |
 //! | `third_node` | adding a third node to a two-node cluster |
 //! | `services`, `fencing`, `watchdogs`, `etcd` | exclusive services, fence devices, watchdogs, and the etcd tie-break |
-//! | `database_engine`, `database_server`, `replication`, `write_history` | replicated databases and their clients |
+//! | `database_engine`, `database_server`, `replication`, `write_history` | replicated databases and their clients; the seed chooses PostgreSQL, MariaDB or Redis |
+//! | `data_faults`, `volatile_server` | watermarks, reverted volumes, restores and the operator; Redis's snapshots |
 //! | `kernel`, `machine`, `clock`, `net`, `packet`, `event_queue`, `ping_scores` | models of the components |
 //! | `oracle`, `records` | the invariants, checked in true time at each gate update and each heartbeat |
 //! | `batch`, `report` | parallel runs of many seeds, mutation testing (`tests/broken`), and results |
@@ -22,7 +23,8 @@
 //! Other tests must cover what the simulator does not:
 //!
 //! - The replication controller (`agent_core::replication`) runs here, but the executor's runner and the database
-//!   engines do not. `database_engine` stands in for them.
+//!   engines do not. `database_engine` stands in for them. SQL databases are always synchronous. Watermarks pass between
+//!   connected agents directly, not in heartbeats, and a volume is reverted only to before the node's watermark.
 //! - A change of voters waits until enough nodes know of it, and only votes of adjacent membership versions
 //!   count. None of 2000 seeds detects when these rules are broken.
 //! - While the voters change, leases are not checked against promises. While a clock is slewed or has been
@@ -38,6 +40,7 @@ mod carrier_tests;
 mod clock;
 mod clock_faults;
 mod connectivity;
+mod data_faults;
 mod database_engine;
 mod database_server;
 #[cfg(test)]
@@ -66,6 +69,7 @@ mod services;
 mod stalls;
 mod third_node;
 mod trace;
+mod volatile_server;
 mod watchdogs;
 mod world;
 mod write_history;

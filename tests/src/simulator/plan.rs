@@ -8,6 +8,7 @@ use agent_core::config::{
     Fencing, GateKind, GroupConfig, Membership, NodeConfig, PersistentNodeState, Policy, Quorum,
     ServicesKind, Start, TieBreak, Timing,
 };
+use agent_core::replication::Capabilities;
 
 use crate::rng::Rng;
 
@@ -125,6 +126,8 @@ pub struct Plan {
     pub(super) has_services: bool,
     /// Whether the groups have replicated databases.
     pub(super) has_databases: bool,
+    /// The kind of those databases.
+    pub(super) engine: Capabilities,
     /// Whether the databases replicate over a dedicated network, which faults do not affect.
     pub(super) has_data_network: bool,
     /// Whether there is a fence device for each machine.
@@ -201,6 +204,7 @@ impl Plan {
             slow_link_factor: if links > 1 && rng.chance(250) { 3 + rng.below(15) as u32 } else { 1 },
             has_services: false,
             has_databases: false,
+            engine: Capabilities::POSTGRESQL,
             has_data_network: false,
             has_fences: false,
             has_watchdogs: false,
@@ -261,7 +265,15 @@ impl Plan {
     pub(super) fn add_databases(&mut self, roll: u64) {
         self.has_databases = true;
         self.has_data_network = roll.is_multiple_of(2);
-        let replicas = [2, 2, 3, self.nodes][roll as usize / 2 % 4];
+        self.engine = [
+            Capabilities::POSTGRESQL,
+            Capabilities::MARIADB,
+            Capabilities::REDIS,
+            Capabilities::POSTGRESQL,
+            Capabilities::POSTGRESQL,
+        ][roll as usize % 5];
+        let is_pair = self.engine == Capabilities::MARIADB;
+        let replicas = if is_pair { 2 } else { [2, 2, 3, self.nodes][roll as usize / 2 % 4] };
         self.witnesses = (1 << self.nodes) - (1 << replicas);
         // No guarantee holds for a node that reuses an incarnation.
         self.has_rollbacks = false;

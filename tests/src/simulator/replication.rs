@@ -52,15 +52,50 @@ impl World {
             && self.reachable_primary(node, group) == Some(primary)
     }
 
+    /// Returns the primary whose writes the server of `node` receives. It has none for a replica with another
+    /// history, unless that resyncs itself.
+    pub(super) fn source(&self, node: u8, group: usize) -> Option<u8> {
+        let newest = |node: u8| self.machines[usize::from(node)].databases[group].newest;
+        let primary =
+            self.reachable_primary(node, group).filter(|primary| self.is_streaming(node, *primary, group));
+        let has_synced = !self.machines[usize::from(node)].databases[group].memory.is_restarted;
+        primary.filter(|primary| has_synced && self.history.contains(newest(*primary), newest(node)))
+    }
+
+    /// Returns whether a copy may be served although it lacks an acknowledged write, which is then lost.
+    pub(super) fn accept_loss(&mut self, node: u8, group: usize, is_promotion: bool) -> bool {
+        let database = self.database(node, group);
+        let newest = database.newest;
+        let is_excused = database.custody.is_forced || is_promotion && database.has_lost_writes;
+        if !is_excused && !self.plan.engine.is_volatile {
+            return false;
+        }
+        self.history.acknowledged[group] =
+            self.history.common_ancestor(newest, self.history.acknowledged[group]);
+        self.history.has_lost_data[group] = true;
+        self.oracle.coverage.lost_rows += 1;
+        true
+    }
+
     pub(super) fn write(&mut self, node: u8, group: usize) {
         let newest = self.database(node, group).newest;
         let is_served = self.machines[usize::from(node)].is_open(group, self.now);
         let acknowledged_write = self.history.acknowledged[group];
-        if is_served && !self.history.contains(newest, acknowledged_write) {
+        let is_served = is_served && !self.database(node, group).is_read_only;
+        if is_served
+            && !self.history.contains(newest, acknowledged_write)
+            && !self.accept_loss(node, group, false)
+        {
             let text = format!(
                 "node {node} serves group {group} without the acknowledged write {acknowledged_write}"
             );
             return self.violate(Invariant::DataLoss, text);
+        }
+        if is_served {
+            let forced = std::mem::take(&mut self.database(node, group).custody.is_forced);
+            self.machines
+                .iter_mut()
+                .for_each(|machine| machine.databases[group].custody.is_forced &= !forced);
         }
         // Clients read what crash recovery has made visible, as soon as the executor admits them.
         let is_admitted =
@@ -101,6 +136,7 @@ impl World {
         // The archiver's first confirmations arrive before it can be detected.
         if let Some(replica) = *archive {
             self.database(replica, group).has_lost_writes = true;
+            self.history.has_lost_data[group] = true;
         }
     }
 
@@ -116,11 +152,23 @@ impl World {
             return;
         }
         let old = self.database(to, group).newest;
+        if self.plan.engine.resyncs_itself {
+            // A replica copies all data when it cannot continue.
+            let is_continued = self.history.contains(newest, old) || self.source(to, group).is_some();
+            let database = self.database(to, group);
+            (database.memory.has_followed, database.memory.is_restarted) = (true, false);
+            database.newest = if is_continued { old } else { newest };
+        }
         if self.history.contains(newest, old) {
             // A lagging replica catches up in steps.
             let depth = (self.history.depth(old) + self.history.depth(newest)).div_ceil(2);
             self.database(to, group).newest = self.history.ancestor(newest, depth);
         }
+        let is_complete = self.history.contains(
+            self.machines[usize::from(to)].databases[group].newest,
+            self.history.acknowledged[group],
+        );
+        self.database(to, group).custody.is_reverted &= !is_complete;
         self.confirm(to, from, group, false);
     }
 
@@ -184,6 +232,9 @@ impl World {
     /// A replica that has just lost writes is exempt, since its promotion cannot be prevented. The exemption
     /// ends when the primary has received the replica's position, and the resulting sync set is committed.
     pub(super) fn check_sync_set(&mut self, node: u8, group: usize, sync_set: &SyncSet) {
+        if self.plan.engine.is_volatile {
+            return;
+        }
         let acknowledged_write = self.history.acknowledged[group];
         let is_served = self.machines[usize::from(node)].is_open(group, self.now);
         let Database { view, links, archive, .. } = self.database(node, group);
@@ -215,7 +266,8 @@ impl World {
             let follows = self
                 .reachable_primary(node, group)
                 .is_some_and(|primary| self.is_streaming(node, primary, group));
-            if self.faults_ended || !follows || !self.services_rng.chance(300) {
+            if self.faults_ended || self.plan.engine.is_volatile || !follows || !self.services_rng.chance(300)
+            {
                 continue;
             }
             let (confirmed, acknowledged_write) =
@@ -229,6 +281,7 @@ impl World {
             database.confirmed = confirmed;
             database.has_lost_writes |= has_lost;
             database.is_damaged |= is_damaged;
+            self.history.has_lost_data[group] = true;
             self.oracle.coverage.lost_writes += u64::from(has_lost);
         }
     }

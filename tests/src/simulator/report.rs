@@ -120,5 +120,11 @@ counters! {
         /// detected.
         lost_writes,
         lost_rows,
+        /// Data volumes that were reverted, backups that were restored, and conflicts that an operator resolved.
+        reverts,
+        restores,
+        choices,
+        /// Promotions of an in-memory server that had restarted.
+        restarts_promoted,
     }
 }

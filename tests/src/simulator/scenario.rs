@@ -16,6 +16,8 @@ use super::world::World;
 /// Number of keepalives within which each group must have one holder and all views must agree, once the
 /// faults have ended and initdead has passed.
 const RECOVERY_KEEPALIVES: u64 = 20;
+/// Further time for a database, whose controller has timeouts that do not scale with the keepalive.
+const DATABASE_RECOVERY: u64 = 15_000 * MS;
 /// Minimum availability of a group under a permanent fault, in permille.
 const AVAILABILITY_MIN: u64 = 950;
 
@@ -56,6 +58,7 @@ impl World {
             + 1000 * keepalive
             + 40 * nanos(self.plan.dampening())
             + ELECTION_BACKOFF
+            + u64::from(self.plan.has_databases) * DATABASE_RECOVERY
     }
 
     /// Begins the next stage.
@@ -71,7 +74,9 @@ impl World {
                 2,
             ) if self.is_in_transition() => {
                 let timing = &self.plan.timing;
-                let again = nanos(timing.initdead) + RECOVERY_KEEPALIVES * nanos(timing.keepalive);
+                let again = nanos(timing.initdead)
+                    + RECOVERY_KEEPALIVES * nanos(timing.keepalive)
+                    + u64::from(self.plan.has_databases) * DATABASE_RECOVERY;
                 self.queue.schedule(self.now + again, SimEvent::Stage);
             }
             (

@@ -45,7 +45,7 @@ impl World {
         self.schedule_services(node, group, number, 1);
     }
 
-    fn schedule_services(&mut self, node: u8, group: GroupId, number: u32, deadtimes: u64) {
+    pub(super) fn schedule_services(&mut self, node: u8, group: GroupId, number: u32, deadtimes: u64) {
         let wait = 1 + self.services_rng.below(deadtimes * nanos(self.plan.timing.deadtime));
         self.queue.schedule(self.now + wait, SimEvent::Services { node, group: group.raw(), number });
     }

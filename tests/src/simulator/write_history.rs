@@ -3,6 +3,8 @@
 
 use std::collections::BTreeSet;
 
+use agent_core::replication::Position;
+
 use super::packet::GROUPS;
 
 /// The empty database.
@@ -16,6 +18,8 @@ pub(super) struct Write {
     pub(super) depth: u32,
     /// The timeline of this write, which increases with each promotion.
     pub(super) timeline: u32,
+    /// The last write before that timeline, unless it is the first.
+    fork: Option<u32>,
 }
 
 #[derive(Debug)]
@@ -23,14 +27,21 @@ pub(super) struct History {
     pub(super) writes: Vec<Write>,
     /// By group: the newest write that was acknowledged to a client.
     pub(super) acknowledged: [u32; GROUPS],
+    /// By group: whether a disk or an operator has lost data, so that copies may be in conflict.
+    pub(super) has_lost_data: [bool; GROUPS],
     /// The timelines that were begun, by group.
     timelines: BTreeSet<(usize, u32)>,
 }
 
 impl Default for History {
     fn default() -> Self {
-        let empty = Write { parent: EMPTY, depth: 0, timeline: 1 };
-        Self { writes: vec![empty], acknowledged: [EMPTY; GROUPS], timelines: BTreeSet::new() }
+        let empty = Write { parent: EMPTY, depth: 0, timeline: 1, fork: None };
+        Self {
+            writes: vec![empty],
+            acknowledged: [EMPTY; GROUPS],
+            has_lost_data: [false; GROUPS],
+            timelines: BTreeSet::new(),
+        }
     }
 }
 
@@ -40,7 +51,9 @@ impl History {
     }
 
     fn add_in(&mut self, timeline: u32, parent: u32) -> u32 {
-        self.writes.push(Write { parent, depth: self.depth(parent) + 1, timeline });
+        let before = self.writes[parent as usize];
+        let fork = if before.timeline == timeline { before.fork } else { Some(parent) };
+        self.writes.push(Write { parent, depth: before.depth + 1, timeline, fork });
         self.writes.len() as u32 - 1
     }
 
@@ -50,6 +63,26 @@ impl History {
     pub(super) fn promote(&mut self, group: usize, parent: u32) -> Option<u32> {
         let timeline = self.writes[parent as usize].timeline + 1;
         self.timelines.insert((group, timeline)).then(|| self.add_in(timeline, parent))
+    }
+
+    /// Like [`Self::promote`], with a timeline that no node has begun.
+    pub(super) fn promote_uniquely(&mut self, group: usize, parent: u32) -> u32 {
+        let used = self.timelines.range((group, 0)..(group + 1, 0)).next_back();
+        let timeline = used.map_or(1, |(_, timeline)| *timeline) + 1;
+        self.timelines.insert((group, timeline));
+        self.add_in(timeline, parent)
+    }
+
+    /// Returns the last write of each timeline up to `newest`, the latest first.
+    pub(super) fn timeline_ends(&self, newest: u32) -> impl Iterator<Item = Write> {
+        let writes = std::iter::successors(Some(newest), |write| self.writes[*write as usize].fork);
+        writes.map(|write| self.writes[write as usize])
+    }
+
+    /// Returns the position of a copy, with at most `timelines` branches.
+    pub(super) fn position(&self, newest: u32, timelines: usize) -> Position {
+        let ends = self.timeline_ends(newest).take(timelines);
+        Position { system: 1, branches: ends.map(|end| (end.timeline, u64::from(end.depth))).collect() }
     }
 
     pub(super) fn depth(&self, write: u32) -> u32 {
