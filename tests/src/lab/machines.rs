@@ -15,6 +15,7 @@ use super::netns::Netns;
 use super::network::{Network, Port};
 use super::nodes::Nodes;
 use super::routed::{self, Fabric, Routing, node_address};
+use super::shared_directory::SharedDirectory;
 use super::systemd::{Disk, Systemd};
 use super::volume::Volume;
 
@@ -29,6 +30,7 @@ pub type Layer = Option<&'static str>;
 /// The fields are dropped in order, so the machines stop before their network is removed.
 pub struct Machines {
     nodes: Vec<Machine>,
+    shared: Option<SharedDirectory>,
     fabric: Option<Fabric>,
     network: Network,
 }
@@ -53,7 +55,7 @@ impl Machines {
     pub fn new(spec: &Spec, layers: &[Layer], routing: Option<Routing>) -> Result<Self> {
         let network = Network::new(&[spec.names(), &["client"]].concat(), spec.bridges())?;
         let fabric = routing.map(|routing| Fabric::new(&network, spec.nodes, spec.eligible_nodes(), routing));
-        let mut machines = Self { nodes: Vec::new(), fabric: fabric.transpose()?, network };
+        let mut machines = Self { nodes: Vec::new(), shared: None, fabric: fabric.transpose()?, network };
         for node in 0..spec.nodes {
             let layer = layers.get(node).copied().flatten();
             machines.nodes.push(Machine { volumes: Vec::new(), running: None, disk: Disk::new()?, layer });
@@ -83,7 +85,14 @@ impl Machines {
         let Machine { volumes, running, disk, layer } = &mut self.nodes[node];
         *running = None;
         let machine = running.insert(Systemd::boot_from(disk, *layer, self.network.host(node)?)?);
+        self.shared.iter().try_for_each(|shared| shared.mount(machine))?;
         volumes.iter_mut().try_for_each(|volume| volume.mount(machine))
+    }
+
+    /// Mounts a shared directory on all machines, now and at each boot.
+    pub fn share(&mut self, shared: &SharedDirectory) -> Result<()> {
+        self.shared = Some(shared.clone());
+        self.running().try_for_each(|machine| shared.mount(machine))
     }
 
     /// Adds a host without systemd. Returns its number in the network.
@@ -101,6 +110,12 @@ impl Machines {
     pub fn volume(&self, node: usize, directory: &str) -> Result<&Volume> {
         let found = self.nodes[node].volumes.iter().find(|volume| volume.directory == directory);
         found.with_context(|| format!("{directory} is not a volume"))
+    }
+
+    /// Reverts a volume of a machine without power to its [`Volume::snapshot`].
+    pub fn revert_volume(&mut self, node: usize, directory: &str) -> Result<()> {
+        let found = self.nodes[node].volumes.iter_mut().find(|volume| volume.directory == directory);
+        found.map(Volume::revert).with_context(|| format!("{directory} is not a volume"))
     }
 
     pub fn get(&self, node: usize) -> Result<&Systemd> {

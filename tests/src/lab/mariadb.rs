@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
+use std::path::Path;
 use std::time::Duration;
 
 use agent_api::problem_status::ProblemStatus;
@@ -95,6 +96,15 @@ impl Cluster {
 
     pub fn start_with(server: Server, settings: Settings) -> Result<Self> {
         let cluster = Self { settings, ..Self::prepared(server)? };
+        cluster.join()?;
+        cluster.wait_healthy(Some(0))?;
+        Ok(cluster)
+    }
+
+    /// Like [`Cluster::start_with`], with the xbeat binary `program`.
+    pub fn start_release(server: Server, settings: Settings, program: &Path) -> Result<Self> {
+        let cluster = Self { settings, ..Self::prepared(server)? };
+        cluster.machines.running().try_for_each(|machine| machine.copy(program, "/usr/sbin/xbeat"))?;
         cluster.join()?;
         cluster.wait_healthy(Some(0))?;
         Ok(cluster)

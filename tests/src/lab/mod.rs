@@ -59,6 +59,7 @@ pub mod routed;
 pub mod samples;
 pub mod scratch;
 pub mod serial;
+pub mod shared_directory;
 pub mod stability;
 pub mod syn_flood;
 pub mod systemd;

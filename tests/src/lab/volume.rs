@@ -26,6 +26,8 @@ pub struct Volume {
     image: String,
     /// Keeps the file system mounted after the machine is killed. Unmounting would flush everything.
     root: Option<File>,
+    /// Whether the snapshot replaces the image at the next mount.
+    is_reverted: bool,
 }
 
 impl Volume {
@@ -34,13 +36,16 @@ impl Volume {
         let image = format!("/srv/{}.img", directory.replace('/', "-"));
         let make = "mkdir -p $1 /srv; truncate -s $2M $0; mkfs.ext4 -q -m 0 -E root_owner=$(stat -c %u:%g $1) -d $1 $0";
         machine.exec(&["sh", "-ec", make, &image, directory, &megabytes.to_string()])?;
-        let mut volume = Self { directory, image, root: None };
+        let mut volume = Self { directory, image, root: None, is_reverted: false };
         volume.mount(machine)?;
         machine.exec(&["sh", "-ec", "rmdir $0/lost+found; sync -f $0", directory])?;
         Ok(volume)
     }
 
     pub fn mount(&mut self, machine: &Systemd) -> Result<()> {
+        if std::mem::take(&mut self.is_reverted) {
+            machine.exec(&["mv", &self.snapshot_path(), &self.image])?;
+        }
         machine.exec(&["mount", "-o", "loop", &self.image, self.directory])?;
         self.root = Some(File::open(machine.path(self.directory))?);
         Ok(())
@@ -55,6 +60,23 @@ impl Volume {
             Ok(_) | Err(Errno::EBUSY | Errno::EINVAL) => Ok(()),
             Err(error) => Err(error).context("cannot freeze or thaw a volume"),
         }
+    }
+
+    /// Takes a snapshot for [`Volume::revert`]. Writes hang meanwhile.
+    pub fn snapshot(&self, machine: &Systemd) -> Result<()> {
+        self.freeze(true)?;
+        let copied = machine.exec(&["cp", "--sparse=always", &self.image, &self.snapshot_path()]);
+        self.freeze(false)?;
+        copied.map(drop)
+    }
+
+    /// Makes the next mount find the contents of the snapshot, which it uses up.
+    pub const fn revert(&mut self) {
+        self.is_reverted = true;
+    }
+
+    fn snapshot_path(&self) -> String {
+        format!("{}.snapshot", self.image)
     }
 
     /// Discards all that has not been synced. The volume must be mounted again.

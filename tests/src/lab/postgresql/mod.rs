@@ -322,6 +322,11 @@ pub fn numbers(machine: &Systemd) -> Result<BTreeSet<i64>> {
     rows.lines().map(|number| number.parse().context("a row without a number")).collect()
 }
 
+/// Returns the number of rows in a table, and their checksum.
+pub fn checksum(machine: &Systemd, table: &str) -> Result<String> {
+    query(machine, &format!("SELECT count(*) || ' ' || sum(hashtextextended(t::text, 0)) FROM {table} t"))
+}
+
 /// Runs a query as the administrator of the server on this machine.
 pub fn query(machine: &Systemd, sql: &str) -> Result<String> {
     // Debian's /usr/bin/psql is a Perl script, which costs ten times as much as the query.

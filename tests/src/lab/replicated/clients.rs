@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::net::SocketAddrV4;
-use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -54,6 +54,8 @@ struct Shared {
     kind: Kind,
     next: AtomicI64,
     is_paused: AtomicBool,
+    /// Number of writes and one-row clients that have begun and not ended.
+    in_flight: AtomicUsize,
     history: Mutex<History>,
 }
 
@@ -69,6 +71,7 @@ impl Clients {
             kind: pair.kind,
             next: AtomicI64::new(0),
             is_paused: AtomicBool::new(false),
+            in_flight: AtomicUsize::new(0),
             history: Mutex::default(),
         });
         let (network, runtime, own) = (
@@ -89,6 +92,14 @@ impl Clients {
 
     pub fn set_paused(&self, is_paused: bool) {
         self.shared.is_paused.store(is_paused, Ordering::Relaxed);
+    }
+
+    /// Pauses the clients, and waits until their writes have ended or timed out.
+    pub fn drain(&self) -> Result<()> {
+        self.set_paused(true);
+        // A client may just have found that it is not paused.
+        clock::pause(CONNECT_INTERVAL)?;
+        clock::wait_until("the last writes", || Ok(self.shared.in_flight.load(Ordering::Relaxed) == 0))
     }
 
     /// Returns the number that the next row gets.
@@ -154,7 +165,7 @@ async fn run(shared: &Arc<Shared>, must_stop: impl Fn() -> bool) {
     for step in (0..).take_while(|_| !must_stop()) {
         if !shared.is_paused.load(Ordering::Relaxed) {
             let shared = Arc::clone(shared);
-            spawn_local(async move { shared.connect_and_write(step).await });
+            spawn_local(async move { shared.track(shared.connect_and_write(step)).await });
         }
         sleep(CONNECT_INTERVAL).await;
     }
@@ -170,6 +181,13 @@ impl Shared {
         while self.is_paused.load(Ordering::Relaxed) {
             sleep(PAUSE).await;
         }
+    }
+
+    async fn track<T>(&self, write: impl Future<Output = T>) -> T {
+        self.in_flight.fetch_add(1, Ordering::Relaxed);
+        let outcome = write.await;
+        self.in_flight.fetch_sub(1, Ordering::Relaxed);
+        outcome
     }
 
     async fn connect(&self) -> Result<Connection> {
@@ -202,7 +220,7 @@ impl Shared {
             let mut numbers = Vec::new();
             for _ in 0..CONFIRM_EVERY {
                 self.pause().await;
-                numbers.push(self.write(&mut connection).await?);
+                numbers.push(self.track(self.write(&mut connection)).await?);
             }
             if timeout(TIMEOUT, connection.is_replicated()).await?? {
                 let mut history = self.history();

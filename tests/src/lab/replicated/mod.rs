@@ -3,6 +3,7 @@
 //! The servers have their packages' default settings, and commits are synchronous where the database supports
 //! that.
 
+pub mod archive;
 mod clients;
 mod workload;
 
@@ -120,9 +121,16 @@ impl Pair {
         Self::start_on(boot(kind, None)?, kind)
     }
 
-    /// Starts a PostgreSQL pair in two racks, with a routed virtual IP.
-    pub fn start_routed() -> Result<Self> {
-        Self::start_on(boot(Kind::Postgresql, Some(postgresql::routing()))?, Kind::Postgresql)
+    /// Like [`Pair::start`], but calls `prepare` before any server starts. With `routing`, the nodes of a
+    /// PostgreSQL pair are in separate racks.
+    pub fn start_with(
+        kind: Kind,
+        routing: Option<Routing>,
+        prepare: impl FnOnce(&mut Machines) -> Result<()>,
+    ) -> Result<Self> {
+        let mut machines = boot(kind, routing)?;
+        prepare(&mut machines)?;
+        Self::start_on(machines, kind)
     }
 
     fn start_on(machines: Machines, kind: Kind) -> Result<Self> {
@@ -184,6 +192,11 @@ impl Pair {
     /// Returns a node's status, or null while the node is off or its agent does not answer.
     pub fn status(&self, node: usize) -> Value {
         self.machines.get(node).map(super::systemd::Systemd::status).unwrap_or_default()
+    }
+
+    /// Returns whether a node's status lists a problem with this code.
+    pub fn reports(&self, node: usize, code: &str) -> bool {
+        find_problem(&self.status(node), code).is_some()
     }
 
     /// Returns the node that reports that it serves.
@@ -285,6 +298,11 @@ fn boot(kind: Kind, routing: Option<Routing>) -> Result<Machines> {
 /// Returns whether a status lists no problems.
 pub fn has_no_problems(status: &Value) -> bool {
     status["problems"].as_array().is_some_and(Vec::is_empty)
+}
+
+/// Returns the first problem with this code in a status.
+pub fn find_problem<'a>(status: &'a Value, code: &str) -> Option<&'a Value> {
+    status["problem_details"].as_array()?.iter().find(|problem| problem["code"] == code)
 }
 
 pub use super::machines::Partition;
