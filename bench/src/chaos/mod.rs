@@ -3,10 +3,15 @@
 //!
 //! After each round the faults end, and the pair must recover by itself. Then no row that the database
 //! guarantees may be missing, both servers must have the same checksum, and no node may have falsely reported
-//! "all is well" for more than 5 s.
+//! "all is well" for more than 5 s, or called for an operator.
+//!
+//! Some rounds restore old data instead: see [`restore`]. PostgreSQL also archives its WAL, and a base backup
+//! plus the archive must restore the primary's rows on another host, unless xbeat has demanded a new backup.
 
+mod backup;
 mod fault;
 mod monitor;
+mod restore;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,15 +19,18 @@ use std::time::Duration;
 use agent_tests::lab::clock;
 use agent_tests::lab::machines::{NODES, SERVERS};
 use agent_tests::lab::mariadb::Server;
-use agent_tests::lab::postgresql::ADDRESS;
+use agent_tests::lab::postgresql::{self, ADDRESS, TABLE};
+use agent_tests::lab::replicated::archive::{self, RestoreHost, Verdict};
 use agent_tests::lab::replicated::{self, Clients, Pair};
+use agent_tests::lab::shared_directory::SharedDirectory;
 use agent_tests::rng::Rng;
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use clap::ValueEnum as _;
 use serde_json::Value;
 
 use self::fault::{Fault, Injector, Kind};
 use self::monitor::{Monitor, Transition};
+use self::restore::{Restore, Rows};
 use crate::report::{Report, Summary, rounded};
 
 /// The ballast is written, and later overwritten, in slices. One spans several WAL segments, and mostly two relay logs of MariaDB.
@@ -30,6 +38,8 @@ const SLICES: u32 = 6;
 const SLICE_MEGABYTES: u32 = 50;
 /// Long enough for a clone after two failed rewinds.
 const HEAL_TIMEOUT: Duration = Duration::from_secs(240);
+/// Time after which a call for an operator is not expected to end by itself.
+const CALL_TIMEOUT: Duration = Duration::from_secs(90);
 const FALSE_HEALTHY_MAX: Duration = Duration::from_secs(5);
 const TICK: Duration = Duration::from_millis(5);
 const POLL: Duration = Duration::from_millis(200);
@@ -37,6 +47,12 @@ const POLL: Duration = Duration::from_millis(200);
 const QUIET_MAX: Duration = Duration::from_secs(5);
 /// Lines of each node's log that are shown with a violation.
 const LOG_LINES: usize = 150;
+/// The default of `--restore-percent`.
+const RESTORE_PERCENT: u64 = 15;
+/// Rounds between two checks of the WAL archive.
+const ARCHIVE_CHECK_ROUNDS: usize = 5;
+/// Rounds after which a check is followed by a new backup, which limits the WAL that the next one replays.
+const BACKUP_ROUNDS: usize = 20;
 
 /// Inject random faults into a database pair, and check it from the clients' side
 #[derive(clap::Args)]
@@ -55,6 +71,12 @@ pub struct Args {
     /// Only faults of these kinds
     #[arg(long, value_enum, value_delimiter = ',', value_name = "KIND")]
     only: Vec<Kind>,
+    /// Share of the rounds that restore old data [default: 15, or 0 with --only]
+    #[arg(long, value_name = "P", value_parser = clap::value_parser!(u64).range(..=100))]
+    restore_percent: Option<u64>,
+    /// Only restores of these kinds, which take turns
+    #[arg(long, value_enum, value_delimiter = ',', value_name = "KIND")]
+    restores: Vec<Restore>,
     /// Continue after a violation, as long as the pair recovers
     #[arg(long)]
     keep_going: bool,
@@ -90,6 +112,11 @@ struct Totals {
     /// Rounds that began with "all is well" on every node.
     began_healthy: usize,
     faults: BTreeMap<Kind, usize>,
+    restores: BTreeMap<Restore, usize>,
+    /// Calls for an operator that `xbeat resync` has answered.
+    choices: usize,
+    archive_checks: usize,
+    backups_demanded: usize,
     aimed: usize,
     promotions: usize,
     resyncs: usize,
@@ -116,6 +143,12 @@ struct Chaos {
     monitor: Monitor,
     injector: Injector,
     pair: Pair,
+    /// Only for PostgreSQL.
+    restore_host: Option<RestoreHost>,
+    /// The rows in the backup.
+    backup_rows: Rows,
+    /// The time from which a call for an operator is a violation that has not been recorded.
+    calls_checked_ns: u64,
     totals: Totals,
     /// The first unchecked row number, and the number of rows before it.
     checked: (i64, u64),
@@ -125,7 +158,12 @@ struct Chaos {
 pub fn run(args: &Args) -> Result<Report> {
     let kind = args.database.into();
     ensure!(!args.routed || kind == replicated::Kind::Postgresql, "--routed needs --database postgresql");
-    let pair = if args.routed { Pair::start_routed()? } else { Pair::start(kind)? };
+    let restores = args.restores()?;
+    let (shared, has_archive) = (SharedDirectory::new()?, kind == replicated::Kind::Postgresql);
+    let pair = Pair::start_with(kind, args.routed.then(postgresql::routing), |machines| {
+        machines.share(&shared)?;
+        if has_archive { backup::enable_archive(machines) } else { Ok(()) }
+    })?;
     let mut holder = pair.wait_healthy(HEAL_TIMEOUT)?;
     (0..SLICES)
         .try_for_each(|slice| pair.admin(holder, &pair.kind.ballast(slice, SLICE_MEGABYTES, 0)).map(drop))?;
@@ -140,27 +178,54 @@ pub fn run(args: &Args) -> Result<Report> {
         monitor,
         injector: Injector::default(),
         pair,
+        restore_host: has_archive.then(|| RestoreHost::boot(&shared)).transpose()?,
+        backup_rows: Rows::new(),
+        calls_checked_ns: clock::now_ns(),
         totals: Totals::default(),
         checked: (0, 0),
         violations: Vec::new(),
     };
-    let kinds = if args.only.is_empty() { Kind::value_variants() } else { &args.only };
-    let (mut rng, from_ns) = (Rng::new(args.seed), clock::now_ns());
-    while clock::ms_between(from_ns, clock::now_ns()) < args.minutes * 6e4
-        && (args.keep_going || chaos.violations.is_empty())
-    {
-        match chaos.round(&fault::draw(&mut rng, kinds, holder)) {
-            Ok(next) => holder = next,
-            Err(error) => {
-                chaos.record_violation(&format!("{error:#}"));
-                break;
-            }
-        }
+    chaos.clients.drain()?;
+    chaos.take_backup(holder)?;
+    chaos.clients.set_paused(false);
+    let from_ns = clock::now_ns();
+    if let Err(error) = chaos.run_rounds(args, &restores, holder) {
+        chaos.record_violation(&format!("{error:#}"));
     }
     Ok(chaos.report(args, clock::ms_between(from_ns, clock::now_ns()) / 6e4))
 }
 
+impl Args {
+    /// Returns the kinds of restores for this run.
+    fn restores(&self) -> Result<Vec<Restore>> {
+        let applies = |restore: &Restore| restore.applies_to(self.database.into());
+        ensure!(self.restores.iter().all(applies), "--restores has a kind that {:?} lacks", self.database);
+        let selected = if self.restores.is_empty() { Restore::value_variants() } else { &self.restores };
+        Ok(selected.iter().copied().filter(applies).collect())
+    }
+}
+
 impl Chaos {
+    fn run_rounds(&mut self, args: &Args, restores: &[Restore], mut holder: usize) -> Result<()> {
+        let kinds = if args.only.is_empty() { Kind::value_variants() } else { &args.only };
+        let percent = args.restore_percent.unwrap_or(if args.only.is_empty() { RESTORE_PERCENT } else { 0 });
+        // Restores have their own generator, so that a seed draws the same faults with and without them.
+        let (mut rng, mut restore_rng) = (Rng::new(args.seed), Rng::new(!args.seed));
+        let mut restores = restores.iter().cycle();
+        let from_ns = clock::now_ns();
+        while clock::ms_between(from_ns, clock::now_ns()) < args.minutes * 6e4 {
+            holder = if restore_rng.below(100) < percent {
+                self.restore_round(*restores.next().context("no kind of restore")?, &mut restore_rng)?
+            } else {
+                self.round(&fault::draw(&mut rng, kinds, holder))?
+            };
+            if !args.keep_going && !self.violations.is_empty() {
+                return Ok(());
+            }
+        }
+        self.check_archive(holder)
+    }
+
     /// Runs one round and returns the holder afterwards.
     fn round(&mut self, faults: &[Fault]) -> Result<usize> {
         self.prepare()?;
@@ -176,8 +241,78 @@ impl Chaos {
         let has_lost_both = runs.iter().zip(self.redis_runs()).all(|(before, after)| *before != after);
         self.check_rows(holder, faults, has_lost_both)?;
         self.compare_checksums();
+        self.check_calls();
+        if self.totals.rounds.is_multiple_of(ARCHIVE_CHECK_ROUNDS) {
+            self.check_archive(holder)?;
+        }
+        if self.totals.rounds.is_multiple_of(BACKUP_ROUNDS) {
+            self.take_backup(holder)?;
+        }
         self.clients.set_paused(false);
         Ok(holder)
+    }
+
+    /// Pauses the clients of a healthy pair, and checks both servers. Returns their rows.
+    fn quiesce(&mut self, holder: usize) -> Result<Rows> {
+        self.clients.drain()?;
+        self.check_rows(holder, &[], false)?;
+        self.compare_checksums();
+        self.rows(holder)
+    }
+
+    fn rows(&self, node: usize) -> Result<Rows> {
+        Ok(self.pair.numbers(node, 0)?.0)
+    }
+
+    /// Replaces the backup, if the database has one. The clients must be paused.
+    fn take_backup(&mut self, holder: usize) -> Result<()> {
+        if !backup::is_supported(self.pair.kind) {
+            return Ok(());
+        }
+        self.clients.drain()?;
+        backup::take(&self.pair, holder)?;
+        self.backup_rows = self.rows(holder)?;
+        self.pair.wait("the backup to end the demand for one", || {
+            Ok(!archive::is_backup_needed(&self.pair, holder))
+        })
+    }
+
+    fn clear_archive(&self, node: usize) -> Result<()> {
+        if self.restore_host.is_some() { backup::clear_archive(&self.pair, node) } else { Ok(()) }
+    }
+
+    /// Checks that the backup and the WAL archive, if there is one, restore the primary's rows. Leaves the
+    /// clients paused.
+    fn check_archive(&mut self, holder: usize) -> Result<()> {
+        let Some(host) = &self.restore_host else { return Ok(()) };
+        self.clients.drain()?;
+        match host.verify(&self.pair, holder, &backup::recovery_script(""), &[TABLE, "ballast"])? {
+            Verdict::Complete => {
+                self.log("the archive is complete");
+                self.totals.archive_checks += 1;
+                return Ok(());
+            }
+            Verdict::BackupNeeded => {
+                self.log("xbeat demands a new backup");
+                self.totals.backups_demanded += 1;
+            }
+            Verdict::Broken(error) => {
+                self.record_violation(&format!(
+                    "the backup and the archive do not restore the primary: {error}"
+                ));
+            }
+        }
+        self.take_backup(holder)
+    }
+
+    fn check_calls(&mut self) {
+        let from_ns = std::mem::replace(&mut self.calls_checked_ns, clock::now_ns());
+        if let Some((node, message)) = self.monitor.call_since(from_ns) {
+            self.record_violation(&format!(
+                "{} called for an operator without a restore: {message}",
+                NODES[node]
+            ));
+        }
     }
 
     /// Clears the failure counts of the previous round, which would keep every node from reporting "all is
@@ -232,14 +367,10 @@ impl Chaos {
                 let (fault, now_ns) = (&entry.fault, clock::now_ns());
                 match (entry.began_ns, entry.ended_ns) {
                     (None, _) if now_ns >= entry.begin_ns => {
-                        eprintln!(
-                            "{} round {}: {:?} on {} for {:.1?}",
-                            time_of_day(),
-                            self.totals.rounds,
-                            fault.kind,
-                            NODES[fault.node],
-                            fault.duration
-                        );
+                        self.log(&format!(
+                            "{:?} on {} for {:.1?}",
+                            fault.kind, NODES[fault.node], fault.duration
+                        ));
                         self.injector.begin(&mut self.pair, fault)?;
                         *self.totals.faults.entry(fault.kind).or_default() += 1;
                         entry.began_ns = Some(clock::now_ns());
@@ -258,9 +389,15 @@ impl Chaos {
 
     /// Waits until the pair is healthy and accepts writes. Returns the holder.
     fn heal(&mut self, faults: &[Fault]) -> Result<usize> {
+        self.heal_unless_called(faults, CALL_TIMEOUT)?.context("the pair waits for an operator")
+    }
+
+    /// Like [`Chaos::heal`], but returns `None` once a call for an operator has lasted for `call_timeout`.
+    fn heal_unless_called(&mut self, faults: &[Fault], call_timeout: Duration) -> Result<Option<usize>> {
         self.injector.revert_all(&self.pair, faults)?;
         let had_maintenance = faults.iter().any(|fault| fault.kind == Kind::Maintenance);
         let mut healthy_since = None;
+        let mut called_since_ns = None;
         clock::wait_every(POLL, "the pair to heal", HEAL_TIMEOUT, || {
             let is_idle = self.injector.is_idle();
             if is_idle
@@ -269,6 +406,12 @@ impl Chaos {
             {
                 self.pair.machines.get(0)?.run(&["xbeat", "maintenance", "off"])?;
             }
+            let is_called = self.monitor.is_called();
+            called_since_ns = is_called.then(|| called_since_ns.unwrap_or_else(clock::now_ns));
+            if let Some(since_ns) = called_since_ns {
+                healthy_since = None;
+                return Ok((clock::now_ns() >= since_ns + clock::ns(call_timeout)).then_some(None));
+            }
             // The status may predate a fault, so the pair must stay healthy over several commits.
             let (holder, now_ns) = (self.pair.holder_if_healthy().filter(|_| is_idle), clock::now_ns());
             healthy_since = holder.map(|holder| {
@@ -276,7 +419,7 @@ impl Chaos {
             });
             Ok(healthy_since
                 .filter(|(_, since_ns)| self.clients.gaps(*since_ns, now_ns).len() > 10)
-                .map(|(holder, _)| holder))
+                .map(|(holder, _)| Some(holder)))
         })
     }
 
@@ -375,6 +518,10 @@ impl Chaos {
         }
     }
 
+    fn log(&self, text: &str) {
+        eprintln!("{} round {}: {text}", time_of_day(), self.totals.rounds);
+    }
+
     fn record_violation(&mut self, what: &str) {
         let text = format!("round {}: {what}", self.totals.rounds);
         eprintln!("{} VIOLATION in {text}\n{}", time_of_day(), self.pair.describe(LOG_LINES));
@@ -396,11 +543,15 @@ impl Chaos {
         if args.routed {
             report.note("Each node is in its own rack, and BIRD routes the virtual IP.");
         }
-        let rows: [(&str, Value); 11] = [
+        let rows: [(&str, Value); 15] = [
             ("rounds", totals.rounds.into()),
             ("of these, begun with \"all is well\" on every node", totals.began_healthy.into()),
             ("faults", totals.faults.values().sum::<usize>().into()),
             ("of these, aimed into a promotion or a resync", totals.aimed.into()),
+            ("restores", totals.restores.values().sum::<usize>().into()),
+            ("of these, ended by `xbeat resync`", totals.choices.into()),
+            ("complete restores from the WAL archive", totals.archive_checks.into()),
+            ("new backups demanded", totals.backups_demanded.into()),
             ("promotions", totals.promotions.into()),
             ("resyncs", totals.resyncs.into()),
             ("rows acknowledged", totals.acknowledged.into()),
@@ -427,6 +578,9 @@ impl Chaos {
                 .map(|(kind, count)| vec![format!("{kind:?}").into(), (*count).into()])
                 .collect(),
         );
+        let restores =
+            totals.restores.iter().map(|(kind, count)| vec![format!("{kind:?}").into(), (*count).into()]);
+        report.table("Restores", &["kind", "count"], restores.collect());
         report.failures = self.violations.clone();
         report
     }

@@ -1,5 +1,5 @@
-//! Monitors the nodes from outside: records when each reports "all is well", and when a promotion or resync
-//! begins.
+//! Monitors the nodes from outside: records when each reports "all is well" or calls for an operator, and when
+//! a promotion or resync begins.
 
 use std::io::{BufRead as _, BufReader};
 use std::path::PathBuf;
@@ -10,7 +10,7 @@ use std::thread;
 use std::time::Duration;
 
 use agent_tests::lab::machines::{NODES, SERVERS};
-use agent_tests::lab::replicated::{Pair, has_no_problems};
+use agent_tests::lab::replicated::{Pair, find_problem, has_no_problems};
 use agent_tests::lab::worker::Workers;
 use agent_tests::lab::{clock, control};
 use anyhow::{Context as _, Result};
@@ -24,6 +24,8 @@ const GAP_MAX: Duration = Duration::from_secs(1);
 const PROMOTIONS: [&str; 1] = ["they are to run"];
 const RESYNCS: [&str; 5] =
     ["is rewinding", "takes back what", "is being cloned from", "gets a copy", "Master replied to PING"];
+/// The problems that ask an operator to choose between two copies.
+pub(super) const OPERATOR_CALLS: [&str; 2] = ["replica_ahead", "data_reverted"];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Transition {
@@ -37,6 +39,8 @@ struct Node {
     /// The intervals in which the node reported "all is well".
     healthy: Vec<(u64, u64)>,
     is_healthy: bool,
+    /// When the node has last called for an operator, and its message.
+    call: Option<(u64, String)>,
 }
 
 pub(super) struct Monitor {
@@ -111,6 +115,19 @@ impl Monitor {
         longest
     }
 
+    /// Returns a node that has called for an operator since `from_ns`, and its message.
+    pub(super) fn call_since(&self, from_ns: u64) -> Option<(usize, String)> {
+        self.nodes.iter().enumerate().find_map(|(index, node)| {
+            let (at_ns, message) = lock(node).call.clone()?;
+            (at_ns >= from_ns).then_some((index, message))
+        })
+    }
+
+    /// Returns whether a node calls for an operator at present.
+    pub(super) fn is_called(&self) -> bool {
+        self.call_since(clock::now_ns() - clock::ns(GAP_MAX)).is_some()
+    }
+
     pub(super) fn are_all_healthy(&self) -> bool {
         self.nodes.iter().all(|node| lock(node).is_healthy)
     }
@@ -118,9 +135,13 @@ impl Monitor {
 
 fn poll(node: &Mutex<Node>) {
     let socket = lock(node).socket.clone();
-    let is_healthy = socket
-        .is_some_and(|socket| control::status(&socket).is_ok_and(|status| reports_no_present_fault(&status)));
+    let asked_ns = clock::now_ns();
+    let status = socket.and_then(|socket| control::status(&socket).ok()).unwrap_or_default();
+    let is_healthy = reports_no_present_fault(&status);
     let (mut node, now_ns) = (lock(node), clock::now_ns());
+    if let Some(problem) = OPERATOR_CALLS.iter().find_map(|code| find_problem(&status, code)) {
+        node.call = Some((asked_ns, problem["message"].to_string()));
+    }
     let was_healthy = std::mem::replace(&mut node.is_healthy, is_healthy);
     match node.healthy.last_mut() {
         _ if !is_healthy => {}
