@@ -4,13 +4,17 @@
 
 mod galera;
 mod patroni;
+mod recovery;
 mod xbeat;
 
-use std::collections::BTreeSet;
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::path::PathBuf;
 use std::thread;
 use std::time::Duration;
 
+use agent_tests::lab::agent::xbeat_binary;
 use agent_tests::lab::clock;
 use agent_tests::lab::machines::{Machines, NODES};
 use agent_tests::lab::mariadb::{self, Server};
@@ -42,6 +46,9 @@ pub struct Args {
     /// Runs per fault with xbeat
     #[arg(long, value_name = "N", default_value_t = 5)]
     runs: usize,
+    /// Also measure this xbeat binary, such as the last release; the runs of the two alternate
+    #[arg(long, value_name = "FILE")]
+    baseline: Option<PathBuf>,
     /// Runs per fault with Patroni, which takes a minute for each
     #[arg(long, value_name = "N", default_value_t = 2)]
     patroni_runs: usize,
@@ -84,6 +91,8 @@ enum Fault {
     Replica,
     /// Both machines lose their power, and the replica's boots at once; only for MariaDB and MySQL under xbeat
     Both,
+    /// One backend is killed, with 1 GB of WAL to recover, with and without recovery_timeout; only for synchronous PostgreSQL under xbeat
+    Recovery,
 }
 
 /// Cluster software that manages a primary and a replica.
@@ -104,9 +113,18 @@ trait Manager {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Software {
-    Xbeat,
+    Xbeat(Variant),
     Patroni(Timeouts),
     Galera,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Variant {
+    Current,
+    /// The binary of `--baseline`.
+    Baseline,
+    /// The current binary with `recovery_timeout = "1s"`.
+    RecoveryTimeout,
 }
 
 /// Patroni's failure detection timeouts.
@@ -117,7 +135,7 @@ enum Timeouts {
     Shortest,
 }
 
-/// One cluster's results for all faults.
+/// The results of one software's clusters for all faults.
 #[derive(Default)]
 struct Series {
     rows: Vec<Vec<Value>>,
@@ -195,14 +213,32 @@ pub fn run(args: &Args) -> Result<Report> {
 impl Args {
     fn runs(&self, software: Software, fault: Fault) -> usize {
         let runs = match software {
-            Software::Xbeat => self.runs,
+            Software::Xbeat(Variant::Baseline) if self.baseline.is_none() => 0,
+            Software::Xbeat(Variant::RecoveryTimeout) if fault != Fault::Recovery => 0,
+            Software::Xbeat(_) => self.runs,
             Software::Patroni(_) => self.patroni_runs,
             Software::Galera => self.galera_runs,
         };
+        let is_xbeat = matches!(software, Software::Xbeat(_));
+        let is_postgresql = self.database == Database::Postgresql;
         match fault {
             Fault::Move => runs.min(1) * self.moves,
-            Fault::Both if software != Software::Xbeat || self.database == Database::Postgresql => 0,
-            Fault::Power | Fault::Cut | Fault::Hang | Fault::Killed | Fault::Replica | Fault::Both => runs,
+            Fault::Both if !is_xbeat || is_postgresql => 0,
+            Fault::Recovery if !is_xbeat || !is_postgresql => 0,
+            Fault::Power
+            | Fault::Cut
+            | Fault::Hang
+            | Fault::Killed
+            | Fault::Replica
+            | Fault::Both
+            | Fault::Recovery => runs,
+        }
+    }
+
+    fn program(&self, variant: Variant) -> Result<PathBuf> {
+        match variant {
+            Variant::Current | Variant::RecoveryTimeout => xbeat_binary(),
+            Variant::Baseline => self.baseline.clone().context("there is no baseline"),
         }
     }
 }
@@ -210,13 +246,13 @@ impl Args {
 impl Database {
     /// Returns batches of clusters that run concurrently; Patroni is idle most of the time.
     const fn rounds(self) -> &'static [&'static [Software]] {
+        const XBEAT: &[Software] = &[Software::Xbeat(Variant::Current)];
         match self {
-            Self::Postgresql => &[
-                &[Software::Xbeat],
-                &[Software::Patroni(Timeouts::Default), Software::Patroni(Timeouts::Shortest)],
-            ],
-            Self::Mariadb => &[&[Software::Xbeat], &[Software::Galera]],
-            Self::Mysql | Self::Mysql9 => &[&[Software::Xbeat]],
+            Self::Postgresql => {
+                &[XBEAT, &[Software::Patroni(Timeouts::Default), Software::Patroni(Timeouts::Shortest)]]
+            }
+            Self::Mariadb => &[XBEAT, &[Software::Galera]],
+            Self::Mysql | Self::Mysql9 => &[XBEAT],
         }
     }
 
@@ -271,7 +307,9 @@ impl Database {
 impl Software {
     const fn label(self) -> &'static str {
         match self {
-            Self::Xbeat => "xbeat",
+            Self::Xbeat(Variant::Current) => "xbeat",
+            Self::Xbeat(Variant::Baseline) => "xbeat, baseline",
+            Self::Xbeat(Variant::RecoveryTimeout) => "xbeat, recovery_timeout 1s",
             Self::Patroni(Timeouts::Default) => "Patroni",
             Self::Patroni(Timeouts::Shortest) => "Patroni, shortest timeouts",
             Self::Galera => "Galera, shortest timeouts",
@@ -280,7 +318,7 @@ impl Software {
 
     fn versions(self, database: Database, machine: &Systemd) -> Result<Versions> {
         let mut versions = match self {
-            Self::Xbeat => Versions::new(),
+            Self::Xbeat(_) => Versions::new(),
             Self::Patroni(_) => package_versions(machine, &["patroni", "vip-manager", "etcd-server"])?,
             Self::Galera => package_versions(machine, &["galera-4", "keepalived"])?,
         };
@@ -288,9 +326,21 @@ impl Software {
         Ok(versions)
     }
 
-    fn start(self, database: Database, synchronous: bool) -> Result<Box<dyn Manager>> {
+    /// Returns the variants whose runs alternate, so that a change in the machine's speed affects all alike.
+    fn variants(self) -> Vec<Self> {
+        match self {
+            Self::Xbeat(_) => {
+                [Variant::Current, Variant::RecoveryTimeout, Variant::Baseline].map(Self::Xbeat).into()
+            }
+            Self::Patroni(_) | Self::Galera => vec![self],
+        }
+    }
+
+    fn start(self, args: &Args, synchronous: bool) -> Result<Box<dyn Manager>> {
         Ok(match self {
-            Self::Xbeat => xbeat::start(database.server(), synchronous)?,
+            Self::Xbeat(variant) => {
+                xbeat::start(&args.program(variant)?, args.database.server(), synchronous)?
+            }
             Self::Galera => Box::new(Galera::start()?),
             Self::Patroni(timeouts) => Box::new(Patroni::start(synchronous, timeouts)?),
         })
@@ -307,6 +357,7 @@ impl Fault {
             Self::Move => "switchover",
             Self::Replica => "replica loses power",
             Self::Both => "both lose power, replica boots",
+            Self::Recovery => "backend is killed, 1 GB of WAL",
         }
     }
 }
@@ -329,37 +380,72 @@ fn row(software: Software, synchronous: bool, fault: Fault, runs: &[Run]) -> Vec
 fn series(software: Software, synchronous: bool, faults: &[Fault], args: &Args) -> Result<Series> {
     let mut series = Series::default();
     // Galera is always synchronous.
-    if args.runs(software, Fault::Power) == 0 || software == Software::Galera && !synchronous {
+    if software == Software::Galera && !synchronous {
         return Ok(series);
     }
-    let mut manager = software.start(args.database, synchronous)?;
-    let primary = wait_healthy(&*manager)?;
-    series.versions = software.versions(args.database, manager.machines().get(primary)?)?;
-    for fault in faults.iter().filter(|fault| args.runs(software, **fault) > 0) {
-        let mut runs = Vec::new();
-        for number in 1..=args.runs(software, *fault) {
-            let what =
-                format!("{}, {}, synchronous = {synchronous}, run {number}", fault.title(), software.label());
-            match attempt(&mut *manager, args.database, *fault) {
-                Ok(run) => {
-                    eprintln!("{what}: {run}");
-                    runs.push(run);
-                }
-                Err(error) => {
-                    // An interrupt looks like a failed wait.
-                    clock::check_interrupt()?;
-                    manager.machines().print_logs(100);
-                    series.failure = Some(format!("{what}: {error:#}"));
-                    break;
+    let mut clusters = BTreeMap::new();
+    // `recovery_timeout` needs synchronous commits.
+    for fault in faults.iter().copied().filter(|fault| synchronous || *fault != Fault::Recovery) {
+        let variants = software.variants().into_iter().filter(|variant| args.runs(*variant, fault) > 0);
+        let mut results: Vec<(Software, Vec<Run>)> = variants.map(|variant| (variant, Vec::new())).collect();
+        'runs: for number in 1..=args.runs(software, fault) {
+            for (variant, runs) in &mut results {
+                let what = format!(
+                    "{}, {}, synchronous = {synchronous}, run {number}",
+                    fault.title(),
+                    variant.label()
+                );
+                let outcome = if let (Software::Xbeat(variant), Fault::Recovery) = (*variant, fault) {
+                    clusters.clear();
+                    recovery::attempt(&args.program(variant)?, variant == Variant::RecoveryTimeout)
+                } else {
+                    let manager = match clusters.entry(variant.label()) {
+                        Entry::Occupied(running) => running.into_mut(),
+                        Entry::Vacant(entry) => {
+                            entry.insert(start(*variant, synchronous, args, &mut series.versions)?)
+                        }
+                    };
+                    attempt(&mut **manager, args.database, fault).inspect_err(|_| print_logs(&mut **manager))
+                };
+                match outcome {
+                    Ok(run) => {
+                        eprintln!("{what}: {run}");
+                        runs.push(run);
+                    }
+                    Err(error) => {
+                        // An interrupt looks like a failed wait.
+                        clock::check_interrupt()?;
+                        series.failure = Some(format!("{what}: {error:#}"));
+                        break 'runs;
+                    }
                 }
             }
         }
-        series.rows.push(row(software, synchronous, *fault, &runs));
+        series.rows.extend(results.iter().map(|(variant, runs)| row(*variant, synchronous, fault, runs)));
         if series.failure.is_some() {
             break;
         }
     }
     Ok(series)
+}
+
+/// Starts a cluster, and adds the versions of its software to `versions`.
+fn start(
+    software: Software,
+    synchronous: bool,
+    args: &Args,
+    versions: &mut Versions,
+) -> Result<Box<dyn Manager>> {
+    let mut manager = software.start(args, synchronous)?;
+    let primary = wait_healthy(&*manager)?;
+    versions.extend(software.versions(args.database, manager.machines().get(primary)?)?);
+    Ok(manager)
+}
+
+fn print_logs(manager: &mut dyn Manager) {
+    if !clock::is_interrupted() {
+        manager.machines().print_logs(100);
+    }
 }
 
 fn attempt(manager: &mut dyn Manager, database: Database, fault: Fault) -> Result<Run> {
@@ -414,6 +500,7 @@ fn inject(manager: &mut dyn Manager, database: Database, fault: Fault, primary: 
             manager.machines().get(primary)?.exec(&["pkill", "-9", "-o", "-x", database.process()])?;
             Ok(fault_ns)
         }
+        Fault::Recovery => bail!("this fault needs a cluster of its own"),
         Fault::Move => {
             let requested_ns = clock::now_ns();
             manager.switch_over_to(1 - primary).context("the switchover was refused")?;
@@ -430,7 +517,7 @@ fn revert(manager: &mut dyn Manager, fault: Fault, primary: usize) -> Result<Opt
         Fault::Cut => manager.machines().rejoin()?,
         Fault::Hang => drop(manager.machines().get(primary)?.freeze(false)?),
         Fault::Killed => return manager.clear_failures().map(|()| None),
-        Fault::Move => return Ok(None),
+        Fault::Move | Fault::Recovery => return Ok(None),
     }
     Ok(Some(clock::now_ns()))
 }

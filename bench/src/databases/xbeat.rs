@@ -1,5 +1,7 @@
 //! Runs xbeat for the databases benchmark, with `type = "postgresql"`, `"mariadb"` or `"mysql"`.
 
+use std::path::Path;
+
 use agent_tests::lab::machines::{Machines, SERVERS};
 use agent_tests::lab::mariadb::{Cluster, Server};
 use agent_tests::lab::postgresql::{Databases, GROUP, Settings};
@@ -8,12 +10,22 @@ use anyhow::Result;
 use super::Manager;
 
 /// `server`: `None` for PostgreSQL.
-pub(super) fn start(server: Option<Server>, synchronous: bool) -> Result<Box<dyn Manager>> {
-    let settings = Settings { synchronous, keepalive_ms: 20, deadtime_ms: 100 };
+pub(super) fn start(program: &Path, server: Option<Server>, synchronous: bool) -> Result<Box<dyn Manager>> {
     Ok(match server {
-        None => Box::new(Databases::pair(settings)?),
-        Some(server) => Box::new(Cluster::start_with(server, settings)?),
+        None => Box::new(start_postgresql(program, synchronous)?),
+        Some(server) => Box::new(Cluster::start_release(server, settings(synchronous), program)?),
     })
+}
+
+pub(super) fn start_postgresql(program: &Path, synchronous: bool) -> Result<Databases> {
+    let pair = Databases::single(settings(synchronous), SERVERS.len())?;
+    pair.join_with(program)?;
+    pair.wait_healthy()?;
+    Ok(pair)
+}
+
+const fn settings(synchronous: bool) -> Settings {
+    Settings { synchronous, keepalive_ms: 20, deadtime_ms: 100 }
 }
 
 impl Manager for Databases {
