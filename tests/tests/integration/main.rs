@@ -45,6 +45,7 @@ mod memory;
 mod migration;
 mod notice;
 mod package;
+mod pgbackrest;
 mod ping;
 mod postgresql;
 mod probe_port;

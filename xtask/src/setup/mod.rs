@@ -41,6 +41,8 @@ pub(crate) enum Need {
     Browser,
     /// HAProxy, for the tests of probe ports
     Haproxy,
+    /// pgBackRest, for the test of backups
+    Pgbackrest,
     /// Tools that build RPM packages
     Packagers,
     /// Tools that build and sign apt and dnf repositories
@@ -113,6 +115,7 @@ impl Need {
             Self::NetTools => Source::Debian(apt::NET_TOOLS),
             Self::Browser => Source::Debian(apt::BROWSER),
             Self::Haproxy => Source::Debian(apt::HAPROXY),
+            Self::Pgbackrest => Source::Debian(apt::PGBACKREST),
             Self::Packagers => Source::Debian(apt::PACKAGERS),
             Self::Repositories => Source::Debian(apt::REPOSITORIES),
             Self::Valgrind => Source::Debian(apt::VALGRIND),

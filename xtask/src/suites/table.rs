@@ -11,7 +11,7 @@ use super::{
 use crate::old_releases::{LAST, V0_3};
 use crate::setup::Need::{
     Ansible, AnsibleNewest, AnsibleOldest, BpfLinker, Browser, Databases, EbpfRust, Haproxy, Mariadb11, Musl,
-    Mysql, NetTools, Packagers, Peers, Postgresql17, Repositories, Routers, Services, Web,
+    Mysql, NetTools, Packagers, Peers, Pgbackrest, Postgresql17, Repositories, Routers, Services, Web,
 };
 
 const AGENTS: &[Prerequisite] = &[Root, Installed(NetTools), Agent];
@@ -669,6 +669,15 @@ pub(crate) static SUITES: &[Suite] = &[
             "docs/postgresql.md",
         ],
         seconds: 340,
+    },
+    Suite {
+        name: "pgbackrest",
+        about: "A restore from pgBackRest after ten switchovers and ten failovers",
+        tier: Tier::All,
+        work: Tests(Percent(70), &["integration::pgbackrest"]),
+        needs: &[Root, Installed(NetTools), Installed(Pgbackrest), Installed(Databases), Agent],
+        guards: &["agent/services/src/databases/postgresql/archive/", POSTGRESQL, "docs/postgresql.md"],
+        seconds: 200,
     },
     Suite {
         name: "mariadb-operations",
