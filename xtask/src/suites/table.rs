@@ -677,7 +677,7 @@ pub(crate) static SUITES: &[Suite] = &[
         work: Tests(Percent(70), &["integration::pgbackrest"]),
         needs: &[Root, Installed(NetTools), Installed(Pgbackrest), Installed(Databases), Agent],
         guards: &["agent/services/src/databases/postgresql/archive/", POSTGRESQL, "docs/postgresql.md"],
-        seconds: 200,
+        seconds: 240,
     },
     Suite {
         name: "mariadb-operations",

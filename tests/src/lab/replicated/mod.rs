@@ -19,7 +19,7 @@ use super::agent::xbeat_binary;
 use super::clock::{self, TIMEOUT};
 use super::machines::{Machines, NODES, SERVERS};
 use super::mariadb::{self, Server};
-use super::postgresql::{self, Databases, Settings, TABLE, USER};
+use super::postgresql::{Databases, Settings, TABLE, USER};
 use super::redis;
 use super::routed::Routing;
 
