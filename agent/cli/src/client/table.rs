@@ -288,7 +288,7 @@ fn database_row(status: &Status, group: &GroupStatus, database: &DatabaseStatus)
     let known = database.replicas().filter(|data| data.state != Known(InstanceState::Unknown));
     let mut replicas: Vec<String> = known.map(|data| data.to_text(primary)).collect();
     if replicas.is_empty() {
-        replicas.push(summarize_sync_set(group, status).to_owned());
+        replicas.push(summarize_sync_set(status, group, database).to_owned());
     }
     let commits = match (&database.commits, primary) {
         (Some(Known(Commits::Local)), _) => "no replica".to_owned(),
@@ -302,13 +302,17 @@ fn database_row(status: &Status, group: &GroupStatus, database: &DatabaseStatus)
     [name, primary.unwrap_or("nobody").to_owned(), replicas.join(", "), commits]
 }
 
-fn summarize_sync_set(group: &GroupStatus, status: &Status) -> &'static str {
-    if status.serves(group) != Served::Yes || status.maintenance {
+fn summarize_sync_set(status: &Status, group: &GroupStatus, database: &DatabaseStatus) -> &'static str {
+    if database.replicas().next().is_none() {
+        "none"
+    } else if status.serves(group) != Served::Yes || status.maintenance {
         "?"
     } else if group.reserved_for.is_some() {
         "none is in sync"
-    } else {
+    } else if database.replicas().any(|replica| status.is_node_up(&replica.node)) {
         "one is in sync"
+    } else {
+        "none is reachable"
     }
 }
 
@@ -474,11 +478,12 @@ fn describe_receive_mode(status: &Status, interface: &str, mode: &str) -> String
 mod tests {
     use agent_api::databases::InstanceStatus;
     use agent_api::executor::service::Phase;
-    use agent_core::ServicesState;
+    use agent_api::status::NodeStatus;
+    use agent_core::{PeerState, ServicesState};
 
     use super::{
         Commits, DatabaseStatus, GroupStatus, InstanceState, Known, ServiceStatus, ServicesStatus, Status,
-        served_by, write_databases, write_services,
+        database_row, served_by, write_databases, write_services,
     };
 
     /// alpha serves `db`, and gamma is a witness.
@@ -519,8 +524,25 @@ mod tests {
                 ..GroupStatus::default()
             };
             let mut out = String::new();
-            write_databases(&Status { quorum: true, groups: vec![db], ..Status::default() }, &mut out);
+            let beta =
+                NodeStatus { name: "beta".to_owned(), state: Known(PeerState::Up), ..NodeStatus::default() };
+            let status = Status { quorum: true, nodes: vec![beta], groups: vec![db], ..Status::default() };
+            write_databases(&status, &mut out);
             assert_eq!(out.lines().nth(1), Some(&*format!("postgresql of db  alpha    {expected}")), "{out}");
+        }
+    }
+
+    #[test]
+    fn a_single_survivor_has_no_replica_in_sync() {
+        let instances =
+            [("alpha", InstanceState::Primary), ("beta", InstanceState::Unknown)].map(|(node, state)| {
+                InstanceStatus { node: node.to_owned(), state: Known(state), ..InstanceStatus::default() }
+            });
+        let status = Status { quorum: true, ..Status::default() };
+        let group = GroupStatus { holder: Some("alpha".to_owned()), ..GroupStatus::default() };
+        for (count, expected) in [(1, "none"), (2, "none is reachable")] {
+            let database = DatabaseStatus { nodes: instances[..count].to_vec(), ..DatabaseStatus::default() };
+            assert_eq!(database_row(&status, &group, &database)[2], expected);
         }
     }
 
