@@ -85,6 +85,7 @@ impl RedisEngine {
             is_foreign: snapshot.is_foreign,
             stored: state,
             durable: snapshot.info.as_ref().map_or(0, |info| info.aof_size),
+            commits: snapshot.info.as_ref().map_or(0, |info| info.changes),
             write_block: snapshot.info.as_ref().filter(|info| info.cannot_save).map(|_| WriteBlock::DiskFull),
             wall_clock: Duration::from_nanos(clock::wall_ns()).as_secs(),
             ..Observation::default()
@@ -135,7 +136,7 @@ impl RedisEngine {
         if let Some(mut session) = self.session.take() {
             let info = async {
                 session.update_masterauth(conf).await?;
-                session.info().await
+                session.observe(conf).await
             };
             match info.await {
                 // The server may still be up, with only the session closed.
@@ -147,7 +148,7 @@ impl RedisEngine {
             }
         }
         let mut session = Session::open(conf, address).await?;
-        let info = session.info().await?;
+        let info = session.observe(conf).await?;
         self.session = Some(session);
         Ok(info)
     }
@@ -230,6 +231,7 @@ impl Snapshot {
             run: info.run_id.clone(),
             position: info.position,
             connections: connections.collect(),
+            has_blocked_writer: info.is_paused,
             ..PrimaryState::default()
         })
     }
@@ -257,6 +259,7 @@ impl Snapshot {
                 .into_iter()
                 .collect(),
             replica_lags: replica_lags.collect(),
+            list_locks_statement: "CLIENT UNPAUSE",
             transfer: info.and_then(|info| info.sync_progress),
             ..Description::default()
         }

@@ -24,6 +24,14 @@ use crate::databases::read_limit::{LimitedStream, ReadBudget};
 const PING_PERIOD_SECONDS: u64 = 10;
 /// Timeout for `WAIT`. Replicas acknowledge sooner unless they lag.
 const WAIT_TIMEOUT: Duration = Duration::from_millis(100);
+/// Time after which a second session checks whether a write is paused, or the whole server is busy.
+const PAUSE_SUSPECTED_AFTER: Duration = Duration::from_millis(100);
+/// Time for the response to a write that a busy server has executed before it answered the second session.
+const RESPONSE_GRACE: Duration = Duration::from_millis(10);
+/// A command that is replicated, but changes no data. `WAIT` covers only its client's own writes.
+const REPLICATED_WRITE: [&str; 3] = ["PUBLISH", "xbeat", ""];
+/// A write command that changes neither data nor the replication offset: it removes zero members.
+const EMPTY_WRITE: [&str; 3] = ["SPOP", "xbeat", "0"];
 /// Timeout for a response, after which the server is considered hung.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -67,6 +75,10 @@ pub(super) struct Info {
     pub(super) cannot_save: bool,
     /// Set if the server has reached `maxmemory` with the `noeviction` policy.
     pub(super) is_full: bool,
+    /// The number of changes to the data since the last save.
+    pub(super) changes: u64,
+    /// Set if the server answers reads, but holds back all writes (`CLIENT PAUSE WRITE`).
+    pub(super) is_paused: bool,
 }
 
 /// A replica, as listed in the primary's `INFO`.
@@ -156,20 +168,55 @@ impl Session {
         self.command(&["CONFIG", "SET", setting, value]).await
     }
 
-    /// Runs `INFO`. On a primary, first waits briefly for the replicas to report their offsets.
     pub(super) async fn info(&mut self) -> RedisResult<Info> {
-        let before = Info::parse(&self.command::<String>(&["INFO"]).await?);
-        let online = before.replicas.iter().filter(|replica| replica.is_online).count();
-        if before.is_replica || online == 0 {
+        Ok(Info::parse(&self.command::<String>(&["INFO"]).await?))
+    }
+
+    /// Runs `INFO` on the local server. On a primary, also checks whether writes are paused, and waits briefly
+    /// for the replicas to report their offsets.
+    pub(super) async fn observe(&mut self, conf: &Conf) -> RedisResult<Info> {
+        let before = self.info().await?;
+        if before.is_replica || before.is_loading {
             return Ok(before);
         }
-        // `WAIT` covers only this client's own writes. `PUBLISH` is replicated, but changes no data.
-        let _: i64 = self.command(&["PUBLISH", "xbeat", ""]).await?;
+        let online = before.replicas.iter().filter(|replica| replica.is_online).count();
+        let write = if online == 0 { EMPTY_WRITE } else { REPLICATED_WRITE };
+        match self.write_unless_paused(&write, conf).await {
+            Ok(Some(session)) => {
+                // This session stays blocked until the pause ends.
+                *self = session;
+                return Ok(Info { is_paused: true, ..before });
+            }
+            // A server that cannot save, for example, rejects the write.
+            Err(error) if online == 0 && !error.is_io_error() => {}
+            Err(error) => return Err(error),
+            Ok(None) => {}
+        }
+        if online == 0 {
+            return Ok(before);
+        }
         let count = online.to_string();
         let limit = WAIT_TIMEOUT.as_millis().to_string();
         let _: i64 = self.command(&["WAIT", &count, &limit]).await?;
-        let after = Info::parse(&self.command::<String>(&["INFO"]).await?);
-        Ok(Info { position: before.position, ..after })
+        Ok(Info { position: before.position, ..self.info().await? })
+    }
+
+    /// Runs a write command. If the server answers a later session first, writes are paused, and that session
+    /// is returned. `INFO` of Redis does not show a pause, and counts its clients together with those in `BLPOP`.
+    async fn write_unless_paused(&mut self, words: &[&str], conf: &Conf) -> RedisResult<Option<Self>> {
+        let write = self.command::<()>(words);
+        let second = async {
+            tokio::time::sleep(PAUSE_SUSPECTED_AFTER).await;
+            let mut session = Self::open(conf, None).await?;
+            session.info().await?;
+            tokio::time::sleep(RESPONSE_GRACE).await;
+            RedisResult::Ok(session)
+        };
+        tokio::select! {
+            biased;
+            written = write => written.map(|()| None),
+            Ok(session) = second => Ok(Some(session)),
+        }
     }
 
     pub(super) async fn replicate_from(&mut self, host: &str, port: u16) -> RedisResult<()> {
@@ -240,6 +287,8 @@ impl Info {
             sync_progress: is_syncing
                 .then(|| (number("master_sync_read_bytes"), number("master_sync_total_bytes"))),
             replicas: replicas.filter_map(|line| ReplicaInfo::parse(&line)).collect(),
+            changes: number("rdb_changes_since_last_save"),
+            is_paused: false,
             is_full: text("maxmemory_policy") == "noeviction"
                 && number("maxmemory") > 0
                 && number("used_memory") >= number("maxmemory"),
