@@ -14,6 +14,7 @@ use nix::sched::{CloneFlags, setns};
 use serde_json::Value;
 
 use super::agent::xbeat_binary;
+use super::artifacts::find_artifact;
 use super::machines::{Machines, NODES, SERVERS};
 use super::postgresql::{ADDRESS, Databases};
 use super::systemd::Systemd;
@@ -61,6 +62,20 @@ sed -i 's/^bind .*/bind * -::*/; s/^protected-mode .*/protected-mode no/' /etc/r
 mkdir -p /etc/systemd/system/redis-server.service.d
 printf '[Service]\\nPrivateDevices=no\\nPrivateUsers=no\\n' >/etc/systemd/system/redis-server.service.d/machine.conf
 systemctl daemon-reload";
+/// The files of conda-forge's Valkey, and where a machine gets them.
+const VALKEY_FILES: [&str; 4] =
+    ["bin/valkey-server", "bin/valkey-cli", "lib/libssl.so.3", "lib/libcrypto.so.3"];
+const VALKEY_PREFIX: &str = "/usr/lib/valkey";
+/// Runs Valkey with the unit and the configuration of Debian's Redis. This build cannot notify systemd.
+const USE_VALKEY: &str = "\
+ln -sf /usr/lib/valkey/bin/valkey-server /usr/bin/redis-server
+ln -sf /usr/lib/valkey/bin/valkey-cli /usr/bin/redis-cli
+cat >/etc/systemd/system/redis-server.service.d/valkey.conf <<'END'
+[Service]
+Type=exec
+ExecStartPost=+timeout 10 sh -c 'until redis-cli ping; do sleep 0.01; done'
+END
+systemctl daemon-reload";
 /// Prints the logs separately, because a server in a restart loop would crowd out xbeat's lines.
 const DESCRIBE: &str = "\
 xbeat status
@@ -106,14 +121,33 @@ impl Cluster {
 
     /// Starts the pair after running the script `prepare` on both machines, before xbeat is installed.
     pub fn start_after(prepare: &str) -> Result<Self> {
-        let cluster = Self::start_with(&xbeat_binary()?, prepare)?;
-        // A replica may have all data before its executor has written the configuration. Until then systemd skips each start of the server.
+        Self::start_with(&xbeat_binary()?, prepare)?.wait_startable()
+    }
+
+    /// Starts a pair of Valkey servers.
+    pub fn start_valkey() -> Result<Self> {
+        let machines = Machines::boot_all([Some("databases"), Some("databases"), None])?;
+        for file in VALKEY_FILES {
+            let source = find_artifact(&format!("tools/valkey/{file}"), "cargo xtask setup valkey")?;
+            for node in SERVERS {
+                machines.get(node)?.copy(&source, &format!("{VALKEY_PREFIX}/{file}"))?;
+            }
+        }
+        let cluster = Self::start_on(machines, &xbeat_binary()?, USE_VALKEY)?.wait_startable()?;
         for node in SERVERS {
-            let may_start = || Ok(cluster.sh(node, MAY_START).ok());
-            clock::wait_every(POLL_INTERVAL, "xbeat to let others start the server", TIMEOUT, may_start)
-                .with_context(|| cluster.describe())?;
+            println!("{}", cluster.sh(node, "redis-cli info server | grep valkey_version")?);
         }
         Ok(cluster)
+    }
+
+    fn wait_startable(self) -> Result<Self> {
+        // A replica may have all data before its executor has written the configuration. Until then systemd skips each start of the server.
+        for node in SERVERS {
+            let may_start = || Ok(self.sh(node, MAY_START).ok());
+            clock::wait_every(POLL_INTERVAL, "xbeat to let others start the server", TIMEOUT, may_start)
+                .with_context(|| self.describe())?;
+        }
+        Ok(self)
     }
 
     /// Like [`Cluster::start_after`], with the xbeat binary `release`.

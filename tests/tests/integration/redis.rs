@@ -198,3 +198,23 @@ mod smoke {
         survive_all_faults(Cluster::start()?)
     }
 }
+
+mod valkey {
+    use super::*;
+
+    #[test]
+    fn valkey_takes_over_with_the_data_under_any_fault() -> Result<()> {
+        if privileged::skip() {
+            return Ok(());
+        }
+        survive_all_faults(Cluster::start_valkey()?)
+    }
+
+    #[test]
+    fn paused_writes_of_valkey_are_reported() -> Result<()> {
+        if privileged::skip() {
+            return Ok(());
+        }
+        pause_writes(&Cluster::start_valkey()?)
+    }
+}

@@ -77,6 +77,8 @@ pub(crate) enum Need {
     AnsibleNewest,
     /// PostgreSQL 17 from conda-forge; needs micromamba
     Postgresql17,
+    /// Valkey 9.1 from conda-forge; needs micromamba
+    Valkey,
     /// PostgreSQL, MariaDB and Redis, in an image for tests
     Databases,
     /// nginx, OCF and fence agents, etcd and other services, in an image for tests
@@ -131,6 +133,7 @@ impl Need {
             Self::AnsibleOldest => Source::Python(&python::ANSIBLE_OLDEST),
             Self::AnsibleNewest => Source::Python(&python::ANSIBLE_NEWEST),
             Self::Postgresql17 => Source::Tool(&tools::POSTGRESQL_17),
+            Self::Valkey => Source::Tool(&tools::VALKEY),
             Self::Databases => Source::Image(&images::DATABASES),
             Self::Services => Source::Image(&images::SERVICES),
             Self::Mysql => Source::Image(&images::MYSQL),

@@ -68,6 +68,14 @@ pub(super) const POSTGRESQL_17: Tool = Tool {
     conda_package: Some("postgresql"),
     crate_options: None,
 };
+pub(super) const VALKEY: Tool = Tool {
+    name: "valkey",
+    program: "valkey-server",
+    version: "9.1",
+    on_path: OnPath::Never,
+    conda_package: Some("valkey-server"),
+    crate_options: None,
+};
 
 impl Tool {
     pub(super) fn pending(&self, workspace: &Workspace) -> Option<String> {

@@ -11,7 +11,7 @@ use super::{
 use crate::old_releases::{LAST, V0_3};
 use crate::setup::Need::{
     Ansible, AnsibleNewest, AnsibleOldest, BpfLinker, Browser, Databases, EbpfRust, Haproxy, Mariadb11, Musl,
-    Mysql, NetTools, Packagers, Peers, Postgresql17, Repositories, Routers, Services, Web,
+    Mysql, NetTools, Packagers, Peers, Postgresql17, Repositories, Routers, Services, Valkey, Web,
 };
 
 const AGENTS: &[Prerequisite] = &[Root, Installed(NetTools), Agent];
@@ -682,6 +682,15 @@ pub(crate) static SUITES: &[Suite] = &[
         needs: &[Root, Installed(NetTools), Installed(Mysql), Agent],
         guards: &[MARIADB, RUNNER, CONTROLLER, "docs/mariadb.md", "docs/mysql.md", "docs/postgresql.md"],
         seconds: 250,
+    },
+    Suite {
+        name: "valkey",
+        about: "Valkey 9.1 pairs on machines",
+        tier: Tier::All,
+        work: Tests(Percent(35), &["integration::redis::valkey"]),
+        needs: &[Root, Installed(NetTools), Installed(Databases), Installed(Valkey), Agent],
+        guards: &[REDIS, RUNNER, CONTROLLER],
+        seconds: 45,
     },
     Suite {
         name: "tie-breaks",
