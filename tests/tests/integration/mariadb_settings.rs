@@ -61,14 +61,23 @@ fn a_new_password_a_filter_and_a_row_format_are_noticed_without_a_restart() -> R
 
 #[test]
 fn a_primary_blocked_on_dns_is_reported() -> Result<()> {
-    run(Server::Mariadb, "skip_name_resolve = OFF", |cluster| {
-        let block_dns = "nft 'add table ip dns; add chain ip dns in { type filter hook input priority 0; }; add rule ip dns in udp dport 53 drop'
+    run(Server::Mariadb, "skip_name_resolve = OFF", |cluster| restart_without_dns(cluster, "xbeat-executor"))
+}
+
+/// The executor keeps its session on the primary, so only the replica's server has to connect.
+#[test]
+fn a_replica_that_restarts_while_dns_hangs_names_the_setting() -> Result<()> {
+    run(Server::Mariadb, "skip_name_resolve = OFF", |cluster| restart_without_dns(cluster, "mariadb"))
+}
+
+/// Restarts a unit on the replica, after the primary's name server has stopped answering.
+fn restart_without_dns(cluster: &Cluster, unit: &str) -> Result<()> {
+    let block_dns = "nft 'add table ip dns; add chain ip dns in { type filter hook input priority 0; }; add rule ip dns in udp dport 53 drop'
             echo 127.0.0.1 localhost >/etc/hosts; printf 'nameserver 127.0.0.1\\noptions timeout:30\\n' >/etc/resolv.conf";
-        cluster.sh(0, block_dns)?;
-        cluster.query(0, "FLUSH LOCAL HOSTS")?;
-        cluster.sh(1, "systemctl restart xbeat-executor")?;
-        cluster.wait_status_text(2, "`skip_name_resolve` prevents that")
-    })
+    cluster.sh(0, block_dns)?;
+    cluster.query(0, "FLUSH LOCAL HOSTS")?;
+    cluster.sh(1, &format!("systemctl restart {unit}"))?;
+    cluster.wait_status_text(2, "`skip_name_resolve` prevents that")
 }
 
 /// The manual of 0.3.0 did not have the setting.

@@ -185,7 +185,11 @@ impl Engine for MariadbEngine {
     }
 
     async fn observe(&mut self, context: Context<Mariadb>) -> Result<(Snapshot, Observation), EngineError> {
-        self.observe_server(context).await
+        let (snapshot, observation) = self.observe_server(context).await?;
+        if let Some(peer) = &self.peer {
+            peer.update(&observation);
+        }
+        Ok((snapshot, observation))
     }
 
     async fn observe_upstream(&mut self, snapshot: &mut Snapshot, _: &str) -> Upstream {

@@ -6,6 +6,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use agent_core::Instant;
+use agent_core::replication::{Observation, Server};
 use agent_kernel::clock;
 use tokio::sync::Notify;
 use tokio::task::{AbortHandle, spawn_local};
@@ -62,6 +63,9 @@ struct Shared {
     /// The time at which to reconnect, so that the session uses the current login and sees the current
     /// certificate.
     reconnect_at: Cell<Instant>,
+    /// Set while the local replica needs a new connection to that server. The old session then must not hide
+    /// that new ones hang.
+    needs_connection: Cell<bool>,
     state: RefCell<PeerState>,
     /// The events that were disabled while that server was primary.
     disabled_events: RefCell<BTreeSet<String>>,
@@ -76,6 +80,7 @@ impl Peer {
         let shared = Rc::new(Shared {
             login: RefCell::new(login),
             reconnect_at: Cell::default(),
+            needs_connection: Cell::default(),
             state: RefCell::default(),
             disabled_events: RefCell::default(),
             events_queried_at: Cell::default(),
@@ -97,6 +102,11 @@ impl Peer {
         if self.shared.login.replace(login) != *self.shared.login.borrow() {
             self.shared.reconnect_at.set(Instant::ZERO);
         }
+    }
+
+    /// Takes note of the local server's state.
+    pub(super) fn update(&self, local: &Observation) {
+        self.shared.needs_connection.set(matches!(local.server, Server::Replica(_)) && !local.is_streaming());
     }
 
     pub(super) fn state(&self) -> PeerState {
@@ -173,8 +183,12 @@ impl Shared {
     async fn poll_until_error(&self, mut session: Session) -> WireError {
         loop {
             let may_reconnect = clock::now() >= self.reconnect_at.get() && self.interval.get() > INTERVAL_MIN;
-            if may_reconnect && let Ok(Ok(fresh)) = timeout(POLL_TIMEOUT, self.connect()).await {
-                std::mem::replace(&mut session, fresh).close().await;
+            if may_reconnect {
+                match timeout(POLL_TIMEOUT, self.connect()).await {
+                    Ok(Ok(fresh)) => std::mem::replace(&mut session, fresh).close().await,
+                    Err(_) if self.needs_connection.get() => return WireError::Timeout,
+                    Ok(Err(_)) | Err(_) => {}
+                }
             }
             match timeout(POLL_TIMEOUT, self.poll_once(&mut session)).await {
                 Ok(Ok(())) => {}
