@@ -145,6 +145,9 @@ fn a_stalled_clone_releases_the_primary_and_is_restarted() -> Result<()> {
         for node in 0..2 {
             assert_eq!(cluster.sh(node, "ps -o user= $(pgrep -f 'database-[t]ransfer')")?, "mysql");
         }
+        let files = cluster.sh(0, "ls -l /proc/$(pgrep -x mariadb-backup)/fd")?;
+        let is_spool = |line: &str| line.contains("/var/lib/mysql/") && line.ends_with("(deleted)");
+        ensure!(!files.lines().any(is_spool), "the backup spools on the primary's disk: {files}");
         cluster.sh(1, "rm /usr/local/bin/mbstream")?;
         cluster.query(0, "SET lock_wait_timeout = 120; DELETE FROM shop.ballast LIMIT 1")?;
         cluster.expect_logged(0, "killed to release its locks")?;

@@ -72,7 +72,7 @@ async fn send(server: &Server, route: Route, is_blocking: &Cell<bool>) -> Result
         format!("--user={}", instance.owner.name),
         path_option("socket", &instance.socket),
         path_option("datadir", &instance.directory),
-        // The redo log is spooled there, and can outgrow /tmp.
+        // The redo log needs no space there: `mbstream` interleaves it with the data files.
         path_option("tmpdir", &instance.directory),
         format!("--databases-exclude={}", directory_swap::NOT_DATA.join(" ")),
     ]);
