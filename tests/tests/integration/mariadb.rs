@@ -132,12 +132,49 @@ fn rejoin_without_a_clone(server: Server) -> Result<()> {
         cluster.boot(holder)?;
         cluster.expect_nothing_lost(&writers)?;
         ensure!(cluster.logged(holder, CLONE)? == 0, "crash {crash} needed a clone: {}", cluster.describe());
-        has_cut |= cluster.logged(holder, "truncated the binary log")? > 0;
+        let is_cut = cluster.logged(holder, "truncated the binary log")? > 0;
+        if is_cut {
+            expect_kept_binlog(&cluster, holder)?;
+        }
+        has_cut |= is_cut;
         if has_cut && crash + 1 >= least {
             return Ok(());
         }
     }
     bail!("no crash left an unreplicated commit on the old primary")
+}
+
+/// Checks that the copy of the binary log is longer than what the rewind has left of it.
+fn expect_kept_binlog(cluster: &Cluster, node: usize) -> Result<()> {
+    let compare = "cd /var/lib/mysql.xbeat-discarded; log=$(ls *.0*); test $(stat -c %s $log) -gt $(stat -c %s ../mysql/$log)";
+    cluster.sh(node, compare).with_context(|| cluster.describe())?;
+    cluster.expect_logged(node, "is kept in /var/lib/mysql.xbeat-discarded")
+}
+
+#[test]
+fn a_mariadb_rewind_keeps_the_binary_log_only_if_it_truncates_it() -> Result<()> {
+    if privileged::skip() {
+        return Ok(());
+    }
+    let mut cluster = Cluster::start(Server::Mariadb, true)?;
+    cluster.query(0, "CREATE TABLE shop.notes (text CHAR(20) PRIMARY KEY)")?;
+    // The executor would drop the replica from the sync set.
+    cluster.sh(0, "systemctl kill -s STOP xbeat-executor")?;
+    cluster.machines.block_replication(PORT)?;
+    cluster.query_in_background(0, "insert", "INSERT INTO shop.notes VALUES ('unacknowledged')")?;
+    cluster.wait("the commit", || Ok(cluster.sh(0, "grep -q unacknowledged /var/lib/mysql/*.0*").is_ok()))?;
+    // Only the first of alpha's rewinds discards anything.
+    for holder in [0, 1, 0] {
+        cluster.machines.cut_power(holder)?;
+        cluster.wait_holder(1 - holder)?;
+        cluster.machines.rejoin()?;
+        cluster.boot(holder)?;
+        cluster.wait_healthy(Some(1 - holder))?;
+        assert_eq!(cluster.query(0, "SELECT * FROM shop.notes")?, "");
+        let read = "mariadb-binlog -v /var/lib/mysql.xbeat-discarded/*.0* | grep unacknowledged";
+        cluster.sh(0, read).with_context(|| cluster.describe())?;
+    }
+    cluster.sh(1, "test -z \"$(ls -d /var/lib/mysql.xbeat-d*)\"").map(drop)
 }
 
 #[test]

@@ -5,7 +5,7 @@ use agent_tests::lab::Code;
 use agent_tests::lab::mariadb::{Cluster, Server};
 use agent_tests::lab::replicated::Partition;
 use agent_tests::privileged;
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 
 const CLONE_PORT: u16 = 4444;
 const PHYSICAL: &str = "is receiving a mariadb-backup stream";
@@ -182,6 +182,8 @@ fn a_restored_primary_gets_its_replica_before_the_first_write() -> Result<()> {
 fn a_corrupt_binary_log_causes_one_clone() -> Result<()> {
     run(|cluster| {
         cluster.join()?;
+        cluster.wait_healthy(Some(0))?;
+        cluster.sh(1, "test ! -e /var/lib/mysql.xbeat-discarded")?;
         // The header of an event, and its body.
         for (round, offset) in [(1, 9), (2, 20)] {
             cluster.wait_healthy(Some(0))?;
@@ -191,10 +193,13 @@ fn a_corrupt_binary_log_causes_one_clone() -> Result<()> {
             let damage =
                 format!("printf XXXX | dd of=/var/lib/mysql/$1 bs=1 seek=$(($2 + {offset})) conv=notrunc");
             cluster.sh(0, &format!("set -- {end}; {damage}"))?;
-            cluster.sh(1, "systemctl start xbeat")?;
+            cluster.sh(1, &format!("echo {round} >/var/lib/mysql/round; systemctl start xbeat"))?;
             cluster.expect_same_tables()?;
             cluster.wait_healthy(Some(0))?;
             ensure!(cluster.logged(1, PHYSICAL)? == 1 + round, "{}", cluster.describe());
+            let kept =
+                cluster.sh(1, "cd /var/lib/mysql.xbeat-discarded; test -e shop/written.ibd; cat round");
+            assert_eq!(kept.with_context(|| cluster.describe())?, round.to_string());
         }
         Ok(())
     })
@@ -205,7 +210,6 @@ mod large {
     use std::time::Duration;
 
     use agent_tests::lab::clock;
-    use anyhow::Context as _;
 
     use super::*;
 

@@ -380,9 +380,12 @@ fn an_interrupted_clone_completes_and_keeps_the_old_data_until_then() -> Result<
     );
     let rows = query(alpha, "SELECT count(*) FROM spacious").with_context(|| pair.describe())?;
     ensure!(rows == "1000", "the clone lacks rows");
-    clock::wait_for("the old tablespace to be deleted", TIMEOUT, || {
-        Ok((alpha.exec(&["ls", "/srv/space"])? == "xbeat-a").then_some(()))
-    })?;
+    // The replaced data is kept with its tablespace.
+    alpha.exec(&[
+        "sh",
+        "-ec",
+        "ls -d /srv/space/xbeat-a /var/lib/postgresql/*/main.xbeat-discarded/pg_tblspc/*/PG_*",
+    ])?;
     a_replica_that_knows_no_primary_keeps_its_data(&pair)?;
 
     // An operator promotes alpha, too.

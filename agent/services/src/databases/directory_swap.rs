@@ -69,23 +69,26 @@ impl DirectorySwap<'_> {
         }
     }
 
-    /// Replaces the old data with the clone. The old data ends up in one of [`Self::leftovers`].
-    pub(super) fn swap(&self, clone: &Path) -> io::Result<()> {
+    /// Replaces the old data with the clone. Returns the one of [`Self::leftovers`] that has the old data, if there
+    /// was any.
+    pub(super) fn swap(&self, clone: &Path) -> io::Result<PathBuf> {
         let Self { owner, directory } = self;
         owner.sync(clone)?;
         if clone.starts_with(directory) {
             owner.rename(clone, &directory.join(COMPLETE_DIR))?;
             owner.sync(directory)?;
-            return self.swap_files();
+            return self.swap_files().map(|()| directory.join(OLD_DIR));
         }
+        let mut old = clone.to_owned();
         if !owner.exists(directory)? {
             owner.rename(clone, directory)?;
         } else if let Err(error) = owner.exchange(clone, directory) {
             info!("cannot swap {} atomically, using two renames: {error}", directory.display());
-            owner.rename(directory, &self.sibling(OLD_DIR))?;
+            old = self.sibling(OLD_DIR);
+            owner.rename(directory, &old)?;
             owner.rename(clone, directory)?;
         }
-        owner.sync(self.parent())
+        owner.sync(self.parent()).map(|()| old)
     }
 
     /// Replaces the files of the data directory with those of a clone inside it.

@@ -23,6 +23,8 @@ pub(super) struct Host {
     /// and no write overtakes an earlier one that timed out.
     pub(super) reads: Limiter,
     pub(super) writes: Limiter,
+    /// Serializes the work on the copy of what a resync discards. Nothing but a resync waits for it.
+    pub(super) discarded: Limiter,
 }
 
 impl Host {
@@ -34,6 +36,7 @@ impl Host {
             halted: Cell::new(None),
             reads: Limiter::new(),
             writes: Limiter::new(),
+            discarded: Limiter::new(),
         }
     }
 

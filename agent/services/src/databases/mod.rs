@@ -15,6 +15,7 @@
 //! owner           all file access, performed as the database's OS user
 //! state_file      persistent state, for engines that cannot store it in a configuration file
 //! directory_swap  replaces the data directory with a clone
+//! discarded       keeps one copy of what a rewind or a clone discards
 //! transfer        streams a clone between two nodes over TLS
 //! read_limit      limits the size of server responses
 //! tls             TLS client that verifies a server against a CA
@@ -23,6 +24,7 @@
 
 mod directives;
 mod directory_swap;
+mod discarded;
 mod engine;
 mod host;
 mod mariadb;

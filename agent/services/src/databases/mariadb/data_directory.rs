@@ -7,7 +7,8 @@ use agent_core::replication::PersistentState;
 
 use super::instance::Instance;
 use super::option_files::{BINARY_LOG, StartupRole};
-use crate::databases::directory_swap::is_data;
+use crate::databases::directory_swap::{DirectorySwap, is_data};
+use crate::databases::discarded::Layout;
 use crate::databases::state_file;
 
 /// The system schema, which exists in every initialized data directory.
@@ -40,7 +41,7 @@ impl DiskState {
         let directory = &instance.directory;
         let state = state_file::read(owner, directory)?;
         let has_data = owner.exists(&directory.join(SYSTEM_SCHEMA))?;
-        let is_new = has_data && state.is_none() && !has_databases(instance)?;
+        let is_new = has_data && state.is_none() && !has_databases(instance, directory)?;
         let full_disk = instance
             .disks()
             .into_iter()
@@ -55,8 +56,20 @@ impl DiskState {
     }
 }
 
-fn has_databases(instance: &Instance) -> io::Result<bool> {
-    for entry in instance.owner.entries(&instance.directory)?.iter().filter(|entry| is_data(entry)) {
+impl Layout for Instance {
+    fn directory_swap(&self) -> DirectorySwap<'_> {
+        self.directory_swap()
+    }
+
+    /// A freshly installed server has nothing to keep.
+    fn has_database(&self, data: &Path) -> bool {
+        self.owner.exists(&data.join(SYSTEM_SCHEMA)).unwrap_or(false)
+            && has_databases(self, data).unwrap_or(true)
+    }
+}
+
+fn has_databases(instance: &Instance, directory: &Path) -> io::Result<bool> {
+    for entry in instance.owner.entries(directory)?.iter().filter(|entry| is_data(entry)) {
         if is_database(instance, entry)? {
             return Ok(true);
         }

@@ -71,6 +71,7 @@ use agent_kernel::cgroup;
 use futures_util::future::OptionFuture;
 use nix::unistd::Pid;
 
+use super::discarded::Watcher;
 use super::engine::{ActionResult, Context, Description, Engine, EngineError, Job};
 use super::host::{Host, Task};
 use crate::sequence::Outcome;
@@ -108,6 +109,7 @@ pub(super) struct MariadbEngine {
     /// The lag of the replica, whichever node it runs on.
     lag_estimator: LagEstimator,
     inspector: Inspector,
+    discarded: Watcher<Instance>,
 }
 
 pub(super) struct Snapshot {
@@ -177,6 +179,7 @@ impl Engine for MariadbEngine {
             login_read_at: Instant::ZERO,
             lag_estimator: LagEstimator::default(),
             inspector: Inspector::default(),
+            discarded: Watcher::new(),
         }
     }
 
@@ -186,6 +189,7 @@ impl Engine for MariadbEngine {
 
     async fn observe(&mut self, context: Context<Mariadb>) -> Result<(Snapshot, Observation), EngineError> {
         let (snapshot, observation) = self.observe_server(context).await?;
+        self.discarded.update(&self.host, &snapshot.instance, &observation);
         if let Some(peer) = &self.peer {
             peer.update(&observation);
         }

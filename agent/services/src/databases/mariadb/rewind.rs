@@ -6,6 +6,8 @@
 //! it. A committed transaction is never undone: the next comparison detects it, and the node is cloned
 //! instead.
 
+use std::path::PathBuf;
+
 use tracing::info;
 
 use super::gtid_set::GtidSet;
@@ -15,6 +17,7 @@ use super::login::Login;
 use super::option_files::StartupRole;
 use super::server::Server;
 use super::{data_directory, schema};
+use crate::databases::discarded;
 use crate::databases::engine::EngineError;
 
 pub(super) async fn rewind(server: &Server, source: &Login) -> Result<(), EngineError> {
@@ -26,19 +29,52 @@ pub(super) async fn rewind(server: &Server, source: &Login) -> Result<(), Engine
     }
     let was_primary =
         server.blocking(|instance| data_directory::DiskState::read(&instance)).await?.was_primary();
-    match &primary.history {
-        _ if !was_primary => {}
-        GtidHistory::Mysql { set, .. } => truncate_binlog(server, set).await?,
-        // A row is written to a non-transactional table before the binary log, so no GTID reveals it.
-        GtidHistory::Mariadb { .. } => {
-            if let Some(table) = schema::non_transactional(&mut session).await?.first() {
-                return Err(EngineError::Corrupt(format!(
-                    "it must be cloned, because writes to {table} cannot be rolled back"
-                )));
-            }
-        }
+    // A row is written to a non-transactional table before the binary log, so no GTID reveals it.
+    if was_primary
+        && matches!(primary.history, GtidHistory::Mariadb { .. })
+        && let Some(table) = schema::non_transactional(&mut session).await?.first()
+    {
+        return Err(EngineError::Corrupt(format!(
+            "it must be cloned, because writes to {table} cannot be rolled back"
+        )));
     }
     session.close().await;
+    if !was_primary {
+        return start_as_replica(server, &primary).await;
+    }
+    let staged = stage_binlog(server).await;
+    if let GtidHistory::Mysql { set, .. } = &primary.history {
+        truncate_binlog(server, set).await?;
+    }
+    let started = start_as_replica(server, &primary).await;
+    if let Some((log, length)) = staged {
+        let owner = server.instance.owner.clone();
+        discarded::with(&server.host.discarded, &server.instance, move |copy| {
+            let is_intact = owner.file_size(&log).is_ok_and(|remaining| remaining >= length);
+            copy.finish_logs(!is_intact);
+        })
+        .await;
+    }
+    started
+}
+
+/// Copies the binary log of a crashed server, and returns its path and length. Whether MariaDB truncates it
+/// is known only afterwards.
+async fn stage_binlog(server: &Server) -> Option<(PathBuf, u64)> {
+    let found = server.blocking(|instance| {
+        let Some(log) = data_directory::newest_log(&instance)? else { return Ok(None) };
+        let length = instance.owner.file_size(&log)?;
+        Ok(instance.owner.is_binlog_in_use(&log)?.then_some((log, length)))
+    });
+    let found = found.await;
+    discarded::with(&server.host.discarded, &server.instance, move |copy| {
+        let found = found.inspect_err(|error| copy.log_not_kept(error)).ok()?;
+        found.filter(|(log, _)| copy.stage_logs(std::slice::from_ref(log)))
+    })
+    .await
+}
+
+async fn start_as_replica(server: &Server, primary: &ServerInfo) -> Result<(), EngineError> {
     match server.start(StartupRole::REPLICA).await {
         // MariaDB refuses to truncate a statement such as `CREATE TABLE`, and fails to start.
         Err(error) if matches!(primary.history, GtidHistory::Mariadb { .. }) => {

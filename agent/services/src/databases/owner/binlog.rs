@@ -19,6 +19,8 @@ const EVENT_LEN_OFFSET: usize = 9;
 const FLAGS_OFFSET: usize = 17;
 /// Set on the first event until the server closes the log cleanly.
 const LOG_EVENT_BINLOG_IN_USE_F: u8 = 1;
+/// The length of the magic number and the first event header.
+pub(super) const HEADER_LEN: u64 = (BINLOG_MAGIC.len() + LOG_EVENT_HEADER_LEN) as u64;
 /// The length of the GTID at the start of a GTID event: flags, server UUID and transaction number.
 const GTID_LEN: usize = 1 + 16 + 8;
 
@@ -59,6 +61,12 @@ struct Event {
     flags: u8,
     /// The server UUID and transaction number, for a GTID event.
     gtid: Option<(u128, u64)>,
+}
+
+/// Returns whether the server never closed the log that begins with `header`.
+pub(super) fn is_in_use(header: &[u8]) -> bool {
+    let flags = header.strip_prefix(&BINLOG_MAGIC).and_then(|event| event.get(FLAGS_OFFSET));
+    flags.is_some_and(|flags| flags & LOG_EVENT_BINLOG_IN_USE_F != 0)
 }
 
 /// Finds the first transaction that is not in `retained`. Returns `None` if there is none, or if crash

@@ -70,6 +70,8 @@ pub(super) struct FileSystem {
     pub(super) device: u64,
     /// The bytes available to unprivileged users.
     pub(super) free: u64,
+    /// The used and the available bytes together. Like `df`, this omits the blocks reserved for root.
+    pub(super) size: u64,
     /// Also set for a bind mount, which may have the same device ID as its parent.
     pub(super) is_mount_point: bool,
 }
@@ -206,6 +208,11 @@ impl Owner {
         self.execute(&Operation::ReadPart { file: path.into(), from, at_most })
     }
 
+    /// Returns whether a binary log was still open when its server ended. Only such a log is truncated.
+    pub(super) fn is_binlog_in_use(&self, path: &Path) -> io::Result<bool> {
+        Ok(binlog::is_in_use(&self.read_range(path, 0, binlog::HEADER_LEN)?))
+    }
+
     pub(super) fn file_size(&self, path: &Path) -> io::Result<u64> {
         self.execute(&Operation::Length(path.into()))
     }
@@ -253,8 +260,8 @@ impl Owner {
     }
 
     pub(super) fn file_system(&self, path: &Path) -> io::Result<FileSystem> {
-        let (device, free, is_mount_point) = self.execute(&Operation::FileSystem(path.into()))?;
-        Ok(FileSystem { device, free, is_mount_point })
+        let (device, free, size, is_mount_point) = self.execute(&Operation::FileSystem(path.into()))?;
+        Ok(FileSystem { device, free, size, is_mount_point })
     }
 }
 

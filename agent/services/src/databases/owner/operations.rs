@@ -313,14 +313,17 @@ fn directory_size(directory: &Path) -> u64 {
         .sum()
 }
 
-/// Returns the device ID, the bytes available to unprivileged users, and whether the path is a mount point.
-fn file_system(path: &Path) -> io::Result<(u64, u64, bool)> {
+/// Returns the device ID, the bytes available to unprivileged users, those plus the used ones, and whether
+/// the path is a mount point.
+fn file_system(path: &Path) -> io::Result<(u64, u64, u64, bool)> {
     let device = fs::metadata(path)?.dev();
     let found = statvfs(path)?;
     let status = statx(CWD, path, AtFlags::empty(), StatxFlags::empty());
     let is_mount_point =
         status.is_ok_and(|status| status.stx_attributes.contains(StatxAttributes::MOUNT_ROOT));
-    Ok((device, found.blocks_available() * found.fragment_size(), is_mount_point))
+    let free = found.blocks_available() * found.fragment_size();
+    let used = found.blocks().saturating_sub(found.blocks_free()) * found.fragment_size();
+    Ok((device, free, used + free, is_mount_point))
 }
 
 fn append(path: &Path, text: &str) -> io::Result<()> {

@@ -7,32 +7,50 @@ use std::path::{Path, PathBuf};
 use super::config_backup;
 use super::data_directory::ControlFile;
 use super::instance::Instance;
-use super::tablespaces::discard;
+use super::tablespaces::{self, discard};
 use crate::databases::directory_swap::DirectorySwap;
+use crate::databases::discarded::{Discarded, Layout};
 use crate::databases::owner::LegacyDirectory;
 
-fn directory_swap(instance: &Instance) -> DirectorySwap<'_> {
-    DirectorySwap { owner: &instance.owner, directory: &instance.directory }
+impl Layout for Instance {
+    fn directory_swap(&self) -> DirectorySwap<'_> {
+        DirectorySwap { owner: &self.owner, directory: &self.directory }
+    }
+
+    fn has_database(&self, data: &Path) -> bool {
+        // Unlike `pg_control`, this file also identifies a damaged database.
+        self.owner.exists(&data.join("PG_VERSION")).unwrap_or(false)
+    }
+
+    fn external_locations(&self, data: &Path) -> io::Result<Vec<PathBuf>> {
+        tablespaces::external_locations(&self.owner, data)
+    }
+
+    fn remove_data(&self, data: &Path) -> io::Result<()> {
+        discard(self, data)
+    }
 }
 
 /// Returns the directory in which the base backup is built.
 pub(super) fn clone_path(instance: &Instance) -> io::Result<PathBuf> {
-    directory_swap(instance).clone_path()
+    instance.directory_swap().clone_path()
 }
 
-/// Replaces the old data with the base backup. [`remove_leftovers`] deletes the old data.
+/// Replaces the old data with the base backup. [`remove_leftovers`] deletes the old data unless it is kept.
 pub(super) fn swap(instance: &Instance, clone: &Path) -> io::Result<()> {
-    directory_swap(instance).swap(clone)
+    let old = instance.directory_swap().swap(clone)?;
+    Discarded::new(instance).keep_directory(&old);
+    Ok(())
 }
 
 /// Takes ownership of directories left by an earlier release, and recovers from an interrupted swap.
 pub(super) fn recover(instance: &Instance) -> io::Result<()> {
     instance.owner.take_ownership(instance.parent(), LegacyDirectory::Parent)?;
     config_backup::take_ownership(instance)?;
-    directory_swap(instance).recover(|old| ControlFile::exists_in(&instance.owner, old))
+    instance.directory_swap().recover(|old| ControlFile::exists_in(&instance.owner, old))
 }
 
 /// Removes old data and incomplete base backups.
 pub(super) fn remove_leftovers(instance: &Instance) -> io::Result<()> {
-    directory_swap(instance).leftovers().iter().try_for_each(|old| discard(instance, old))
+    instance.directory_swap().leftovers().iter().try_for_each(|old| discard(instance, old))
 }

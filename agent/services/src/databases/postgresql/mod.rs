@@ -11,6 +11,7 @@
 //! configure           applies xbeat's settings, and verifies that they are in effect
 //! resync              runs pg_rewind and pg_basebackup
 //! directory_swap      replaces the data directory with a base backup
+//! discarded_wal       finds the WAL that a rewind discards
 //! tablespaces         maps tablespaces and an external WAL directory for a base backup
 //! config_backup       preserves this node's configuration files across a resync
 //! recovery_target     removes recovery targets left over from a point-in-time recovery
@@ -47,6 +48,7 @@ mod configure;
 mod data_directory;
 mod describe;
 mod directory_swap;
+mod discarded_wal;
 pub(super) mod hba;
 mod history;
 mod hot_standby_limits;
@@ -87,6 +89,7 @@ use agent_core::replication::{self, Capabilities, Connection, Observation, Persi
 use agent_kernel::cgroup;
 use nix::unistd::Pid;
 
+use super::discarded::Watcher;
 use super::engine::{ActionResult, Context, Description, Engine, EngineError, Job, failed_job};
 use super::host::{Host, Task};
 use crate::sequence::Outcome;
@@ -136,6 +139,7 @@ pub(super) struct PostgresqlEngine {
     resync: Option<Rc<Resync>>,
     /// The task that removes a clone's leftovers. `None` if the cleanup is due.
     cleanup: Option<Task<()>>,
+    discarded: Watcher<Instance>,
     /// Set once the hot standby limits have been checked for the current pause in WAL replay.
     is_pause_checked: bool,
     overrides: hot_standby_limits::Overrides,
@@ -187,6 +191,7 @@ impl Engine for PostgresqlEngine {
             archiving: None,
             resync: None,
             cleanup: None,
+            discarded: Watcher::new(),
             is_pause_checked: false,
             overrides: hot_standby_limits::Overrides::default(),
         }
@@ -200,7 +205,9 @@ impl Engine for PostgresqlEngine {
         &mut self,
         context: Context<Postgresql>,
     ) -> Result<(Snapshot, Observation), EngineError> {
-        self.observe_server(context).await
+        let (snapshot, observation) = self.observe_server(context).await?;
+        self.discarded.update(&self.host, &snapshot.server.instance, &observation);
+        Ok((snapshot, observation))
     }
 
     async fn observe_upstream(&mut self, snapshot: &mut Snapshot, node: &str) -> replication::Upstream {

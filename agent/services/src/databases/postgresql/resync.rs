@@ -20,7 +20,9 @@ use super::server::{Server, ShutdownMode, path_string};
 use super::settings::Settings;
 use super::tablespaces::{Tablespace, discard};
 use super::upstream::{DATABASE, Upstream, UpstreamStatus};
-use super::{config_backup, directory_swap};
+use super::wal::Timelines;
+use super::{config_backup, directory_swap, discarded_wal};
+use crate::databases::discarded::{self, Discarded};
 use crate::databases::engine::EngineError;
 use crate::databases::owner::Owner;
 use crate::util::blocking;
@@ -58,6 +60,8 @@ impl Resync {
         self.server.stop_with_unit(ShutdownMode::Fast).await?;
         let archived = self.blocking(|instance| WalDirectory::new(&instance).final_progress()).await?;
         let (data, mut control) = self.read_state().await?;
+        // This comes first, because the checkpoint after a recovery may recycle segments.
+        self.keep_diverged_wal(control.timeline).await;
         if !control.is_clean {
             self.server.recover(data, &self.programs).await?;
             (_, control) = self.read_state().await?;
@@ -93,6 +97,21 @@ impl Resync {
         .await
     }
 
+    async fn keep_diverged_wal(&self, timeline: u32) {
+        let Server { instance, host } = &self.server;
+        let find = async {
+            let history = self.source.timeline_history(&self.programs, self.primary.timeline).await?;
+            let primary = Timelines::parse(&history, self.primary.timeline);
+            Ok(discarded_wal::find(instance, timeline, primary, &self.programs).await?)
+        };
+        let found: Result<Vec<PathBuf>, EngineError> = find.await;
+        discarded::with(&host.discarded, instance, move |copy| match found {
+            Ok(segments) => copy.keep_logs(&segments),
+            Err(error) => copy.log_not_kept(&error),
+        })
+        .await;
+    }
+
     /// Takes a base backup into a directory next to the data.
     pub(super) async fn base_backup(&self) -> Result<(), EngineError> {
         let version = self.primary.version;
@@ -106,8 +125,9 @@ impl Resync {
         let bytes = self.source.size(&self.programs).await?;
         self.bytes.set(bytes);
         let primary_tablespaces = self.source.tablespaces(&self.programs).await?;
-        let tablespaces =
-            self.blocking(move |instance| prepare_base_backup(&instance, bytes, primary_tablespaces)).await?;
+        let tablespaces = self
+            .with_discarded(move |instance| prepare_base_backup(&instance, bytes, primary_tablespaces))
+            .await?;
         let mappings: Vec<String> = tablespaces.iter().map(Tablespace::option).collect();
         self.tablespaces.replace(tablespaces);
         self.target.replace(self.blocking(|instance| directory_swap::clone_path(&instance)).await?);
@@ -153,7 +173,7 @@ impl Resync {
     pub(super) async fn install(&self) -> Result<(), EngineError> {
         self.server.stop_with_unit(ShutdownMode::Immediate).await?;
         let settings = self.settings.clone();
-        self.blocking(move |instance| {
+        self.with_discarded(move |instance| {
             let wal = WalDirectory::new(&instance);
             // The old data may be damaged, or gone.
             let archived = wal.final_progress().unwrap_or_default();
@@ -183,6 +203,15 @@ impl Resync {
             .ok_or_else(|| EngineError::Other("the data directory is empty".to_owned()))
     }
 
+    /// Like [`Self::blocking`], for work that may change the copy of what a resync discarded.
+    async fn with_discarded<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(Instance) -> io::Result<T> + Send + 'static,
+    ) -> Result<T, EngineError> {
+        let instance = self.server.instance.clone();
+        Ok(self.server.host.discarded.run(move || work(instance)).await?)
+    }
+
     async fn blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce(Instance) -> io::Result<T> + Send + 'static,
@@ -199,6 +228,8 @@ pub(super) fn prepare_base_backup(
     primary_tablespaces: Vec<PathBuf>,
 ) -> io::Result<Vec<Tablespace>> {
     directory_swap::remove_leftovers(instance)?;
+    let copy = Discarded::new(instance);
+    copy.remove_dropped()?;
     instance.owner.create_parents(&instance.directory)?;
     let clone = directory_swap::clone_path(instance)?;
     let mut tablespaces = primary_tablespaces
@@ -207,9 +238,11 @@ pub(super) fn prepare_base_backup(
         .collect::<io::Result<Vec<Tablespace>>>()?;
     tablespaces.extend(Tablespace::plan_wal(instance)?);
     tablespaces.iter().try_for_each(|tablespace| tablespace.create(instance))?;
-    let directories = tablespaces.iter().map(|tablespace| tablespace.target.as_path()).chain(clone.parent());
-    let free = free_space(&instance.owner, directories)?;
+    let directories: Vec<&Path> =
+        tablespaces.iter().map(|tablespace| tablespace.target.as_path()).chain(clone.parent()).collect();
     let needed = bytes + bytes / SPACE_MARGIN_DIVISOR + 2 * WAL_SEGMENT_SIZE;
+    copy.make_room(needed.saturating_sub(free_space(&instance.owner, &directories)?), &directories)?;
+    let free = free_space(&instance.owner, &directories)?;
     if free < needed {
         return Err(io::Error::other(format!(
             "a clone needs {}, but {} has only {} available: free up disk space, or delete {} if the old data is not needed",
@@ -224,7 +257,7 @@ pub(super) fn prepare_base_backup(
 }
 
 /// Returns the total free space on the file systems that contain these directories.
-fn free_space<'a>(owner: &Owner, directories: impl Iterator<Item = &'a Path>) -> io::Result<u64> {
+fn free_space(owner: &Owner, directories: &[&Path]) -> io::Result<u64> {
     let mut free = BTreeMap::new();
     for directory in directories {
         let found = owner.file_system(directory)?;

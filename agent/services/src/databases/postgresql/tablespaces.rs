@@ -10,13 +10,14 @@ use std::path::{Path, PathBuf};
 use tracing::warn;
 
 use super::instance::Instance;
+use crate::databases::discarded;
 use crate::databases::owner::{LegacyDirectory, Owner};
 use crate::databases::shell::quote_path;
 
 /// The WAL directory, which may be a symlink.
 const WAL: &str = "pg_wal";
-/// The two subdirectories of each location. A backup uses the one that the current data does not.
-const CLONE_SUBDIRECTORIES: [&str; 2] = ["xbeat-a", "xbeat-b"];
+/// The subdirectories of each location. A backup uses one that neither the current nor the kept data does.
+const CLONE_SUBDIRECTORIES: [&str; 3] = ["xbeat-a", "xbeat-b", "xbeat-c"];
 
 /// A tablespace of the primary, and the local directory that it is mapped to.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,11 +30,11 @@ pub(super) struct Tablespace {
 impl Tablespace {
     /// Chooses the local directory for the tablespace at `source` on the primary.
     pub(super) fn plan(instance: &Instance, source: PathBuf) -> io::Result<Self> {
-        let mut used = tablespace_locations(&instance.owner, &instance.directory)?;
-        used.extend(external_wal(&instance.owner, &instance.directory)?);
+        let mut used = external_locations(&instance.owner, &instance.directory)?;
+        used.extend(external_locations(&instance.owner, &discarded::path(&instance.directory))?);
         let location = source.parent().filter(|_| is_clone_subdirectory(&source)).unwrap_or(&source);
-        let [one, other] = CLONE_SUBDIRECTORIES.map(|name| location.join(name));
-        let target = if used.contains(&one) { other } else { one };
+        let [first, second, third] = CLONE_SUBDIRECTORIES.map(|name| location.join(name));
+        let target = [first, second].into_iter().find(|target| !used.contains(target)).unwrap_or(third);
         Ok(Self { source, target, is_wal: false })
     }
 
@@ -84,14 +85,36 @@ fn external_wal(owner: &Owner, directory: &Path) -> io::Result<Option<PathBuf>> 
     owner.link_target(&directory.join(WAL))
 }
 
+/// Returns the tablespace locations and the external WAL directory of a data directory.
+pub(super) fn external_locations(owner: &Owner, directory: &Path) -> io::Result<Vec<PathBuf>> {
+    Ok(tablespace_locations(owner, directory)?.into_iter().chain(external_wal(owner, directory)?).collect())
+}
+
+/// Returns whether removing an old location would affect the current data. An operator may have moved that
+/// since the old data was replaced.
+fn is_in_use(instance: &Instance, location: &Path) -> io::Result<bool> {
+    let owner = &instance.owner;
+    let resolve = |path: &Path| io::Result::Ok(owner.real_path(path)?.unwrap_or_else(|| path.to_owned()));
+    let location = resolve(location)?;
+    for current in external_locations(owner, &instance.directory)?.iter().chain([&instance.directory]) {
+        let current = resolve(current)?;
+        let is_clone = is_clone_subdirectory(&current) && current.parent() == Some(&location);
+        if current.starts_with(&location) && !is_clone {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
 /// Removes an old data directory or a clone, including the external locations that the current data does not
 /// use.
 pub(super) fn discard(instance: &Instance, data: &Path) -> io::Result<()> {
     let owner = &instance.owner;
     let version = owner.try_read(&data.join("PG_VERSION"))?.unwrap_or_default();
-    for tablespace in
-        tablespace_locations(owner, data)?.difference(&tablespace_locations(owner, &instance.directory)?)
-    {
+    for tablespace in &tablespace_locations(owner, data)? {
+        if is_in_use(instance, tablespace)? {
+            continue;
+        }
         if is_clone_subdirectory(tablespace) {
             if let Some(location) = tablespace.parent() {
                 owner.take_ownership(location, LegacyDirectory::Tablespace(&CLONE_SUBDIRECTORIES))?;
@@ -102,7 +125,7 @@ pub(super) fn discard(instance: &Instance, data: &Path) -> io::Result<()> {
         }
     }
     if let Some(link) = external_wal(owner, data)?
-        && external_wal(owner, &instance.directory)?.as_ref() != Some(&link)
+        && !is_in_use(instance, &link)?
     {
         ignore_inaccessible(discard_wal(owner, &link))?;
     }

@@ -26,6 +26,7 @@ use agent_api::executor::protocol::{ClusterState, Commits, ReplicationRole};
 mod archiving;
 mod bad_responses;
 mod commit_progress;
+mod discarded;
 mod failover;
 mod logical_replication;
 mod operations;

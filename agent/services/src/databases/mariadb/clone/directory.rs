@@ -11,6 +11,7 @@ use super::super::instance::Instance;
 use super::super::option_files::StartupRole;
 use super::super::server::Server;
 use super::{programs, temporary_server};
+use crate::databases::discarded;
 use crate::databases::engine::EngineError;
 use crate::databases::state_file;
 use crate::util::describe::format_bytes;
@@ -31,16 +32,18 @@ const FILE_OPTIONS: [&str; 7] = [
 /// Removes the leftovers of earlier clones, then fails unless there is enough free space for `bytes`.
 pub(super) async fn ensure_space(server: &Server, bytes: u64) -> Result<(), EngineError> {
     discard(server).await?;
-    let (parent, free) = server
-        .blocking(|instance| {
-            instance.owner.create_parents(&instance.directory)?;
-            let parent =
-                instance.directory_swap().clone_path()?.parent().unwrap_or(Path::new("/")).to_owned();
-            let free = instance.owner.file_system(&parent)?.free;
-            Ok((parent, free))
-        })
-        .await?;
     let needed = bytes.saturating_add(OVERHEAD_BYTES);
+    let instance = server.instance.clone();
+    let (parent, free) = discarded::with(&server.host.discarded, &server.instance, move |copy| {
+        let owner = &instance.owner;
+        owner.create_parents(&instance.directory)?;
+        let parent = instance.directory_swap().clone_path()?.parent().unwrap_or(Path::new("/")).to_owned();
+        copy.remove_dropped()?;
+        copy.make_room(needed.saturating_sub(owner.file_system(&parent)?.free), &[&parent])?;
+        let free = owner.file_system(&parent)?.free;
+        io::Result::Ok((parent, free))
+    })
+    .await?;
     if free < needed {
         let needed = format_bytes(needed);
         let parent = parent.display();
@@ -137,19 +140,20 @@ pub(in crate::databases::mariadb) async fn install(
 ) -> Result<(), EngineError> {
     server.stop().await?;
     let node = server.node.clone();
-    server
+    let old = server
         .blocking(move |instance| {
             let clone = instance.directory_swap().clone_path()?;
             state_file::write(&instance.owner, &clone, &state)?;
             remove_external_logs(&instance)?;
-            instance.directory_swap().swap(&clone)?;
+            let old = instance.directory_swap().swap(&clone)?;
             // This must come last: with the new `server_id`, the old data would look as if the primary had
             // lost its last transactions.
-            StartupRole::write_for_clone(&instance, &node)
+            StartupRole::write_for_clone(&instance, &node).map(|()| old)
         })
         .await?;
+    discarded::with(&server.host.discarded, &server.instance, move |copy| copy.keep_directory(&old)).await;
     server.start(StartupRole::REPLICA).await?;
-    // The old data only wastes space.
+    // Old data that was not kept only wastes space.
     if let Err(error) = discard(server).await {
         warn!("cannot remove the old data of {}: {error}", server.instance.directory.display());
     }

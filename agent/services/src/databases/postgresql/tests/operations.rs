@@ -320,11 +320,11 @@ async fn commits_are_reported_as_local_if_synchronous_commit_is_off() {
 }
 
 /// A tmpfs mounted on a data directory, and unmounted on drop.
-struct Disk<'a>(&'a Path);
+pub(super) struct Disk<'a>(&'a Path);
 
 impl<'a> Disk<'a> {
     /// Returns `None` if mounting is not permitted.
-    fn new(directory: &'a Path, megabytes: u32) -> Option<Self> {
+    pub(super) fn new(directory: &'a Path, megabytes: u32) -> Option<Self> {
         make_home(directory);
         let size = format!("size={megabytes}m,mode=700,uid={},gid={}", user().uid, user().gid);
         let mounted =

@@ -68,7 +68,10 @@ async fn replica_whose_wal_was_removed_on_the_primary_is_cloned() {
         }
         let own = fs::read_link(&wal[0]).unwrap();
         assert!(own.starts_with(&wal[1]) && own != wal[1], "{}", own.display());
-        until(|| fs::read_dir(&wal[1]).unwrap().count() == 1).await;
+        let kept = Instance::find(&beta.settings).unwrap().sibling("xbeat-discarded");
+        assert_eq!(fs::read_link(kept.join("pg_wal")).unwrap(), wal[1]);
+        tablespaces::discard(&Instance::find(&beta.settings).unwrap(), &kept).unwrap();
+        assert_eq!(fs::read_dir(&wal[1]).unwrap().count(), 1);
     };
     LocalSet::new().run_until(work).await;
 }
