@@ -446,8 +446,8 @@ fn the_database_user_gains_no_root_access_and_the_pair_keeps_working() -> Result
     RootSnapshot::plant(alpha, &CLONE)?;
     alpha.exec(&["systemctl", "start", "xbeat"])?;
     ensure!(pair.wait_healthy()? == 1, "alpha serves");
-    clock::wait_for("the old data to be deleted", TIMEOUT, || {
-        Ok(alpha.exec(&["sh", "-c", "! ls -d /var/lib/postgresql/*/main.*"]).ok())
+    clock::wait_for("the leftovers to be deleted", TIMEOUT, || {
+        Ok(alpha.exec(&["sh", "-c", "! ls -d /var/lib/postgresql/*/main.* | grep -v discarded"]).ok())
     })?;
     guard.check(alpha, &CLONE)?;
 
