@@ -380,9 +380,12 @@ fn an_interrupted_clone_completes_and_keeps_the_old_data_until_then() -> Result<
     );
     let rows = query(alpha, "SELECT count(*) FROM spacious").with_context(|| pair.describe())?;
     ensure!(rows == "1000", "the clone lacks rows");
-    clock::wait_for("the old tablespace to be deleted", TIMEOUT, || {
-        Ok((alpha.exec(&["ls", "/srv/space"])? == "xbeat-a").then_some(()))
-    })?;
+    // The replaced data is kept with its tablespace.
+    alpha.exec(&[
+        "sh",
+        "-ec",
+        "ls -d /srv/space/xbeat-a /var/lib/postgresql/*/main.xbeat-discarded/pg_tblspc/*/PG_*",
+    ])?;
     a_replica_that_knows_no_primary_keeps_its_data(&pair)?;
 
     // An operator promotes alpha, too.
@@ -445,8 +448,8 @@ fn the_database_user_gains_no_root_access_and_the_pair_keeps_working() -> Result
     RootSnapshot::plant(alpha, &CLONE)?;
     alpha.exec(&["systemctl", "start", "xbeat"])?;
     ensure!(pair.wait_healthy()? == 1, "alpha serves");
-    clock::wait_for("the old data to be deleted", TIMEOUT, || {
-        Ok(alpha.exec(&["sh", "-c", "! ls -d /var/lib/postgresql/*/main.*"]).ok())
+    clock::wait_for("the leftovers to be deleted", TIMEOUT, || {
+        Ok(alpha.exec(&["sh", "-c", "! ls -d /var/lib/postgresql/*/main.* | grep -v discarded"]).ok())
     })?;
     guard.check(alpha, &CLONE)?;
 

@@ -73,6 +73,7 @@ use agent_kernel::cgroup;
 use futures_util::future::OptionFuture;
 use nix::unistd::Pid;
 
+use super::discarded::Watcher;
 use super::engine::{ActionResult, Context, Description, Engine, EngineError, Job};
 use super::host::{Host, Task};
 use crate::sequence::Outcome;
@@ -110,6 +111,7 @@ pub(super) struct MariadbEngine {
     /// The lag of the replica, whichever node it runs on.
     lag_estimator: LagEstimator,
     inspector: Inspector,
+    discarded: Watcher<Instance>,
 }
 
 pub(super) struct Snapshot {
@@ -174,6 +176,7 @@ impl Engine for MariadbEngine {
             login_read_at: Instant::ZERO,
             lag_estimator: LagEstimator::default(),
             inspector: Inspector::default(),
+            discarded: Watcher::new(),
         }
     }
 
@@ -182,7 +185,12 @@ impl Engine for MariadbEngine {
     }
 
     async fn observe(&mut self, context: Context<Mariadb>) -> Result<(Snapshot, Observation), EngineError> {
-        self.observe_server(context).await
+        let (snapshot, observation) = self.observe_server(context).await?;
+        self.discarded.update(&self.host, &snapshot.instance, &observation);
+        if let Some(peer) = &self.peer {
+            peer.update(&observation);
+        }
+        Ok((snapshot, observation))
     }
 
     async fn observe_upstream(&mut self, snapshot: &mut Snapshot, _: &str) -> Upstream {
