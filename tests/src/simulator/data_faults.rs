@@ -129,6 +129,7 @@ impl World {
         self.history.acknowledged[group] =
             self.history.common_ancestor(backup.newest, self.history.acknowledged[group]);
         self.history.has_lost_data[group] = true;
+        self.history.is_restored[group] = true;
         self.oracle.coverage.restores += 1;
         let database = self.database(node, group);
         database.stop();

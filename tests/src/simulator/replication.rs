@@ -181,8 +181,11 @@ impl World {
 
     /// Delivers a replica's confirmation to the primary.
     pub(super) fn receive_confirmation(&mut self, to: u8, from: u8, group: usize, link: Link) {
+        let Database { connects, custody, .. } = &self.machines[usize::from(from)].databases[group];
+        // A restore or a revert takes longer than any confirmation.
+        let is_outdated = link.id < *connects && (custody.is_reverted || self.history.is_restored[group]);
         let machine = &mut self.machines[usize::from(to)];
-        if !machine.is_up || machine.databases[group].role != Role::Primary {
+        if is_outdated || !machine.is_up || machine.databases[group].role != Role::Primary {
             return;
         }
         let known = &mut machine.databases[group].links[usize::from(from)];

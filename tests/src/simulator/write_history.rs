@@ -29,6 +29,8 @@ pub(super) struct History {
     pub(super) acknowledged: [u32; GROUPS],
     /// By group: whether a disk or an operator has lost data, so that copies may be in conflict.
     pub(super) has_lost_data: [bool; GROUPS],
+    /// By group: whether a backup was restored.
+    pub(super) is_restored: [bool; GROUPS],
     /// The timelines that were begun, by group.
     timelines: BTreeSet<(usize, u32)>,
 }
@@ -40,6 +42,7 @@ impl Default for History {
             writes: vec![empty],
             acknowledged: [EMPTY; GROUPS],
             has_lost_data: [false; GROUPS],
+            is_restored: [false; GROUPS],
             timelines: BTreeSet::new(),
         }
     }

@@ -439,7 +439,7 @@ mod mariadb {
             let pid = main_pid(pair, ALPHA)?;
             let lock = pair.kind.admin("FLUSH TABLES WITH READ LOCK; DO SLEEP(1000)");
             let mut locker = pair.machines.get(ALPHA)?.command(&lock).spawn()?;
-            wait_for_problem(pair, BETA, "writers wait for a lock")?;
+            wait_for_problem(pair, BETA, "writers are blocked")?;
             let session = "SELECT ID FROM information_schema.PROCESSLIST WHERE STATE = 'User sleep'";
             pair.admin(ALPHA, &format!("KILL {}", pair.admin(ALPHA, session)?))?;
             locker.wait()?;

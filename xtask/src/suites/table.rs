@@ -11,7 +11,8 @@ use super::{
 use crate::old_releases::{LAST, V0_3};
 use crate::setup::Need::{
     Ansible, AnsibleNewest, AnsibleOldest, BpfLinker, Browser, Databases, EbpfRust, Haproxy, Mariadb11, Musl,
-    Mysql, NetTools, Packagers, Peers, Pgbackrest, Postgresql17, Repositories, Routers, Services, Valkey, Web,
+    Mysql, NetTools, Packagers, Peers, Pgbackrest, Postgresql17, Repositories, Routers, Services, Valkey,
+    Web,
 };
 
 const AGENTS: &[Prerequisite] = &[Root, Installed(NetTools), Agent];

@@ -157,8 +157,8 @@ pub(super) struct Description {
     pub(super) ignores_standbys: bool,
     /// The operator command that makes a read-only primary writable.
     pub(super) make_writable_command: String,
-    /// The SQL statement that shows which sessions hold locks.
-    pub(super) list_locks_statement: &'static str,
+    /// What an operator does about blocked writers.
+    pub(super) unblock_remedy: &'static str,
     /// Describes the data up to a position.
     pub(super) format_position: Option<fn(&Position) -> String>,
 }

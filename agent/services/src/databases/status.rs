@@ -282,8 +282,8 @@ impl Reporter<'_> {
         match notice {
             Notice::LoginRefused => "its server refuses new connections: check its log and its connection limit".to_owned(),
             Notice::WritersLocked => format!(
-                "no transaction commits, and writers wait for a lock. This causes no failover: find the session that holds the lock with `{}`",
-                description.list_locks_statement
+                "no transaction commits, and writers are blocked. This causes no failover: {}",
+                description.unblock_remedy
             ),
             Notice::ReadOnly => format!("clients cannot write, because the primary was set read-only: to undo that, run `{}`", description.make_writable_command),
             Notice::NameTaken(nodes) => format!(

@@ -41,7 +41,7 @@ impl MariadbEngine {
             lag: info.map(|info| self.lag(info)).unwrap_or_default(),
             is_synchronous: info.map(|info| info.is_semi_sync_source),
             make_writable_command: format!("{} -e 'SET GLOBAL read_only = 0'", instance.dialect.word()),
-            list_locks_statement: "SHOW FULL PROCESSLIST",
+            unblock_remedy: "find the session that holds the lock with `SHOW FULL PROCESSLIST`",
             format_position: Some(match instance.dialect {
                 Dialect::Mariadb => history::format_mariadb,
                 Dialect::Mysql => history::format_mysql,

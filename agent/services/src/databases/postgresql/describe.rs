@@ -37,7 +37,7 @@ impl PostgresqlEngine {
             last_commit_age: info.and_then(|info| info.last_commit_age),
             is_synchronous: info.map(|info| !info.standbys.is_empty()),
             ignores_standbys: self.warnings.as_ref().is_some_and(|warnings| !warnings.waits_for_standbys),
-            list_locks_statement: "SELECT pid, pg_blocking_pids(pid), query FROM pg_stat_activity",
+            unblock_remedy: "find the session that holds the lock with `SELECT pid, pg_blocking_pids(pid), query FROM pg_stat_activity`",
             format_position: Some(position::format),
             ..Description::default()
         }

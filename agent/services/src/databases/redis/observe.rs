@@ -273,7 +273,7 @@ impl Snapshot {
                 .into_iter()
                 .collect(),
             replica_lags: replica_lags.collect(),
-            list_locks_statement: "CLIENT UNPAUSE",
+            unblock_remedy: "end the pause with `CLIENT UNPAUSE`",
             transfer: info.and_then(|info| info.sync_progress),
             ..Description::default()
         }

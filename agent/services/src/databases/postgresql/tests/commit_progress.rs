@@ -60,7 +60,7 @@ async fn locks_are_reported_and_cause_no_failover() {
         }
         let reported = async {
             alpha
-                .wait_for(|status| is_unwritable(status) && problem(status).contains("wait for a lock"))
+                .wait_for(|status| is_unwritable(status) && problem(status).contains("writers are blocked"))
                 .await;
             alpha.expect_never(STALL_TIMEOUT, is_failing).await;
             locker.rows("ROLLBACK").await.unwrap();
