@@ -313,7 +313,9 @@ impl Oracle {
             acks_recent: packet.ack_for(to).is_some_and(|ack| {
                 ack.incarnation == mine.incarnation && mine.is_recent(ack.seq, stamp, initdead)
             }),
-            is_steady: [packet.node, to].map(usize::from).iter().all(|node| self.is_steady(*node)),
+            // Nothing is known any more about the clock of an earlier incarnation.
+            is_steady: packet.incarnation == self.sent[usize::from(packet.node)].incarnation
+                && [packet.node, to].map(usize::from).iter().all(|node| self.is_steady(*node)),
         }
     }
 
