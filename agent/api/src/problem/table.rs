@@ -479,6 +479,12 @@ problems! {
         warning("<{group} on {node}: >PostgreSQL on {primary} {reason}, so a machine that spoofs its address could obtain the password of {role}.")
         .remedy("Set `channel_binding = \"disable\"` next to `directory`, or run $({fix}) on {primary}.").shared();
 
+    /// The primary tests its own replication login on the replicas every minute. It needs that login only after a
+    /// switchover or failover.
+    PostgresqlCannotRejoin = "postgresql_cannot_rejoin" { replica: String, reason: String, passfile: String } =>
+        warning("<{group} on {node}: >PostgreSQL could not rejoin as a replica, because {replica} rejects its login: {reason}.")
+        .remedy("Check the password in {passfile}< on {node}>, and pg_hba.conf on {replica}.").shared();
+
     /// PostgreSQL's own setting decides whether a commit waits for a standby.
     PostgresqlCommitsAsync = "postgresql_commits_async" { level: String, alter: Shell } =>
         warning("<{group} on {node}: >`synchronous = true` has no effect, because synchronous_commit is {level}. A failover may lose rows.")

@@ -31,6 +31,7 @@ impl PostgresqlEngine {
                 .chain(self.warnings.iter().flat_map(|warnings| warnings.problems.clone()))
                 .chain(self.archive.problems.clone())
                 .chain(self.overrides.problems.clone())
+                .chain(self.rejoin_check.problem.clone())
                 .collect(),
             replica_lags: replica_lags.collect(),
             lag: info.map(|info| info.lag).unwrap_or_default(),

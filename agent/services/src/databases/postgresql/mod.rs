@@ -21,6 +21,7 @@
 //! archive             keeps the WAL archive complete across promotions
 //! slots               manages the slots for logical replication failover
 //! warnings            reports risky settings
+//! rejoin_check        checks that the replicas would admit this primary after a switchover
 //! prerequisites, hba  check that other nodes can replicate from this server
 //! inspection          collects the facts for `xbeat check`
 //!
@@ -64,6 +65,7 @@ mod primary;
 mod programs;
 mod promotion;
 mod recovery_target;
+mod rejoin_check;
 mod replica;
 mod restore_command;
 mod resync;
@@ -147,6 +149,7 @@ pub(super) struct PostgresqlEngine {
     /// Set once the hot standby limits have been checked for the current pause in WAL replay.
     is_pause_checked: bool,
     overrides: hot_standby_limits::Overrides,
+    rejoin_check: rejoin_check::RejoinCheck,
     timelines: Option<position::KnownTimelines>,
 }
 
@@ -195,6 +198,7 @@ impl Engine for PostgresqlEngine {
             discarded: Watcher::new(),
             is_pause_checked: false,
             overrides: hot_standby_limits::Overrides::default(),
+            rejoin_check: rejoin_check::RejoinCheck::default(),
             timelines: None,
         }
     }
@@ -298,6 +302,7 @@ impl Engine for PostgresqlEngine {
         self.update_archive(snapshot).await;
         self.update_slots(snapshot).await;
         self.review_overrides(snapshot).await;
+        self.update_rejoin_check(snapshot).await;
         self.update_warnings(snapshot).await;
     }
 

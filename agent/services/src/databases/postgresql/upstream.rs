@@ -182,6 +182,11 @@ impl Upstream {
             .ok_or_else(|| EngineError::Other(format!("{} sent an unexpected response: {output}", self.node)))
     }
 
+    /// Returns whether the server accepts connections, whatever their login.
+    pub(super) async fn is_accepting(&self, programs: &Programs) -> bool {
+        programs.status("pg_isready", ["-q", "-d", &self.primary_conninfo()]).await == Some(0)
+    }
+
     /// Returns the size of the server's databases, in bytes.
     pub(super) async fn size(&self, programs: &Programs) -> Result<u64, EngineError> {
         let mut output = self.query(programs, SIZE, SIZE_TIMEOUT).await?;

@@ -400,3 +400,25 @@ async fn data_on_a_mount_point_is_replaced_and_a_full_disk_is_reported() {
     };
     LocalSet::new().run_until(tokio::time::timeout(TIMEOUT, work)).await.unwrap();
 }
+
+#[tokio::test]
+async fn a_primary_whose_login_the_replica_rejects_is_reported_until_that_is_fixed() {
+    let work = async {
+        let Some(mut pair) = replicated_pair("rejoin", false).await else { return };
+        let rules = pair.nodes[1].settings.directory.join("pg_hba.conf");
+        let allowed = fs::read_to_string(&rules).unwrap();
+        let needs_password = format!("host all xbeat 127.0.0.0/8 scram-sha-256\n{allowed}");
+        for (text, is_reported) in [(needs_password, true), (allowed, false)] {
+            fs::write(&rules, text).unwrap();
+            pair.nodes[1].run("SELECT pg_reload_conf()").await;
+            if is_reported {
+                pair.restart_executors();
+            }
+            let has_problem = |status: &Status| {
+                status.warnings.iter().any(|problem| problem.code() == Code::PostgresqlCannotRejoin)
+            };
+            pair.nodes[0].wait_for(|status| has_problem(status) == is_reported).await;
+        }
+    };
+    LocalSet::new().run_until(work).await;
+}
