@@ -64,8 +64,11 @@ fn normalize(word: &str) -> String {
 fn find(word: &str) -> Result<Code, Failure> {
     let word = normalize(word);
     Code::from_word(&word).ok_or_else(|| {
-        let similar: Vec<&str> =
-            Code::ALL.iter().map(|code| code.word()).filter(|known| known.contains(&word)).collect();
+        let similar: Vec<&str> = Code::ALL
+            .iter()
+            .map(|code| code.word())
+            .filter(|known| !word.is_empty() && known.contains(&word))
+            .collect();
         let hint = if similar.is_empty() {
             "`xbeat explain` lists all".to_owned()
         } else {

@@ -122,6 +122,9 @@ fn an_errant_transaction_does_not_mask_an_acknowledged_one() -> Result<()> {
         return Ok(());
     }
     let mut cluster = Cluster::start(Server::Mariadb, true)?;
+    cluster.wait("beta to record its source", || {
+        Ok(cluster.sh(1, "cat /var/lib/mysql/xbeat")?.contains("from alpha"))
+    })?;
     (0..2).try_for_each(|node| cluster.sh(node, "systemctl kill -s STOP xbeat-executor").map(drop))?;
     cluster.query(1, "INSERT INTO shop.written VALUES (-1); FLUSH LOCAL ENGINE LOGS")?;
     cluster.query(0, "INSERT INTO shop.written VALUES (1); INSERT INTO shop.written VALUES (2)")?;

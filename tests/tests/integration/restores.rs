@@ -130,6 +130,17 @@ fn revert_the_primary(trial: &mut Trial) -> Result<()> {
     trial.expect_healed(BETA, &rows, &BTreeSet::new())
 }
 
+/// The snapshot is from the replica's time as primary.
+fn revert_the_replica_to_a_primary(trial: &mut Trial) -> Result<()> {
+    trial.take_snapshot(ALPHA)?;
+    trial.pair.sh(BETA, "xbeat takeover db")?;
+    let rows = trial.write()?;
+    trial.boot_reverted(ALPHA)?;
+    trial.expect_refusal(ALPHA)?;
+    trial.pair.boot(BETA)?;
+    trial.expect_healed(BETA, &rows, &BTreeSet::new())
+}
+
 fn force_the_reverted_replica(trial: &mut Trial) -> Result<()> {
     let old = trial.write()?;
     trial.take_snapshot(BETA)?;
@@ -212,6 +223,11 @@ macro_rules! trials {
             #[test]
             fn a_reverted_primary_gives_way_to_its_replica() -> Result<()> {
                 Trial::run($kind, revert_the_primary)
+            }
+
+            #[test]
+            fn a_replica_that_is_reverted_to_a_primary_does_not_serve() -> Result<()> {
+                Trial::run($kind, revert_the_replica_to_a_primary)
             }
 
             #[test]

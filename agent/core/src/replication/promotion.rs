@@ -80,13 +80,14 @@ impl Promotion {
             } else {
                 BTreeSet::new()
             };
-            state.is_ahead = false;
-            state.source.clear();
             state.alone_since = None;
         }
         if self.prepared.is_none() {
             return Decision::new(Action::PreparePromotion, POLL_URGENT);
         }
+        // A server whose preparation fails remains a replica, and must remember these.
+        state.is_ahead = false;
+        state.source.clear();
         if self.awaits_majority(desired, state) {
             return Decision::wait(POLL_CHANGING);
         }

@@ -96,6 +96,14 @@ impl RevertCheck {
         self.refused.as_ref()
     }
 
+    /// Returns whether a stopped primary was refused, or has been succeeded by another.
+    pub(super) fn is_suspect(&self, desired: &DesiredState) -> bool {
+        let newest = &desired.watermarks.newest;
+        let has_successor =
+            newest.kind == WatermarkKind::Acknowledged && desired.peers.contains(&newest.node);
+        self.is_still_behind(desired) || has_successor && !self.may_be_restored
+    }
+
     /// Returns whether a refused server would be refused again.
     pub(super) fn is_still_behind(&self, desired: &DesiredState) -> bool {
         !self.may_be_restored

@@ -116,8 +116,12 @@ impl Reporter<'_> {
         } else if *notice == Notice::Ahead {
             // A stopped server has at least what it acknowledged.
             let acknowledged = watermarks.own.as_ref().map(|own| &own.position);
+            let mut local = self.describe(observation.position.as_ref().or(acknowledged));
+            if self.controller.was_reverted() && !local.is_empty() {
+                local += ", which was reverted and lacks acknowledged commits";
+            }
             Details::ReplicaAhead {
-                local: self.describe(observation.position.as_ref().or(acknowledged)),
+                local,
                 primary: self.describe(observation.upstream_position.as_ref()),
                 holder: self.desired.upstream().cloned().unwrap_or_default(),
             }
@@ -151,7 +155,10 @@ impl Reporter<'_> {
             Failure::Resyncing => RESYNCING.to_owned(),
             Failure::PeerNewer(node) => peer_is_newer(node),
             Failure::Reverted => REVERTED.to_owned(),
-            Failure::PeerChosen(node) => format!("the operator has chosen the data of {node}"),
+            Failure::PeerChosen(node) => format!(
+                "the operator has chosen the data of {node}. If that cannot serve, `xbeat resync` with `--from {}` reverses the choice",
+                self.desired.node
+            ),
             Failure::Engine(_) => self.last_error().unwrap_or_default(),
         };
         if failure.is_permanent() { Outcome::Impossible(reason) } else { Outcome::Failed(reason) }

@@ -49,6 +49,10 @@ impl Controller {
             return decision;
         }
         let role = match observation.data {
+            // A primary writes to its log at each start, and admits clients on the node's own address.
+            Data::Primary if self.capabilities.starts_without_loss && self.revert.is_suspect(desired) => {
+                Role::Replica
+            }
             Data::Primary => Role::Primary,
             Data::Replica => Role::Replica,
             Data::Absent | Data::Damaged => {

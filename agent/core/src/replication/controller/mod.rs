@@ -215,6 +215,11 @@ impl Controller {
         &self.report
     }
 
+    /// Returns whether the server was refused for lack of acknowledged commits, and has not caught up since.
+    pub const fn was_reverted(&self) -> bool {
+        self.revert.refused().is_some()
+    }
+
     /// Returns whether a job is changing the data. The server cannot be observed then, and [`Self::step_resync`] replaces [`Self::step`].
     pub const fn is_resyncing(&self) -> bool {
         matches!(

@@ -192,3 +192,30 @@ fn a_resync_clears_the_watermark_of_an_earlier_primary() {
         assert_eq!(kind, is_cleared.then_some(WatermarkKind::Cleared));
     }
 }
+
+#[test]
+fn a_primary_that_may_be_reverted_is_started_as_a_replica_if_that_loses_nothing() {
+    for (capabilities, author, role) in [
+        (Capabilities::POSTGRESQL, "alpha", Role::Primary),
+        (Capabilities::POSTGRESQL, "beta", Role::Replica),
+        (Capabilities::MARIADB, "beta", Role::Primary),
+    ] {
+        let mut node = Node::new(capabilities, SERVE, Server::Stopped(Hold::None), Data::Primary);
+        node.desired.watermarks.newest = watermark(WatermarkKind::Acknowledged, author, 50);
+        assert_eq!(node.step(0), Action::Start { role, upstream: None }, "{author}");
+    }
+
+    let mut node = Node::new(ON_DISK, SERVE, Server::Unresponsive, Data::Primary);
+    node.desired.watermarks.newest = watermark(WatermarkKind::Acknowledged, "alpha", 50);
+    node.publish(9, None, 0);
+    node.done(&Action::Kill, 0);
+    node.observation.server = Server::Stopped(Hold::None);
+    node.desired.goal = Goal::Primary { attempt: 2 };
+    assert_eq!(
+        node.step(1),
+        Action::Start {
+            role: Role::Replica,
+            upstream: None
+        }
+    );
+}
