@@ -247,7 +247,9 @@ impl World {
             let lacks = |newest| !self.history.contains(newest, acknowledged_write);
             let is_known = is_served && links[usize::from(replica)].is_some_and(|link| lacks(link.newest));
             let is_missing = lacks(self.machines[usize::from(replica)].databases[group].newest);
-            if is_missing && is_known && sync_set.includes(&name(replica)) {
+            // Until the primary has dropped a reverted replica, the watermark keeps it from being promoted.
+            let is_reverted = self.machines[usize::from(replica)].databases[group].custody.is_reverted;
+            if is_missing && is_known && !is_reverted && sync_set.includes(&name(replica)) {
                 let text = format!(
                     "node {replica} may take over group {group}, although it has reported to node {node} that it lacks the acknowledged write {acknowledged_write}"
                 );

@@ -8,12 +8,12 @@
 //! | the engine finds commits that the primary itself has lost | the primary was restored |
 //! | the primary lacks what this node acknowledged synchronously | a reverted replica was promoted |
 //! | they have diverged, with no promotion since they were replicated | the replica was written to |
-//! | the primary was restored since, and they cannot be compared | the replica was down meanwhile |
+//! | the primary has gone back to before their end, and they cannot be compared | the replica was down meanwhile |
 
 use super::desired::DesiredState;
 use super::observation::{Data, History, Observation};
 use super::state::PersistentState;
-use super::watermark::Position;
+use super::watermark::{Position, WatermarkKind};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Overwrite {
@@ -41,6 +41,9 @@ impl OverwriteRule {
         // The evidence disappears once the primary has written more, and has removed its old log.
         match observation.history() {
             Some(History::Contained) => self.mark_related(desired, state),
+            Some(History::Shared | History::Broken) if precedes_restore(observation, desired) => {
+                self.mark_related(desired, state);
+            }
             Some(history) => state.is_ahead |= self.has_evidence(history, observation, desired, state),
             None => {}
         }
@@ -91,4 +94,16 @@ impl OverwriteRule {
     pub(super) const fn mark_primary(&mut self) {
         self.related_in = None;
     }
+}
+
+/// Returns whether the data end before the point to which the primary went back. A crash can take a primary back
+/// too, but never behind its replicas.
+fn precedes_restore(observation: &Observation, desired: &DesiredState) -> bool {
+    let newest = &desired.watermarks.newest;
+    let positions = observation
+        .position
+        .as_ref()
+        .zip(observation.upstream_position.as_ref());
+    newest.kind == WatermarkKind::Restored
+        && positions.is_some_and(|(own, primary)| own.precedes(&newest.position) && !primary.lacks(own))
 }

@@ -56,8 +56,14 @@ impl Publisher {
         let newest = self.newest(desired).clone();
         let has_lost_data = sample.position.lacks(&newest.position);
         let next = if has_lost_data && is_restore(&newest, sample, desired) {
+            // The position says nothing about nodes that have missed an earlier restore.
+            let is_first = newest.unrelated.is_empty() || newest.kind == WatermarkKind::Restored;
             Watermark {
-                kind: WatermarkKind::Flushed,
+                kind: if is_first {
+                    WatermarkKind::Restored
+                } else {
+                    WatermarkKind::Flushed
+                },
                 position: sample.primary.tip.clone(),
                 unrelated: desired.peers.clone(),
                 abandoned: BTreeSet::new(),
@@ -80,7 +86,13 @@ impl Publisher {
             for nodes in [&mut next.unrelated, &mut next.abandoned] {
                 nodes.retain(|node| desired.peers.contains(node) && !connected.contains_key(node));
             }
-            let is_routine = next.kind == newest.kind && newest.node == desired.node;
+            let is_own = newest.node == desired.node;
+            let is_needed = is_own && newest.kind == WatermarkKind::Restored && !next.unrelated.is_empty();
+            if is_needed && next.kind == WatermarkKind::Flushed {
+                next.kind = WatermarkKind::Restored;
+                next.position.clone_from(&newest.position);
+            }
+            let is_routine = is_own && next.kind == newest.kind;
             if is_routine && (next == newest || now < self.proposed_at.after(INTERVAL)) {
                 return;
             }
@@ -131,7 +143,7 @@ impl Publisher {
         let is_stale = match newest.kind {
             WatermarkKind::Cleared => false,
             WatermarkKind::Chosen => newest.node == from,
-            WatermarkKind::Flushed | WatermarkKind::Acknowledged => {
+            WatermarkKind::Flushed | WatermarkKind::Acknowledged | WatermarkKind::Restored => {
                 newest.node != from || position.is_some_and(|position| position.lacks(&newest.position))
             }
         };
@@ -157,7 +169,9 @@ impl Publisher {
 fn is_restore(newest: &Watermark, sample: Sample<'_>, desired: &DesiredState) -> bool {
     match newest.kind {
         WatermarkKind::Acknowledged => true,
-        WatermarkKind::Flushed => newest.node == desired.node || sample.may_be_restored,
+        WatermarkKind::Flushed | WatermarkKind::Restored => {
+            newest.node == desired.node || sample.may_be_restored
+        }
         WatermarkKind::Cleared | WatermarkKind::Chosen => false,
     }
 }

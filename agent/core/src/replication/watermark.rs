@@ -26,7 +26,17 @@ impl Position {
     /// Returns whether data at this position miss something of `other`. Different databases are not comparable.
     pub fn lacks(&self, other: &Self) -> bool {
         let mut branches = other.branches.iter();
-        self.system == other.system && branches.any(|(branch, end)| self.branches.get(branch) < Some(end))
+        self.system == other.system
+            && branches.any(|(branch, end)| self.branches.get(branch).unwrap_or(&0) < end)
+    }
+
+    /// Returns whether these data end at or before the `tip` of their history. A branch that `tip` omits shares
+    /// its numbering.
+    pub(super) fn precedes(&self, tip: &Self) -> bool {
+        let last = tip.branches.values().max();
+        let mut branches = self.branches.iter();
+        self.system == tip.system
+            && branches.all(|(branch, end)| Some(end) <= tip.branches.get(branch).or(last))
     }
 }
 
@@ -47,6 +57,8 @@ pub enum WatermarkKind {
     Acknowledged,
     /// The operator has chosen the node's data, and no other may serve. The position is that of the previous primary.
     Chosen,
+    /// The node's primary has gone back to the position. It stays while a node is unrelated and none is in sync.
+    Restored,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]

@@ -13,8 +13,13 @@ use agent_common::NodeSet;
 use agent_config::settings::Settings;
 use agent_core::replication::{Position, Watermark, WatermarkKind};
 
-const KINDS: [WatermarkKind; 4] =
-    [WatermarkKind::Cleared, WatermarkKind::Flushed, WatermarkKind::Acknowledged, WatermarkKind::Chosen];
+const KINDS: [WatermarkKind; 5] = [
+    WatermarkKind::Cleared,
+    WatermarkKind::Flushed,
+    WatermarkKind::Acknowledged,
+    WatermarkKind::Chosen,
+    WatermarkKind::Restored,
+];
 
 pub(in crate::control) fn encode(watermark: &Watermark, settings: &Settings) -> String {
     let Watermark { era, number, kind, node, position, unrelated, abandoned } = watermark;

@@ -36,7 +36,8 @@ impl GtidHistory {
             }
             (Self::Mysql { server, .. }, _) => [Some(time_low(*server)), None],
         };
-        position.branches.retain(|branch, _| ends.contains(&Some(*branch)));
+        let end = |branch: u32| (branch, position.branches.get(&branch).copied().unwrap_or_default());
+        position.branches = ends.into_iter().flatten().map(end).collect();
         position
     }
 

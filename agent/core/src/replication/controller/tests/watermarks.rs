@@ -219,3 +219,29 @@ fn a_primary_that_may_be_reverted_is_started_as_a_replica_if_that_loses_nothing(
         }
     );
 }
+
+/// MariaDB reports a transaction before its binary log is flushed, and loses it if the disk is full.
+#[test]
+fn a_replica_that_ends_before_the_point_of_a_restore_needs_no_operator() {
+    let mut primary = Node::new(ON_DISK, SERVE, Server::Unresponsive, Data::Primary);
+    primary.desired.is_synchronous = false;
+    primary.desired.watermarks.newest = watermark(WatermarkKind::Flushed, "alpha", 51);
+    primary.publish(50, None, 0);
+    let restored = primary.publish(90, None, 5000);
+    assert_eq!(
+        (restored.kind, &restored.position),
+        (WatermarkKind::Restored, &position(50))
+    );
+
+    for (end, expected) in [(50, Some(beta())), (51, None)] {
+        let mut node = Node::new(ON_DISK, Goal::Replica, replica(false), Data::Replica);
+        node.desired.watermarks.newest = Watermark {
+            unrelated: ["alpha".to_owned()].into(),
+            ..restored.clone()
+        };
+        node.observation.upstream = upstream(History::Shared);
+        node.observation.position = Some(position(end));
+        node.observation.upstream_position = Some(position(90));
+        assert_eq!(node.step(0), follow(expected), "{end}");
+    }
+}
