@@ -340,7 +340,7 @@ pub const RULES: &[Rule] = &[
     ),
     rule(
         "a new executor assumes that the server has read new settings",
-        2000,
+        5000,
         &[(
             "replication/replicas.rs",
             "let is_standby = is_in_sync &&",
