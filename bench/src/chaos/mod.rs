@@ -5,7 +5,7 @@
 //! guarantees may be missing, both servers must have the same checksum, and no node may have falsely reported
 //! "all is well" for more than 5 s, or called for an operator.
 //!
-//! Some rounds restore old data instead: see [`restore`]. PostgreSQL also archives its WAL, and a base backup
+//! Some rounds restore old data instead: see `restore`. PostgreSQL also archives its WAL, and a base backup
 //! plus the archive must restore the primary's rows on another host, unless xbeat has demanded a new backup.
 
 mod backup;

@@ -9,7 +9,7 @@ use agent_tests::lab::postgresql::{Databases, USER, query};
 use agent_tests::lab::replicated::Kind;
 use anyhow::{Result, ensure};
 
-use super::{Database, POLL_INTERVAL, RECOVERY_TIMEOUT, Run, WARMUP, wait_healthy, xbeat};
+use super::{Database, POLL_INTERVAL, RECOVERY_TIMEOUT, Run, WARMUP, xbeat};
 
 /// WAL since the last checkpoint.
 const WAL_BYTES: u64 = 1 << 30;
@@ -31,13 +31,13 @@ pub(super) fn attempt(program: &Path, has_timeout: bool) -> Result<Run> {
 }
 
 fn measure(pair: &Databases) -> Result<Run> {
-    let primary = wait_healthy(pair)?;
+    let primary = pair.wait_healthy()?;
     let machine = pair.machines.get(primary)?;
     write_wal(pair, primary)?;
     let writers = Database::Postgresql.writers(&pair.machines)?;
     writers.wait_written(RECOVERY_TIMEOUT)?;
     clock::pause(WARMUP)?;
-    ensure!(wait_healthy(pair)? == primary, "the group has moved before the fault");
+    ensure!(pair.wait_healthy()? == primary, "the group has moved before the fault");
     ensure!(wal_to_recover(pair, primary)? >= WAL_BYTES, "a checkpoint has shortened the recovery");
 
     let oldest =
@@ -48,7 +48,7 @@ fn measure(pair: &Databases) -> Result<Run> {
     // Other backends may still commit until the postmaster has noticed.
     clock::pause(POLL_INTERVAL)?;
     writers.wait_written(RECOVERY_TIMEOUT)?;
-    let holder = wait_healthy(pair)?;
+    let holder = pair.wait_healthy()?;
     let recovery = Duration::from_nanos(clock::now_ns() - fault_ns);
     writers.wait_written(RECOVERY_TIMEOUT)?;
     let downtime = writers.longest_outage(fault_ns);
