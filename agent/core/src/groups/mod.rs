@@ -296,6 +296,7 @@ impl Groups {
 
     /// Renews the leases: the fast path for rounds in which only promises were extended. Returns false if a
     /// full evaluation is needed.
+    #[inline]
     pub(crate) fn renew(&mut self, cluster: &Cluster, out: &mut ActionQueue) -> bool {
         self.next_wakeup = Instant::NEVER;
         self.entries.iter_mut().all(|entry| {

@@ -85,6 +85,7 @@ impl Lease {
 
     /// Returns the expiry of the lease, which both the promises and the health checks limit. The lease does
     /// not expire while no other node can get a majority.
+    #[inline]
     fn expiry(&self, cluster: &Cluster) -> Instant {
         if self.reservation.commit.has_majority || self.sync_set.is_sole_member {
             return Instant::NEVER;
