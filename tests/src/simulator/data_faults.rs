@@ -20,7 +20,7 @@ impl World {
 
     /// Passes the executor's proposal to the agent of `node`, which merges those of its peers, and saves.
     pub(super) fn exchange_watermarks(&mut self, node: u8, group: usize) {
-        if self.plan.engine.is_volatile || !self.has_agent(node) {
+        if self.plan.engine.is_volatile || !self.plan.has_watermarks || !self.has_agent(node) {
             return;
         }
         let is_streaming = self.source(node, group).is_some();

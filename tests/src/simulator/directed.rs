@@ -534,10 +534,18 @@ fn a_failed_group_is_retried_at_once_when_no_other_node_is_eligible() {
     assert!(gap < 2 * DEADTIME, "{gap} ns");
 }
 
-/// Returns three database nodes that are in sync. The primary is on node 0.
+/// Returns three database nodes that are in sync. The primary is on node 0. They have no watermarks, which would
+/// keep a lagging replica from being promoted even if its sync set were wrong.
 fn three_databases(broken: Option<&'static str>) -> World {
-    let plan = Plan { has_databases: true, has_data_network: false, ..quiet_plan(3, Policy::Majority) };
+    let plan = Plan {
+        has_databases: true,
+        has_watermarks: false,
+        has_data_network: false,
+        ..quiet_plan(3, Policy::Majority)
+    };
     let mut world = converged(plan, 1, |_| {}, broken);
+    // A random crash of the primary would empty the sync set.
+    world.faults_ended = true;
     world.advance_until(|world| world.served_by() == [0]);
     world.advance(2 * CONVERGENCE_TIME);
     world.advance_until(|world| world.machines[0].services[0].report.sync_set_version == 0);

@@ -126,6 +126,8 @@ pub struct Plan {
     pub(super) has_services: bool,
     /// Whether the groups have replicated databases.
     pub(super) has_databases: bool,
+    /// Whether the agents keep watermarks.
+    pub(super) has_watermarks: bool,
     /// The kind of those databases.
     pub(super) engine: Capabilities,
     /// Whether the databases replicate over a dedicated network, which faults do not affect.
@@ -204,6 +206,7 @@ impl Plan {
             slow_link_factor: if links > 1 && rng.chance(250) { 3 + rng.below(15) as u32 } else { 1 },
             has_services: false,
             has_databases: false,
+            has_watermarks: true,
             engine: Capabilities::POSTGRESQL,
             has_data_network: false,
             has_fences: false,
