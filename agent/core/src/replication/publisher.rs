@@ -54,45 +54,14 @@ impl Publisher {
 
     pub(super) fn update(&mut self, sample: Sample<'_>, desired: &DesiredState, now: Instant) {
         let newest = self.newest(desired).clone();
-        let has_lost_data = sample.position.lacks(&newest.position);
-        let next = if has_lost_data && is_restore(&newest, sample, desired) {
-            // The position says nothing about nodes that have missed an earlier restore.
-            let is_first = newest.unrelated.is_empty() || newest.kind == WatermarkKind::Restored;
-            Watermark {
-                kind: if is_first {
-                    WatermarkKind::Restored
-                } else {
-                    WatermarkKind::Flushed
-                },
-                position: sample.primary.tip.clone(),
-                unrelated: desired.peers.clone(),
-                abandoned: BTreeSet::new(),
-                ..newest.next_era()
-            }
+        let next = if sample.position.lacks(&newest.position) && is_restore(&newest, sample, desired) {
+            restored(&newest, sample, desired)
         } else {
-            let Some((kind, position)) = self.confirmed(sample, desired) else {
+            let Some(confirmed) = self.confirmed(sample, desired) else {
                 return;
             };
-            let mut next = Watermark {
-                kind,
-                position,
-                ..newest.clone()
-            };
-            // Without a promotion, nothing records where the histories part.
-            if has_lost_data && !sample.is_promoted {
-                next.unrelated.extend(newest.abandoned.iter().cloned());
-            }
-            let connected = sample.replicas.positions();
-            for nodes in [&mut next.unrelated, &mut next.abandoned] {
-                nodes.retain(|node| desired.peers.contains(node) && !connected.contains_key(node));
-            }
-            let is_own = newest.node == desired.node;
-            let is_needed = is_own && newest.kind == WatermarkKind::Restored && !next.unrelated.is_empty();
-            if is_needed && next.kind == WatermarkKind::Flushed {
-                next.kind = WatermarkKind::Restored;
-                next.position.clone_from(&newest.position);
-            }
-            let is_routine = is_own && next.kind == newest.kind;
+            let next = advanced(&newest, confirmed, sample, desired);
+            let is_routine = newest.node == desired.node && next.kind == newest.kind;
             if is_routine && (next == newest || now < self.proposed_at.after(INTERVAL)) {
                 return;
             }
@@ -174,4 +143,49 @@ fn is_restore(newest: &Watermark, sample: Sample<'_>, desired: &DesiredState) ->
         }
         WatermarkKind::Cleared | WatermarkKind::Chosen => false,
     }
+}
+
+/// Returns the watermark that records a restore.
+fn restored(newest: &Watermark, sample: Sample<'_>, desired: &DesiredState) -> Watermark {
+    // The position says nothing about nodes that have missed an earlier restore.
+    let is_first = newest.unrelated.is_empty() || newest.kind == WatermarkKind::Restored;
+    Watermark {
+        kind: if is_first {
+            WatermarkKind::Restored
+        } else {
+            WatermarkKind::Flushed
+        },
+        position: sample.primary.tip.clone(),
+        unrelated: desired.peers.clone(),
+        abandoned: BTreeSet::new(),
+        ..newest.next_era()
+    }
+}
+
+/// Returns `newest` at a confirmed position, without the nodes that replicate again.
+fn advanced(
+    newest: &Watermark,
+    (kind, position): (WatermarkKind, Position),
+    sample: Sample<'_>,
+    desired: &DesiredState,
+) -> Watermark {
+    let mut next = Watermark {
+        kind,
+        position,
+        ..newest.clone()
+    };
+    // Without a promotion, nothing records where the histories part.
+    if sample.position.lacks(&newest.position) && !sample.is_promoted {
+        next.unrelated.extend(newest.abandoned.iter().cloned());
+    }
+    let connected = sample.replicas.positions();
+    for nodes in [&mut next.unrelated, &mut next.abandoned] {
+        nodes.retain(|node| desired.peers.contains(node) && !connected.contains_key(node));
+    }
+    let is_own_restore = newest.node == desired.node && newest.kind == WatermarkKind::Restored;
+    if is_own_restore && !next.unrelated.is_empty() && kind == WatermarkKind::Flushed {
+        next.kind = WatermarkKind::Restored;
+        next.position.clone_from(&newest.position);
+    }
+    next
 }
