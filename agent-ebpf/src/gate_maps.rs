@@ -5,7 +5,7 @@ use agent_common::{
     ids::MAX_GROUPS,
     maps::{
         Address, Direction, GATE_ADDRESSES_MAX, GATE_DROPS as DROPS_COUNT, Gate, GateAddress, GateFilter,
-        gate_drops, volatile::get,
+        MinEpoch, gate_drops, volatile::get,
     },
 };
 use aya_ebpf::{
@@ -13,7 +13,7 @@ use aya_ebpf::{
     maps::{Array, HashMap, PerCpuArray},
 };
 
-use crate::{maps::MMAPABLE, min_epoch::MIN_EPOCHS};
+use crate::maps::MMAPABLE;
 
 #[map]
 static GATE_ADDRESSES: HashMap<Address, GateAddress> =
@@ -21,7 +21,10 @@ static GATE_ADDRESSES: HashMap<Address, GateAddress> =
 #[map]
 static GATE_FILTER: Array<GateFilter> = Array::with_max_entries(1, 0);
 #[map]
-static GATES: Array<Gate> = Array::with_max_entries(MAX_GROUPS as u32, MMAPABLE);
+pub(crate) static GATES: Array<Gate> = Array::with_max_entries(MAX_GROUPS as u32, MMAPABLE);
+/// `name::MIN_EPOCHS` explains the map's name.
+#[map(name = "BARS")]
+pub(crate) static MIN_EPOCHS: Array<MinEpoch> = Array::with_max_entries(MAX_GROUPS as u32, MMAPABLE);
 #[map]
 static GATE_DROPS: PerCpuArray<u64> = PerCpuArray::with_max_entries(DROPS_COUNT as u32, 0);
 

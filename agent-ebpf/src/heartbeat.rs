@@ -13,11 +13,11 @@ use agent_common::{
     duplicate_node::{self, Origin},
     format::{BODY_MIN, TAG_LEN, at},
     frame::Frame,
-    gap,
+    gap, held,
     ids::MAX_LINKS,
     maps::{
         Address, BeatSummary, ClusterConfig, Counter, KeyState, LastRejected, LinkConfig, PeerSlot,
-        PeerWindow, SlotChanged, volatile::get,
+        PeerWindow, SlotChanged, volatile::{get, put},
     },
     receive::sections::Valid,
     validate::{MAGIC_WORD, Tables, validate},
@@ -106,6 +106,7 @@ fn init_scratch(scratch: *mut Scratch, datagram: &Datagram, arrival: u64) {
         arrival,
         source: datagram.source as u64 | family,
         outcome: 0,
+        closable_from: 0,
         summary: BeatSummary::default(),
     };
     // SAFETY: per-CPU map memory.
@@ -208,15 +209,24 @@ fn record_frame<C: Context>(
             }
         }
     }
-    if own_incarnation != 0
-        // SAFETY: the pointer is from the map. The read is volatile, since another CPU may write it.
-        && get(unsafe { &(*window).value.acked }) == own_incarnation
-        // Rebuild the frame, or the verifier would check what follows once for each body length.
-        && let Some(frame) = PacketFrame::new(ctx, frame.scratch)
-    {
-        min_epoch::raise(frame, valid.node);
+    // SAFETY: the pointer is from the map. The read is volatile, since another CPU may write it.
+    let window_acked = get(unsafe { &(*window).value.acked });
+    if let Some(expiry_ns) = held::closable_from(window_acked, valid.acked, own_incarnation) {
+        close_gates(ctx, frame.scratch, valid.node, expiry_ns);
     }
     Ok(())
+}
+
+/// Closes the gates of the groups that `sender` holds, unless they expire before `expiry_ns`.
+#[inline(always)]
+fn close_gates<C: Context>(ctx: &C, scratch: *mut Scratch, sender: NodeId, expiry_ns: u64) {
+    // SAFETY: per-CPU map memory.
+    let closable_from = unsafe { &mut (*scratch).closable_from };
+    put(closable_from, expiry_ns);
+    // Rebuild the frame, or the verifier would check what follows once for each body length.
+    if let Some(frame) = PacketFrame::new(ctx, scratch) {
+        min_epoch::raise(frame, sender, closable_from);
+    }
 }
 
 /// Reports a heartbeat gap to userspace, if the frame ends one.

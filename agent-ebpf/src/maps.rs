@@ -73,6 +73,8 @@ pub(crate) struct Scratch {
     pub(crate) source: u64,
     /// The result of recording the frame.
     pub(crate) outcome: u64,
+    /// The earliest expiry of the gates that the frame may close.
+    pub(crate) closable_from: u64,
     /// The frame's summary, if it has changed.
     pub(crate) summary: BeatSummary,
 }

@@ -166,7 +166,8 @@ pub struct PeerWindow {
     pub incarnation: u64,
     /// The highest sequence number received in that incarnation, over all links.
     pub top: u64,
-    /// The latest incarnation of this node that the peer's incarnation has acknowledged.
+    /// The latest incarnation of this node that the peer's incarnation has acknowledged, or one with
+    /// [`crate::window::INDIRECT`].
     pub acked: u64,
     /// The summary of which userspace was last notified.
     pub notified: BeatSummary,

@@ -1,6 +1,7 @@
 //! Extracts the groups that a heartbeat's sender claims to hold. The XDP program uses them to close local
 //! gates with a lower epoch. The rows are read directly from the frame, without decoding it.
 
+use super::window::INDIRECT;
 use crate::beat::Claim;
 use crate::format::{
     ACK_LEN, CLAIM_CANDIDATE_SHIFT, CLAIM_EPOCH_MASK, CLAIM_FLAGS_SHIFT, CLAIM_GROUP_LEN, HEADER_LEN,
@@ -18,6 +19,23 @@ const EPOCH_AHEAD_MS: u64 = 100 * 365 * 24 * 3600 * 1000;
 #[inline(always)]
 pub const fn epoch_max(wall_ms_at_zero: u64, now_ns: u64) -> u64 {
     (wall_ms_at_zero.saturating_add(EPOCH_AHEAD_MS).saturating_add(now_ns >> 20)).saturating_mul(1 << 8)
+}
+
+/// Returns the earliest expiry of the gates that a peer's newest heartbeat may close, or `None` if it may be a
+/// replay from before `own_incarnation` began. `acked` is the incarnation that the heartbeat acknowledges, and
+/// `window_acked` is [`crate::maps::PeerWindow::acked`].
+///
+/// A later incarnation is acknowledged if this host was reverted to a snapshot. A peer that has restarted
+/// since may know none. It closes only gates without an expiry, which nothing else would close.
+#[inline(always)]
+pub const fn closable_from(window_acked: u64, acked: u64, own_incarnation: u64) -> Option<u64> {
+    if own_incarnation == 0 || window_acked & !INDIRECT != own_incarnation {
+        None
+    } else if window_acked == own_incarnation || acked > own_incarnation {
+        Some(0)
+    } else {
+        Some(u64::MAX)
+    }
 }
 
 /// The location of the votes in a frame.

@@ -17,6 +17,10 @@ use crate::reject::Reject;
 /// Size of the replay window, in sequence numbers.
 pub const WINDOW: u64 = 64;
 
+/// Flag in [`PeerWindow::acked`]: the peer has not acknowledged this incarnation itself, but a later one, or it
+/// has restarted since.
+pub const INDIRECT: u64 = 1 << 63;
+
 /// The windows of all peers, by node id.
 pub type Windows = [PeerWindow; MAX_NODES];
 /// The slots of all peers, by node id.
@@ -150,7 +154,8 @@ pub fn mark_notified(window: &mut PeerWindow, summary: BeatSummary) {
 fn reset(window: &mut PeerWindow, slot: &mut PeerSlot, incarnation: u64) {
     put(&mut window.incarnation, incarnation);
     put(&mut window.top, 0);
-    put(&mut window.acked, 0);
+    let acked = get(&window.acked);
+    put(&mut window.acked, acked | INDIRECT);
     for (link_window, link_slot) in window.links.iter_mut().zip(slot.links.iter_mut()) {
         put(&mut link_window.top, 0);
         put(&mut link_window.bits, 0);
@@ -212,6 +217,8 @@ fn record_newest<F: Frame>(
     put(&mut window.top, seq);
     if valid.acked == own_incarnation {
         put(&mut window.acked, own_incarnation);
+    } else if valid.acked > own_incarnation && get(&window.acked) != own_incarnation {
+        put(&mut window.acked, own_incarnation | INDIRECT);
     }
     let acked = own_incarnation != 0 && get(&window.acked) == own_incarnation;
 

@@ -341,20 +341,21 @@ pub fn left_open(settings: &Settings) -> GroupSet {
     open_without_expiry(&settings.runtime.bpffs, &settings.names()) & mine.map(|(group, _)| group).collect()
 }
 
-/// Returns the groups in `names` whose gates have no expiry. An earlier agent may have numbered the groups
-/// differently.
+/// Returns the groups in `names` whose gates have no expiry, and were not closed by another holder. An earlier
+/// agent may have numbered the groups differently.
 fn open_without_expiry(directory: &Path, names: &Names) -> GroupSet {
     let map = |name| MapData::from_pin(map_path(directory, name)).ok();
     let gates = map(name::GATES).and_then(|map| Array::<_, Gate>::try_from(Map::Array(map)).ok());
     let numbers = map(name::GROUPS).and_then(|map| HashMap::<_, u32, u32>::try_from(Map::HashMap(map)).ok());
-    let (Some(gates), Some(numbers)) = (gates, numbers) else { return GroupSet::EMPTY };
-    let has_no_expiry = |hash: &u32| {
-        let gate = numbers.get(hash, 0).and_then(|number| gates.get(&number, 0));
-        gate.is_ok_and(|gate| gate.expiry_ns == u64::MAX)
+    let min_epochs = map(name::MIN_EPOCHS).and_then(|map| Array::<_, MinEpoch>::try_from(Map::Array(map)).ok());
+    let (Some(gates), Some(numbers), Some(min_epochs)) = (gates, numbers, min_epochs) else { return GroupSet::EMPTY };
+    let has_no_expiry = |hash: &u32| -> Result<bool, MapError> {
+        let number = numbers.get(hash, 0)?;
+        Ok(gates.get(&number, 0)?.is_open(min_epochs.get(&number, 0)?.epoch, u64::MAX - 1))
     };
     GroupId::all()
         .zip(&names.groups)
-        .filter(|(_, hash)| has_no_expiry(hash))
+        .filter(|(_, hash)| has_no_expiry(hash).unwrap_or(false))
         .map(|(group, _)| group)
         .collect()
 }
