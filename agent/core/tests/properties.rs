@@ -429,6 +429,7 @@ impl Lab {
                 self.gates.insert(group, expiry);
             }
             Action::Announce { .. }
+            | Action::Defend { .. }
             | Action::Services { .. }
             | Action::SelfFence { .. }
             | Action::Fence { .. }

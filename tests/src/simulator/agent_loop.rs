@@ -206,6 +206,7 @@ impl World {
                 Action::CancelFence { peer } => {
                     self.machines[usize::from(node)].cancelled_fencing |= 1 << peer.raw()
                 }
+                Action::Defend { .. } => self.machines[usize::from(node)].defenses += 1,
                 Action::KickWatchdog => self.kick_watchdog(node),
                 Action::SelfFence { .. }
                 | Action::Announce { .. }

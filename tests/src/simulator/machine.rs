@@ -310,6 +310,8 @@ pub(super) struct Machine {
     pub(super) watchdog_opened_by: u32,
     /// The result of every attempt to add a virtual IP.
     pub(super) add_vip_result: Result<(), Failure>,
+    /// Number of announcements in response to a conflict.
+    pub(super) defenses: u32,
     tickets: u32,
 }
 
@@ -361,6 +363,7 @@ impl Machine {
             resets_at: None,
             watchdog_opened_by: 0,
             add_vip_result: Ok(()),
+            defenses: 0,
             tickets: 0,
         }
     }

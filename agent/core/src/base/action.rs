@@ -55,6 +55,8 @@ pub enum Action {
     /// Repeat the gratuitous ARP or unsolicited NA for a held VIP, because a peer has returned or a competing
     /// holder was seen.
     Announce { address: AddressRef },
+    /// Send one gratuitous ARP or unsolicited NA for a held VIP, in response to [`crate::Event::Conflict`].
+    Defend { address: AddressRef },
     /// Kick the watchdog, opening it first if necessary.
     KickWatchdog,
     /// Report a state change to the operator.

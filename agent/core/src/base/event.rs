@@ -51,6 +51,8 @@ pub enum Event<'a> {
     /// A VIP that this node does not hold is configured here: a killed agent left it, or it was added
     /// manually.
     Found { address: AddressRef },
+    /// Another host has claimed a held VIP, by ARP or in a neighbor advertisement.
+    Conflict { address: AddressRef },
     /// An operator command. [`crate::Action::Reply`] returns the ticket with the result.
     Operator { ticket: u32, command: OperatorCommand },
     /// The kernel keeps this group's gate closed for epochs below this one. Sent at startup and whenever the

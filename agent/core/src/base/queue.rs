@@ -18,9 +18,9 @@ pub(crate) const PENDING_MAX: usize = 8;
 const PER_PEER: usize = 4 + MAX_LINKS;
 /// The maximum number of actions per call for a group, such as changes of its state and holder.
 const PER_GROUP: usize = 24;
-/// The maximum number of actions per call for a VIP: an operation, a failure, a gratuitous ARP, and the
-/// reverse operation.
-const PER_ADDRESS: usize = 4;
+/// The maximum number of actions per call for a VIP: an operation, a failure, a gratuitous ARP, a defense,
+/// and the reverse operation.
+const PER_ADDRESS: usize = 5;
 /// Room for the node-wide actions: send, watchdog, quorum, lateness, exit, and replies to commands.
 const PER_NODE: usize = 16 + 2 * PENDING_MAX;
 

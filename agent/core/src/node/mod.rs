@@ -2,6 +2,7 @@
 //! all decisions once per round.
 
 mod control;
+mod defense;
 mod handover;
 mod lateness;
 mod outgoing;
@@ -25,6 +26,7 @@ use crate::operator::Commands;
 use crate::resources::{Completion, Operation};
 use crate::votes::Cluster;
 
+use defense::Defense;
 use lateness::Lateness;
 use outgoing::Outgoing;
 use pacer::Pacer;
@@ -46,6 +48,7 @@ pub struct Node {
     cluster: Cluster,
     groups: Groups,
     commands: Commands,
+    defense: Defense,
     work: Work,
     /// The quorum state at the last full evaluation.
     had_quorum: bool,
@@ -74,6 +77,7 @@ impl Node {
         Self {
             groups: Groups::new(config, now),
             commands: Commands::default(),
+            defense: Defense::new(config.groups.len()),
             work: Work::Everything,
             had_quorum: false,
             was_acked: false,
@@ -137,6 +141,7 @@ impl Node {
                     entry.handle_stray_address(address, now);
                 }
             }
+            Event::Conflict { address } => self.defense.record_conflict(address),
             Event::Operator { ticket, command } => self.handle_command(ticket, command),
             Event::MinEpoch { group, epoch } => self.groups.raise_min_epoch(group, epoch),
             Event::EtcdVote { until } => {
@@ -324,9 +329,19 @@ impl Node {
         self.advertise_deadtime();
         self.evaluate_groups();
         self.request_etcd_vote();
+        if self.defense.is_active() {
+            self.defend();
+        }
         // This scans all groups, and only a departing node needs the result.
         if self.cluster.lifecycle.is_leaving() {
             self.evaluate_shutdown();
+        }
+    }
+
+    fn defend(&mut self) {
+        let next_seq = self.outgoing.next_seq();
+        if self.defense.evaluate(next_seq, &self.groups, &self.cluster, &mut self.actions) {
+            self.pacer.send_soon();
         }
     }
 

@@ -23,6 +23,8 @@ pub enum Task {
     },
     /// Repeat the gratuitous ARP or unsolicited NA.
     Announce,
+    /// Send it once, because another host has claimed the VIP.
+    Defend,
 }
 
 /// The result of a job, or an external change to a VIP.
@@ -48,4 +50,6 @@ pub enum AddressResult {
     Vanished,
     /// The VIP is present, but this thread did not add it.
     Found,
+    /// Another host has claimed the held VIP.
+    Conflict,
 }

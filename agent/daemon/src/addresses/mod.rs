@@ -5,6 +5,7 @@
 //! Jobs and results pass through bounded queues. If the realtime thread exits without releasing its VIPs,
 //! this thread removes them: a node that sends no heartbeats must not serve.
 
+mod conflicts;
 pub mod gratuitous_arp;
 pub mod interfaces;
 pub mod jobs;
@@ -34,6 +35,7 @@ use agent_kernel::net::source_routes::clear_preferred_source;
 use agent_kernel::netlink::{Netlink, Request, RequestError};
 use agent_kernel::waker::Waker;
 
+use crate::addresses::conflicts::ConflictDetector;
 use crate::addresses::interfaces::InterfaceReadiness;
 use crate::addresses::jobs::{AddressReport, AddressResult, Job, Task};
 use crate::addresses::open_gates::OpenGates;
@@ -46,8 +48,8 @@ use crate::channels::thread_events::ThreadEvent;
 
 /// Minimum capacity of the job queue and of the result queue.
 const QUEUE_CAPACITY_MIN: usize = 512;
-/// Jobs that can be pending for one VIP: release, announce, acquire or release, and one spare. There are
-/// fewer results: one of the last job, and one of a reconciliation.
+/// Jobs that can be pending for one VIP: release, announce, acquire or release, and defend. There are
+/// fewer results: one of the last job, one of a reconciliation, and a conflict.
 const JOBS_PER_ADDRESS: usize = 4;
 /// Delay from a netlink notification to the reconciliation. This thread causes most notifications itself, and
 /// the next job of a failover has priority.
@@ -78,6 +80,7 @@ pub struct AddressManager {
     addresses: Vec<VirtualIp>,
     netlink: Netlink,
     changes: Changes,
+    conflicts: ConflictDetector,
     packets: Option<PacketSocket>,
     queues: Queues,
     stats: Arc<Stats>,
@@ -127,6 +130,7 @@ impl AddressManager {
             addresses: virtual_ip::all(settings),
             netlink,
             changes,
+            conflicts: if packets.is_some() { ConflictDetector::open(settings) } else { ConflictDetector::default() },
             packets,
             stats,
             refresh: settings.runtime.announce_refresh,
@@ -180,6 +184,9 @@ impl AddressManager {
                 self.reconcile();
                 self.sync_source_routes(&self.held());
             }
+            for address in self.conflicts.take(&self.addresses, now) {
+                self.report(address, AddressResult::Conflict);
+            }
             self.renew_due(now);
             self.announce_due(now);
             self.wait();
@@ -208,6 +215,7 @@ impl AddressManager {
             match job.task {
                 Task::Acquire { attempt } => acquired.push((vip_index, attempt, job.decided)),
                 Task::Release { attempt } => released.push((vip_index, attempt)),
+                Task::Defend => self.defend(vip_index),
                 Task::Announce => {
                     if self.addresses.get(vip_index).is_some_and(VirtualIp::is_held) {
                         self.announce(vip_index);
@@ -339,6 +347,15 @@ impl AddressManager {
             self.queues.leases.record_announcement(address.id.group);
         }
         sent_time
+    }
+
+    /// Announces a held VIP once, without restarting its schedule.
+    fn defend(&mut self, vip_index: usize) {
+        let held = self.addresses.get_mut(vip_index).filter(|address| address.is_held());
+        if let (Some(address), Some(packets)) = (held, &self.packets) {
+            address.update_mac(packets.mac(address.device()));
+            address.announce(packets, &self.stats, false);
+        }
     }
 
     /// Handles interfaces that appeared, disappeared or regained their carrier.
@@ -493,7 +510,8 @@ impl AddressManager {
             .iter()
             .map(VirtualIp::next_due)
             .fold(self.reconcile_at.min(self.precheck_at), Instant::min);
-        self.queues.waker.wait([self.changes.as_fd()], due);
+        let sockets = self.conflicts.descriptors().chain([self.changes.as_fd()]);
+        self.queues.waker.wait(sockets, due.min(self.conflicts.next_due()));
     }
 }
 

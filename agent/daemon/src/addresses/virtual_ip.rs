@@ -2,6 +2,7 @@
 //! External changes are detected from the kernel's address list, not from the content of netlink
 //! notifications.
 
+use std::net::IpAddr;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -144,6 +145,12 @@ impl VirtualIp {
     /// Returns whether this thread added the VIP.
     pub fn is_held(&self) -> bool {
         self.presence == Presence::Held
+    }
+
+    /// Returns whether a claim of `address` for `mac` takes clients away from this held VIP.
+    pub fn conflicts_with(&self, address: IpAddr, mac: [u8; 6]) -> bool {
+        let is_own = self.prepared.as_ref().is_some_and(|prepared| prepared.mac == Some(mac));
+        self.settings.address == address && self.is_held() && !is_own
     }
 
     /// Prepares to add the VIP. Fails if its interface is not ready.

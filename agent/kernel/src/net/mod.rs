@@ -1,6 +1,7 @@
 //! Network interfaces, addresses, routes, neighbours and sockets.
 
 pub mod address;
+pub mod address_claims;
 pub mod bgp_socket;
 pub mod changes;
 pub mod configured_interface;

@@ -8,6 +8,7 @@ use std::io::{self, ErrorKind, Read as _};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddrV6};
 use std::time::Duration;
 
+use etherparse::icmpv6::NeighborAdvertisementHeader;
 use etherparse::{
     ArpEthIpv4Packet, ArpOperation, ArpPacket, EtherType, Ethernet2Header, Icmpv6Header, Icmpv6Type,
 };
@@ -74,7 +75,7 @@ pub fn who_has(
             let to = SocketAddrV6::new(solicited_node(address), 0, 0, interface.index);
             socket.send_to(&solicitation(address, own), &to.into())?;
         }
-        collect(&socket, &mut replies, parse_advertisement)?;
+        collect(&socket, &mut replies, parse_solicited)?;
     }
     replies.retain(|address, _| addresses.contains(address));
     Ok(replies)
@@ -142,12 +143,17 @@ fn solicited_node(address: Ipv6Addr) -> Ipv6Addr {
     Ipv6Addr::from([0xff, 2, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 0xff, a, b, c])
 }
 
-fn parse_advertisement(message: &[u8]) -> Option<(IpAddr, Mac)> {
+fn parse_solicited(message: &[u8]) -> Option<(IpAddr, Mac)> {
+    let (flags, address, mac) = parse_advertisement(message)?;
+    flags.solicited.then_some((address, mac))
+}
+
+pub(super) fn parse_advertisement(message: &[u8]) -> Option<(NeighborAdvertisementHeader, IpAddr, Mac)> {
     let (header, payload) = Icmpv6Header::from_slice(message).ok()?;
     let Icmpv6Type::NeighborAdvertisement(flags) = header.icmp_type else { return None };
     let (address, options) = payload.split_first_chunk::<16>()?;
     let mac = options.strip_prefix(&OPTION_TARGET)?.first_chunk()?;
-    flags.solicited.then_some((IpAddr::from(*address), *mac))
+    Some((flags, IpAddr::from(*address), *mac))
 }
 
 #[cfg(test)]

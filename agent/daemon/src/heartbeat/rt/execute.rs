@@ -35,6 +35,7 @@ impl Rt {
                     self.queue_job(address, Task::Release { attempt }, now)
                 }
                 Action::Announce { address } => self.queue_job(address, Task::Announce, now),
+                Action::Defend { address } => self.queue_job(address, Task::Defend, now),
                 Action::Services { group, command, number } => {
                     let number = number.wrapping_add(self.command_offset);
                     self.parts.queues.services.post_command(group, number, command);
@@ -142,7 +143,7 @@ impl Rt {
         match task {
             Task::Acquire { attempt } => self.node.handle(Event::Acquired { address, attempt, result }, now),
             Task::Release { attempt } => self.node.handle(Event::Released { address, attempt, result }, now),
-            Task::Announce => {}
+            Task::Announce | Task::Defend => {}
         }
     }
 

@@ -313,6 +313,7 @@ impl Rt {
                 AddressResult::Addable(precheck) => Event::Addable { address, is_addable: precheck.is_ok() },
                 AddressResult::Vanished => Event::Vanished { address },
                 AddressResult::Found => Event::Found { address },
+                AddressResult::Conflict => Event::Conflict { address },
             };
             self.handle(event, now);
         }
