@@ -38,10 +38,12 @@ pub enum Cause {
     Connectivity = 15,
     /// It is no longer eligible for the group.
     Configuration = 16,
+    /// Another host uses its node ID.
+    Duplicate = 17,
 }
 
 impl Cause {
-    pub const ALL: [Self; 17] = [
+    pub const ALL: [Self; 18] = [
         Self::Unknown,
         Self::Silent,
         Self::Standby,
@@ -59,6 +61,7 @@ impl Cause {
         Self::Failback,
         Self::Connectivity,
         Self::Configuration,
+        Self::Duplicate,
     ];
 
     /// Converts a wire value. One that a later release added becomes `Unknown`.

@@ -61,6 +61,12 @@ impl Reject {
         self as usize
     }
 
+    /// Returns whether the replay window rejected the frame, before it was authenticated.
+    #[inline(always)]
+    pub const fn is_outdated(self) -> bool {
+        matches!(self, Self::Incarnation | Self::TooOld | Self::Duplicate)
+    }
+
     /// Returns whether the frame may be meant for another receiver, and so must pass to the network stack
     /// (invariant I7 in ARCHITECTURE.md).
     #[inline(always)]

@@ -4,7 +4,7 @@
 use crate::{
     digest::KernelHasher,
     maps::{self, NO_LINK, Scratch},
-    messages, min_epoch,
+    messages, min_epoch, outdated,
     parse::{Context, Datagram, Packet, PacketPtr, datagram},
     time::now_ns,
 };
@@ -57,6 +57,11 @@ pub(crate) fn handle<C: Context>(ctx: &C) -> Verdict {
             }
             let sender = source(Packet::new(ctx), scratch).unwrap_or_default();
             maps::record_rejected(reason, LastRejected { stamp_ns: now_ns(), sender });
+            if reason.is_outdated()
+                && let Some(frame) = PacketFrame::new(ctx, scratch)
+            {
+                outdated::sample(frame);
+            }
             // A load-time constant. While it is off, the verifier removes the branch.
             if level_enabled(Level::Info) {
                 let [a, b, c, d] = sender.0.map(u64::from);

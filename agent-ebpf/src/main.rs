@@ -12,6 +12,7 @@ mod heartbeat;
 mod maps;
 mod messages;
 mod min_epoch;
+mod outdated;
 mod parse;
 mod probe_port;
 mod runtime;

@@ -7,6 +7,7 @@ mod gap;
 mod gate_filter;
 pub mod layout;
 pub mod loss;
+mod outdated;
 pub mod slot;
 pub mod volatile;
 
@@ -17,6 +18,7 @@ use crate::reject::Reject;
 pub use address::Address;
 pub use gap::Gap;
 pub use gate_filter::GateFilter;
+pub use outdated::{OUTDATED_FRAMES_MAX, OutdatedFrame};
 
 /// The names of the maps and of one global variable in the eBPF object. The gate's maps are pinned.
 pub mod name {
@@ -38,6 +40,8 @@ pub mod name {
     pub const NEWS: &str = "NEWS";
     /// Ring buffer of [`super::Gap`]. It is pinned, so changing its size or record type requires a new name.
     pub const GAPS: &str = "GAPS";
+    /// Ring buffer of [`super::OutdatedFrame`]. It is pinned, too.
+    pub const OUTDATED: &str = "OUTDATED";
     /// `Array<DuplicateNode, DUPLICATE_KINDS>`, mappable, written by the kernel.
     pub const RIVAL: &str = "RIVAL";
     /// `Hash<Address, GateAddress>`, written by the agent.

@@ -48,6 +48,16 @@ pub fn validate<F: Frame, T: Tables>(frame: F, arrival: Option<LinkId>, tables: 
     if is_own { Err(Reject::OwnNode) } else { Ok(valid) }
 }
 
+/// Completes the validation of a frame that [`Reject::is_outdated`]. It may come from a second host with the
+/// sender's ID.
+#[cfg(not(target_arch = "bpf"))]
+pub fn authenticate<F: Frame>(frame: F, keys: &[KeyState]) -> Result<(), Reject> {
+    check_length(frame)?;
+    let key = keys.get(usize::from(frame.byte(at::KEY))).filter(|key| key.valid != 0).ok_or(Reject::Key)?;
+    check_screen(frame, key)?;
+    check_tag(frame, key, crate::auth::sha256::Work::default())
+}
+
 /// Checks the length: 55 + 64k bytes plus the tag, for k from 1 to 21.
 #[inline(always)]
 fn check_length<F: Frame>(frame: F) -> Result<(), Reject> {

@@ -7,6 +7,9 @@
 
 #[path = "../digest.rs"]
 mod digest;
+#[path = "../gate_maps.rs"]
+#[expect(dead_code, reason = "the gate is not benchmarked here")]
+mod gate_maps;
 #[path = "../heartbeat.rs"]
 mod heartbeat;
 #[path = "../maps.rs"]
@@ -15,6 +18,8 @@ mod maps;
 mod messages;
 #[path = "../min_epoch.rs"]
 mod min_epoch;
+#[path = "../outdated.rs"]
+mod outdated;
 #[path = "../parse.rs"]
 #[expect(dead_code, reason = "the TC receiver is not benchmarked here")]
 mod parse;

@@ -100,13 +100,14 @@ words! {
         VoteElsewhere = "vote_elsewhere", HolderInGrace = "may_return", LeaseLost = "lease_lost",
         Reserved = "reserved", Standby = "standby", Maintenance = "maintenance", Waiting = "waiting",
         Unhealthy = "unhealthy", NotCleanlyStopped = "not_at_rest", NoWatchdog = "unguarded",
-        MightRunElsewhere = "may_run_elsewhere", MembershipChanging = "votes_changing", MembershipUnknown = "not_begun"
+        MightRunElsewhere = "may_run_elsewhere", MembershipChanging = "votes_changing", MembershipUnknown = "not_begun",
+        Duplicate = "duplicate", Superseded = "superseded"
     }
     Cause {
         Unknown = "unknown", Silent = "silent", Standby = "standby", Takeover = "takeover", Stopped = "stopped",
         Crashed = "crashed", Rebooted = "rebooted", Reset = "reset", Stalled = "stalled", Link = "link",
         OneWayLink = "unheard", Interface = "interface", Failed = "failed", Fenced = "off", Failback = "failback",
-        Connectivity = "connectivity", Configuration = "configuration"
+        Connectivity = "connectivity", Configuration = "configuration", Duplicate = "duplicate"
     }
     MaintenanceChange { On = "on", Off = "off", Reserved = "reserved", Unreserved = "free", RebootLocked = "reboots", RebootUnlocked = "back" }
     ConnectionsChange { Full = "full", Forbidden = "forbidden" }

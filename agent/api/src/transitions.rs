@@ -141,6 +141,7 @@ impl CauseDetails {
             (Cause::Connectivity, next) => {
                 format!("{} reaches more ping groups than {from}", next.unwrap_or("another node"))
             }
+            (Cause::Duplicate, _) => format!("two hosts ran as {from}"),
             (Cause::Configuration, _) => format!("the configuration no longer allows {from} to serve it"),
         }
     }
@@ -212,6 +213,7 @@ impl GroupTransition {
             | Cause::Interface
             | Cause::Failed
             | Cause::Fenced
+            | Cause::Duplicate
             | Cause::Connectivity => true,
             Cause::Unknown
             | Cause::Standby

@@ -6,7 +6,7 @@ pub enum Severity {
     Info,
     /// Clients are served, but redundancy or safety is reduced.
     Warning,
-    /// Clients are not served, or this node has no quorum.
+    /// Clients are not served, this node has no quorum, or two hosts have one ID.
     Critical,
 }
 

@@ -50,6 +50,8 @@ fn evaluate_status(status: &Status) -> (Verdict, String) {
     let problems = status.problems.as_slice();
     let (verdict, text) = if !unserved.is_empty() {
         (Verdict::Critical, format!("not served: {}; {}", unserved.join(", "), summarize(problems)))
+    } else if status.problem_details.iter().any(|problem| problem.is(Code::DuplicateNode)) {
+        (Verdict::Critical, summarize(problems))
     } else if !unknown.is_empty() {
         (
             Verdict::Unknown,

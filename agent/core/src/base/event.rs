@@ -22,6 +22,8 @@ pub enum Event<'a> {
     /// A sample of a peer's slot. Required whenever the slot has changed or a deadline of the peer has
     /// passed.
     Sample(&'a PeerSample),
+    /// An authentic heartbeat that the replay window has rejected. The caller may drop any of these.
+    Outdated(&'a Beat),
     /// Sending a heartbeat on this link failed. Later heartbeats are still attempted.
     SendFailed { link: LinkId },
     /// The interface of a link gained or lost its carrier.

@@ -13,6 +13,7 @@ use agent_common::{Claim, Maintenance, NodeId, NodeSet, NodeState};
 use super::fence::Fence;
 use super::membership::Membership;
 use super::peer_state::PeerState;
+pub use super::predecessor::{Predecessor, Sighting};
 use super::services::{LocalServicesState, ServicesCommand};
 use super::slew::Slew;
 use super::time::Instant;
@@ -122,6 +123,9 @@ pub struct HandoverGroup {
     /// The nodes that have confirmed, since the campaign began, that they do not run the group's services.
     #[cfg_attr(feature = "serde", serde(rename = "proofs"))]
     pub confirmed_stopped: NodeSet,
+    /// The promise to an earlier incarnation of a peer.
+    #[cfg_attr(feature = "serde", serde(skip_serializing_if = "Option::is_none"))]
+    pub predecessor: Option<Predecessor>,
 }
 
 /// The last command for a group's services, and their known state.

@@ -89,6 +89,8 @@ pub(crate) struct LocalStatus {
     pub(crate) is_used_externally: bool,
     /// True if the services failed here too often, or a health check fails.
     pub(crate) is_unhealthy: bool,
+    /// True if another host may use this node's ID.
+    pub(crate) is_contested: bool,
     /// The time until which the required health checks allow this node to serve.
     pub(crate) healthy_until: Instant,
     /// The version of the services' sync set, 0 if all nodes are in sync, or `None` if it has not been
@@ -106,6 +108,6 @@ impl LocalStatus {
     /// Returns whether this node should serve the group only if no other can.
     pub(crate) fn is_last_resort(&self) -> bool {
         let fails = self.phase.has_failed() || self.is_unhealthy || self.stop_failed;
-        fails || self.carrier != Carrier::Up || self.addable != Addable::All
+        fails || self.is_contested || self.carrier != Carrier::Up || self.addable != Addable::All
     }
 }

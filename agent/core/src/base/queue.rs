@@ -25,7 +25,7 @@ const PER_ADDRESS: usize = 5;
 const PER_NODE: usize = 16 + 2 * PENDING_MAX;
 
 /// A FIFO of actions with a fixed capacity.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct ActionQueue {
     queue: VecDeque<Action>,
     capacity: usize,

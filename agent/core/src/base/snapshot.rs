@@ -145,6 +145,8 @@ pub struct NodeView {
     pub is_delayed: bool,
     /// True if the node considers the local node dead.
     pub considers_us_dead: bool,
+    /// True if two hosts use the node's ID.
+    pub is_duplicated: bool,
     pub deadtime: Duration,
     /// The number of heartbeats accepted as newer than all earlier ones.
     pub accepted: u64,

@@ -16,7 +16,7 @@ use crate::base::{
 use crate::lease::{GroupContext, Lease, PeerClaims};
 use crate::peers::Peer;
 use crate::resources::{Completion, Resources};
-use crate::votes::Cluster;
+use crate::votes::{Cluster, Identity};
 
 use outage::ServingNode;
 
@@ -459,6 +459,7 @@ impl GroupEntry {
             && !cluster.has_watchdog;
         let is_eligible = self.group.eligible_nodes.contains(settings.me);
         status.is_unhealthy |= is_eligible && (status.healthy_until <= cluster.now || lacks_watchdog);
+        status.is_contested = is_eligible && cluster.identity != Identity::Unique;
         status
     }
 

@@ -11,10 +11,14 @@
 //! *Grace*: if the candidate becomes unreachable while it runs exclusive services, it keeps the vote for a
 //! grace period. The services could not start elsewhere before it is fenced anyway, so a short stall need not
 //! stop them.
+//!
+//! *Predecessor*: a new incarnation of the candidate does not prove that the old one is gone, since it may be
+//! a clone. The vote goes to no node until the promise to the old one has expired. If that one still sends
+//! heartbeats and serves, the promise lasts for as long as it does.
 
-use agent_common::NodeId;
+use agent_common::{Beat, NodeId};
 
-use crate::base::{Group, Instant};
+use crate::base::{Group, Instant, Predecessor};
 use crate::peers::Peer;
 use crate::votes::Cluster;
 
@@ -25,6 +29,8 @@ pub(crate) struct Ballot {
     pub(crate) epoch: u64,
     /// The peer that has the vote.
     pub(crate) candidate: Option<NodeId>,
+    /// The last candidate, if a new incarnation has replaced it.
+    pub(super) predecessor: Option<Predecessor>,
 }
 
 /// Indicates whether the vote may go to another node.
@@ -37,14 +43,21 @@ pub(crate) enum Binding {
     InGrace {
         until: Instant,
     },
+    /// The vote is promised to an earlier incarnation of its candidate.
+    ToPredecessor {
+        until: Instant,
+    },
 }
 
 impl Ballot {
     pub(crate) fn binding(&self, group: &Group, cluster: &Cluster) -> Binding {
+        if let Some(until) = self.promised_to_predecessor(cluster) {
+            return Binding::ToPredecessor { until };
+        }
         let Some(peer) = self.candidate.and_then(|candidate| cluster.peer(candidate)) else {
             return Binding::Free;
         };
-        let has_released = peer.has_current_claims() && !peer.is_candidate(group.id);
+        let has_released = peer.has_released(group.id);
         if has_released {
             return Binding::Free;
         }
@@ -55,6 +68,29 @@ impl Ballot {
             Binding::Free
         } else {
             Binding::Bound
+        }
+    }
+
+    fn promised_to_predecessor(&self, cluster: &Cluster) -> Option<Instant> {
+        Some(self.predecessor?.promised_until(cluster.promises.slew)).filter(|until| *until > cluster.now)
+    }
+
+    /// *Predecessor*: extends the promise if `beat`, an outdated heartbeat, shows that its host still serves.
+    pub(super) fn follow_predecessor(&mut self, beat: &Beat, group: &Group, cluster: &Cluster) {
+        let is_promised = self.promised_to_predecessor(cluster).is_some();
+        let Some(predecessor) = self.predecessor.as_mut().filter(|_| is_promised) else { return };
+        let mut seen = predecessor.seen;
+        if predecessor.node != beat.node || !seen.follow(beat, cluster.now) {
+            return;
+        }
+        if beat.has_claims {
+            let claim = beat.claim_of(group.id).copied().unwrap_or_default();
+            let may_write = group.is_exclusive() && !claim.is_cleanly_stopped();
+            predecessor.may_serve = claim.held() || may_write;
+        }
+        if predecessor.may_serve {
+            predecessor.seen = seen;
+            predecessor.deadtime_us = predecessor.deadtime_us.max(beat.deadtime_us);
         }
     }
 
@@ -95,6 +131,7 @@ impl Ballot {
             // The current candidate may have raised its epoch. Any other gets the vote only if it is free.
             if (has_vote || is_free) && epoch > self.epoch {
                 self.epoch = epoch;
+                self.predecessor = None;
                 self.candidate = Some(peer.id());
                 return true;
             }

@@ -178,6 +178,7 @@ impl CampaignTimer {
 fn wait_reason(rank: u32, priority: Priority, context: &GroupContext<'_>) -> Reason {
     if priority.is_last_resort(context) {
         match context.local.carrier {
+            Carrier::Up if context.local.is_contested => Reason::Duplicate,
             Carrier::Up => Reason::Standby,
             Carrier::Missing { .. } | Carrier::Lost => Reason::NoCarrier,
         }

@@ -79,6 +79,7 @@ impl Lease {
     /// it.
     fn restore_vote(&mut self, handover: &HandoverGroup, me: NodeId, now: Instant) {
         let vote = handover.vote;
+        self.ballot.predecessor = handover.predecessor;
         if vote.epoch == 0 {
             return;
         }
@@ -118,6 +119,7 @@ impl Lease {
             has_newest_data: self.reservation.commit.has_majority || self.sync_set.is_sole_member,
             services,
             confirmed_stopped: self.exclusive.writers.confirmed_stopped,
+            predecessor: self.ballot.predecessor,
         }
     }
 }

@@ -14,9 +14,9 @@ impl Lease {
         self.vote(context, out);
         self.reservation.update_as_voter(&self.ballot, context);
         self.try_campaign(context, out);
-        // The vote becomes free when its unreachable candidate's grace period ends.
-        if let Binding::InGrace { until } = self.ballot.binding(context.group, context.cluster) {
-            self.wake_by(until);
+        match self.ballot.binding(context.group, context.cluster) {
+            Binding::InGrace { until } | Binding::ToPredecessor { until } => self.wake_by(until),
+            Binding::Free | Binding::Bound => {}
         }
     }
 

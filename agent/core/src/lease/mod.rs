@@ -69,11 +69,12 @@ mod switchover;
 mod sync_set;
 mod writers;
 
-use agent_common::{Claim, GroupId, NodeId, NodeSet};
+use agent_common::{Beat, Claim, GroupId, NodeId, NodeSet};
 
 use crate::base::{
     ActionQueue, GateActor, Group, Instant, LocalServicesState, Reason, ResourceCommand, ServicesKind,
 };
+use crate::peers::Peer;
 use crate::votes::Cluster;
 
 use ballot::Ballot;
@@ -277,17 +278,24 @@ impl Lease {
         self.min_epoch > self.candidacy.epoch
     }
 
-    /// *Incarnation*: drops the vote of the restarted `node` for this node, and this node's vote for it. That
-    /// is safe, since `node` closed its gates before its first heartbeat. If the vote stayed, the new
-    /// incarnation could campaign with the same epoch and count an old promise as its own.
-    pub(crate) fn peer_restarted(&mut self, node: NodeId) {
+    /// *Incarnation*: drops the vote of the restarted `peer` for this node, and this node's vote for it. If the
+    /// vote stayed, the new incarnation could campaign with the same epoch and count an old promise as its own.
+    /// That promise still binds this node.
+    pub(crate) fn peer_restarted(&mut self, peer: &Peer, group: GroupId) {
+        let node = peer.id();
         self.candidacy.votes.remove(node);
         self.forget_former_voters();
         if self.ballot.candidate == Some(node) {
             // The epoch is dropped with the vote. After a power failure the clock of `node` may be a minute
             // behind, and so may its new epochs.
             self.ballot = Ballot::default();
+            self.ballot.predecessor = peer.predecessor(group);
         }
+    }
+
+    /// Handles a heartbeat that the replay window has rejected.
+    pub(crate) fn examine_outdated(&mut self, beat: &Beat, group: &Group, cluster: &Cluster) {
+        self.ballot.follow_predecessor(beat, group, cluster);
     }
 
     /// Advances the state machine, and returns the command for the group's resources.

@@ -15,7 +15,7 @@
 
 use crate::base::{GroupPhase, Instant, Lifecycle, Reason};
 use crate::peers::Peer;
-use crate::votes::{Cluster, OtherNode};
+use crate::votes::{Cluster, Identity, OtherNode};
 
 use super::ballot::{Ballot, Binding};
 use super::campaign_timer::{CampaignTimer, Priority, Wait};
@@ -75,6 +75,7 @@ fn check_local_status(context: &GroupContext<'_>) -> Option<Wait> {
     first_blocker([
         (!context.is_eligible(), Reason::NotEligible, NO_TIMER),
         (cluster.lifecycle.is_leaving(), Reason::Leaving, NO_TIMER),
+        (cluster.identity == Identity::Superseded, Reason::Superseded, NO_TIMER),
         (local.phase.has_failed(), Reason::Failed, NO_TIMER),
         (!context.is_cleanly_stopped(), Reason::NotCleanlyStopped, NO_TIMER),
         (context.lacks_watchdog(), Reason::NoWatchdog, NO_TIMER),
@@ -131,6 +132,7 @@ fn check_own_vote(ballot: &Ballot, context: &GroupContext<'_>) -> Option<Wait> {
     let (reason, until) = match ballot.binding(context.group, cluster) {
         Binding::Free => return None,
         Binding::InGrace { until } => (Reason::HolderInGrace, until),
+        Binding::ToPredecessor { until } => (Reason::VoteElsewhere, until),
         // The vote is free once its candidate is dead. While the clock is slewed, voters wait a little
         // longer, and no event marks the end of that wait.
         Binding::Bound => (Reason::VoteElsewhere, next_keepalive(cluster)),
@@ -213,7 +215,9 @@ fn check_tie_break(cluster: &Cluster) -> Option<Wait> {
     let two_node = cluster.promises.two_node.as_ref()?;
     let other = cluster.other_state();
     let may_take = other == OtherNode::Reachable || two_node.may_take(other, cluster.deadtime(), cluster.now);
-    first_blocker([(!may_take, Reason::TieBreak, NO_TIMER)])
+    // A clone with this host's address may be receiving the heartbeats of a live peer.
+    let may_be_deaf = other == OtherNode::Dead && cluster.identity == Identity::Contested;
+    first_blocker([(may_be_deaf, Reason::Duplicate, NO_TIMER), (!may_take, Reason::TieBreak, NO_TIMER)])
 }
 
 fn next_keepalive(cluster: &Cluster) -> Instant {

@@ -3,6 +3,7 @@
 //! only this node has the latest data. Maintenance never suspends the protection against split brain.
 
 use crate::base::{LeaseReason, LocalServicesState};
+use crate::votes::Identity;
 
 use super::{GroupContext, Lease, LeasePhase};
 
@@ -38,6 +39,7 @@ impl Lease {
         let may_hold = context.is_eligible() && cluster.promises.voters.may_participate();
         let reasons = [
             (self.must_yield_to_holder(context), LeaseReason::Preempted),
+            (cluster.identity == Identity::Superseded, LeaseReason::Superseded),
             (cluster.lifecycle.is_leaving(), LeaseReason::Leaving),
             (!may_hold, LeaseReason::NotEligible),
             (local.phase.has_failed(), LeaseReason::Failed),

@@ -158,7 +158,7 @@ impl Switchover {
         }
         let is_planned = matches!(
             reason,
-            LeaseReason::Standby | LeaseReason::Takeover | LeaseReason::Failback | LeaseReason::Connectivity
+            LeaseReason::Standby | LeaseReason::Takeover | LeaseReason::Failback | LeaseReason::Connectivity | LeaseReason::Duplicate
         );
         self.state = if is_planned && local.can_serve() {
             SwitchoverState::InProgress
@@ -203,7 +203,7 @@ impl Switchover {
         if is_held {
             return match self.operator_override {
                 _ if !local.can_serve() => Intent::CannotServe,
-                _ if local.addable == Addable::Some => Intent::Yields,
+                _ if local.addable == Addable::Some || local.is_contested => Intent::Yields,
                 OperatorOverride::StandbyPending | OperatorOverride::Standby => Intent::Yields,
                 OperatorOverride::Takeover => Intent::HoldsPinned,
                 OperatorOverride::Nothing => Intent::Holds,
@@ -237,8 +237,8 @@ impl Switchover {
         let due_at = better_connected_at.min(self.failback_at(holder, context));
         let wants = match self.operator_override {
             OperatorOverride::Takeover => true,
-            OperatorOverride::Nothing => can_take(context) && due_at <= now,
-            OperatorOverride::StandbyPending | OperatorOverride::Standby => {
+            OperatorOverride::Nothing if !context.local.is_contested => can_take(context) && due_at <= now,
+            OperatorOverride::Nothing | OperatorOverride::StandbyPending | OperatorOverride::Standby => {
                 can_take(context) && holder.intent == Intent::CannotServe
             }
         };
@@ -306,8 +306,8 @@ impl Switchover {
             .or_else(|| self.requested_reason(context))
     }
 
-    /// Returns a local reason for a switchover: no carrier, bad health, a missing VIP, or standby. These
-    /// apply only while another node is ready.
+    /// Returns a local reason for a switchover: no carrier, bad health, a missing VIP, standby, or a second
+    /// host with this ID. These apply only while another node is ready.
     fn local_reason(&self, context: &GroupContext<'_>) -> Option<LeaseReason> {
         let local = context.local;
         if context.claims.ready().is_empty() {
@@ -320,6 +320,8 @@ impl Switchover {
             Some(LeaseReason::Failed)
         } else if self.operator_override == OperatorOverride::StandbyPending && self.may_move(context) {
             Some(LeaseReason::Standby)
+        } else if context.cluster.is_duplicated() && self.may_move(context) {
+            Some(LeaseReason::Duplicate)
         } else {
             None
         }
@@ -363,7 +365,7 @@ const fn may_wait(reason: LeaseReason) -> bool {
     matches!(
         reason,
         // `Failed`: one VIP is missing, but the others work.
-        LeaseReason::Failed | LeaseReason::Standby | LeaseReason::Takeover | LeaseReason::Failback
+        LeaseReason::Failed | LeaseReason::Standby | LeaseReason::Takeover | LeaseReason::Failback | LeaseReason::Duplicate
     )
 }
 

@@ -28,7 +28,7 @@ impl Node {
         });
         self.commands.is_paused.then(|| HandoverState {
             incarnation: cluster.settings.incarnation,
-            seq: self.outgoing.beat.seq,
+            seq: self.last_seq(),
             votes_version: self.outgoing.beat.votes_version,
             membership: promises.voters.membership,
             held_off_until: promises.hold_off.until,

@@ -4,12 +4,14 @@
 mod control;
 mod defense;
 mod handover;
+mod identity;
 mod lateness;
 mod outgoing;
 mod pacer;
 mod receiving;
 mod retransmit;
 mod sending;
+mod superseded;
 #[cfg(test)]
 mod tests;
 
@@ -30,6 +32,7 @@ use defense::Defense;
 use lateness::Lateness;
 use outgoing::Outgoing;
 use pacer::Pacer;
+use superseded::Superseded;
 
 /// The amount of evaluation that the next round must do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -43,7 +46,7 @@ enum Work {
 }
 
 /// The state machine of one cluster node. The crate documentation specifies the order of calls.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Node {
     cluster: Cluster,
     groups: Groups,
@@ -66,7 +69,9 @@ pub struct Node {
     /// The time of the next check whether etcd's vote is needed.
     etcd_check_at: Instant,
     actions: ActionQueue,
-    required_incarnation: Option<u64>,
+    superseded: Option<Superseded>,
+    /// True if time alone may change what is known about duplicated IDs. Each round then checks it.
+    has_identity_timers: bool,
 }
 
 impl Node {
@@ -89,7 +94,8 @@ impl Node {
             etcd_vote_until: Instant::ZERO,
             etcd_check_at: Instant::NEVER,
             actions: ActionQueue::new(config),
-            required_incarnation: None,
+            superseded: None,
+            has_identity_timers: false,
             cluster,
         }
     }
@@ -104,6 +110,7 @@ impl Node {
         let out = &mut self.actions;
         match event {
             Event::Sample(sample) => return self.handle_sample(sample),
+            Event::Outdated(beat) => return self.handle_outdated(beat),
             Event::SendFailed { link } => return self.send_failed(link),
             // A lost carrier needs no action: link failures are detected from receive times alone.
             Event::Carrier { link: _, up: false } => return,
@@ -242,12 +249,6 @@ impl Node {
         Some(self.cluster.peer(peer)?.check_at).filter(|at| *at != Instant::NEVER)
     }
 
-    /// Returns the incarnation with which this node must restart, if a peer has acknowledged a heartbeat that
-    /// it has not sent. That happens when the clock or the generation file has gone backwards.
-    pub const fn required_incarnation(&self) -> Option<u64> {
-        self.required_incarnation
-    }
-
     /// Writes this node's state at `now` to `out`. Allocates only if `out` lacks capacity.
     pub fn snapshot_into(&self, out: &mut Snapshot, now: Instant) {
         let cluster = &self.cluster;
@@ -266,6 +267,7 @@ impl Node {
             if let Some(view) = out.nodes.get_mut(peer.id().index()) {
                 *view = NodeView {
                     considers_us_dead: peer.is_alive() && peer.considers_dead.contains(cluster.settings.me),
+                    is_duplicated: cluster.duplicates.contains(peer.id()),
                     differences: cluster.configs.differences(peer.id()),
                     ..peer.view()
                 };
@@ -276,6 +278,7 @@ impl Node {
             own.incarnation = cluster.settings.incarnation;
             own.deadtime = cluster.deadtime();
             own.score = cluster.score;
+            own.is_duplicated = cluster.is_duplicated();
         }
         out.groups.clear();
         out.groups.extend(
@@ -299,6 +302,9 @@ impl Node {
 
     /// Applies the events since the last round to the lifecycle, the groups and the pending commands.
     fn evaluate(&mut self) {
+        if self.has_identity_timers || self.work == Work::Everything {
+            self.evaluate_identity();
+        }
         self.sync_maintenance();
         self.evaluate_membership();
         let is_acked = self.cluster.is_acked_by_majority();

@@ -28,14 +28,18 @@ impl Node {
         let acked_sent_at = ack.and_then(|ack| promises.log.sent_at(ack.seq));
         let considered_us_dead = peer.considers_dead.contains(settings.me);
         let outcome = peer.apply_sample(sample, acked_sent_at, settings, *now, &mut self.actions);
+        if self.superseded.is_some() && sample.beat.incarnation == peer.known.incarnation {
+            // This promises nothing, since the peer rejects it. It shows that this host is no replay.
+            peer.acknowledge(sample);
+        }
         let mut has_changed = outcome.changed;
         if outcome.restarted {
-            // *Incarnation*: discard all state of the previous incarnation, starting with its promises.
+            // *Incarnation*: discard the promises from the previous incarnation.
             promises.acks.forget(id);
             self.groups
                 .entries
                 .iter_mut()
-                .for_each(|entry| entry.lease.peer_restarted(id));
+                .for_each(|entry| entry.lease.peer_restarted(peer, entry.group.id));
             self.pacer.send_soon();
         }
         if outcome.is_valid {
@@ -62,18 +66,6 @@ impl Node {
         }
         if has_changed {
             self.work = Work::Everything;
-        }
-    }
-
-    /// *Incarnation*: detects an ack for a heartbeat that this node has not sent, or for a higher
-    /// incarnation. This node must then restart with the acked incarnation + 1.
-    fn check_incarnation(&mut self, sample: &PeerSample) {
-        let settings = &self.cluster.settings;
-        let Some(ack) = sample.beat.ack_of(settings.me).filter(|_| sample.was_seen) else {
-            return;
-        };
-        if (ack.incarnation, ack.seq) > (settings.incarnation, self.outgoing.beat.seq) {
-            self.required_incarnation = self.required_incarnation.max(ack.incarnation.checked_add(1));
         }
     }
 

@@ -19,7 +19,9 @@ impl Node {
             return;
         }
         let seq = self.outgoing.next_seq();
-        self.cluster.promises.sent(seq, now);
+        if self.superseded.is_none() {
+            self.cluster.promises.sent(seq, now);
+        }
         if self.cluster.promises.renews_on_send() {
             self.work = self.work.max(Work::Leases);
             self.evaluate_groups();
@@ -47,6 +49,11 @@ impl Node {
             _ => 1,
         };
         outgoing.beat.config = cluster.configs.digest(&cluster.peers, items, seq);
+        if self.superseded.is_some() {
+            // *Superseded*: no peer may mistake this heartbeat for one of the other host.
+            outgoing.beat.seq = 0;
+            outgoing.beat.has_claims = true;
+        }
         // The final heartbeats go out on every link, including slow ones, since no later heartbeat repeats
         // them.
         let is_last = matches!(cluster.lifecycle, Lifecycle::Leaving { .. });

@@ -115,6 +115,7 @@ impl Commands {
         out: &mut ActionQueue,
     ) {
         let targets = match self.target_groups(group, groups, cluster) {
+            _ if cluster.is_duplicated() => Err(Refusal::Duplicate),
             _ if cluster.lifecycle == Lifecycle::Joining => Err(Refusal::Joining),
             _ if cluster.promises.two_node.is_none() && !cluster.is_acked_by_majority() => {
                 Err(Refusal::NoQuorum)

@@ -4,7 +4,7 @@
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use agent_common::{Maintenance, NodeId};
+use agent_common::{Maintenance, NodeId, NodeSet};
 
 use crate::base::{Config, Instant, Lifecycle, PeerState, Settings, Start, TieBreak};
 use crate::peers::{ConfigComparison, Peer};
@@ -13,7 +13,17 @@ use super::reboot_lock::{RebootContext, RebootCoordinator};
 use super::voters::MembershipContext;
 use super::{OtherNode, Promises};
 
-#[derive(Debug)]
+/// Whether this host is the only one with its node ID.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Identity {
+    Unique,
+    /// The peers accept this host's heartbeats, but another one may use the ID too.
+    Contested,
+    /// The peers know a later state of this node, and reject this host's heartbeats.
+    Superseded,
+}
+
+#[derive(Clone, Debug)]
 pub(crate) struct Cluster {
     pub(crate) settings: Settings,
     /// The time of the current round. It is monotonic.
@@ -21,6 +31,9 @@ pub(crate) struct Cluster {
     /// The time since which this node has been running without a stall.
     pub(crate) awake_since: Instant,
     pub(crate) lifecycle: Lifecycle,
+    pub(crate) identity: Identity,
+    /// The nodes whose ID two hosts use.
+    pub(crate) duplicates: NodeSet,
     /// All other nodes, by id.
     pub(crate) peers: Vec<Peer>,
     pub(crate) configs: ConfigComparison,
@@ -52,6 +65,8 @@ impl Cluster {
             now,
             awake_since: now,
             lifecycle: Lifecycle::Joining,
+            identity: Identity::Unique,
+            duplicates: NodeSet::EMPTY,
             peers,
             configs: ConfigComparison::new(config),
             promises,
@@ -187,6 +202,11 @@ impl Cluster {
         self.settings
             .wall_ms_at_zero
             .saturating_add(self.now.0 / 1_000_000)
+    }
+
+    /// Returns whether a second host is known to use this node's ID.
+    pub(crate) const fn is_duplicated(&self) -> bool {
+        self.duplicates.contains(self.settings.me)
     }
 
     /// Returns whether maintenance mode suspends decisions.

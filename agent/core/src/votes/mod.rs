@@ -23,7 +23,7 @@ use hold_off::HoldOff;
 use log::SentLog;
 use voters::Voters;
 
-pub(crate) use cluster::Cluster;
+pub(crate) use cluster::{Cluster, Identity};
 pub(crate) use commit::CommitTracker;
 pub(crate) use two_node::{OtherNode, TwoNode};
 

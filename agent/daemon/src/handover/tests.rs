@@ -59,6 +59,7 @@ fn state() -> HandoverState {
         has_newest_data: false,
         services: HandoverServices::default(),
         confirmed_stopped: NodeSet::EMPTY,
+        predecessor: None,
     };
     let at = Instant(10_000_000_000);
     HandoverState {

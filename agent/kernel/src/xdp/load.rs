@@ -35,6 +35,8 @@ pub struct Kernel {
     /// Becomes readable when a peer's heartbeat has new content.
     pub updates: RingBuf<MapData>,
     pub duplicates: MappedDuplicates,
+    /// A sample of the heartbeats that the replay windows have rejected.
+    pub outdated: RingBuf<MapData>,
     gaps: RingBuf<MapData>,
     config: Array<MapData, ClusterConfig>,
     cluster: ClusterConfig,
@@ -240,6 +242,7 @@ fn load(
         slots: MappedSlots::new(slots.fd()).context(mapping)?,
         updates: take(&mut ebpf, name::NEWS)?,
         duplicates: MappedDuplicates::new(duplicates.fd()).context(mapping)?,
+        outdated: take(&mut ebpf, name::OUTDATED)?,
         gaps: take(&mut ebpf, name::GAPS)?,
         config: take(&mut ebpf, name::CONFIG)?,
         cluster,

@@ -49,7 +49,7 @@ use crate::xdp::{Device, bpffs};
 const GATE_MAPS: [&str; 6] =
     [name::GATE_ADDRESSES, name::GATES, name::GROUPS, name::MIN_EPOCHS, "BAR_LOCK", name::GATE_DROPS];
 /// The heartbeat maps. Their contents are valid only for one incarnation of this node.
-const HEARTBEAT_MAPS: [&str; 11] = [
+const HEARTBEAT_MAPS: [&str; 12] = [
     name::CONFIG,
     name::LINKS,
     name::KEYS,
@@ -59,6 +59,7 @@ const HEARTBEAT_MAPS: [&str; 11] = [
     name::REFUSED,
     name::NEWS,
     name::GAPS,
+    name::OUTDATED,
     name::RIVAL,
     name::MESSAGES,
 ];

@@ -577,24 +577,6 @@ fn an_early_timeout_does_nothing() {
 }
 
 #[test]
-fn stale_local_incarnation_is_detected() {
-    let mut lab = pair(&test_config(2));
-    assert_eq!(lab.node.required_incarnation(), None);
-    lab.receive(1);
-    lab.slots[1].beat.acks[0].seq += 1;
-    lab.round(40, &[]);
-    assert_eq!(
-        lab.node.required_incarnation(),
-        Some(101),
-        "a heartbeat that this process has not sent"
-    );
-    lab.receive(1);
-    lab.slots[1].beat.acks[0].incarnation = 500;
-    lab.round(50, &[]);
-    assert_eq!(lab.node.required_incarnation(), Some(501));
-}
-
-#[test]
 fn time_that_goes_backwards_is_clamped() {
     let mut lab = serving(&test_config(2));
     lab.round(100, &[]);

@@ -9,10 +9,10 @@
 use core::cmp::Ordering;
 
 use agent_common::held::epoch_max;
-use agent_common::{Beat, Claim, NodeSet, NodeState};
+use agent_common::{Beat, Claim, GroupId, NodeSet, NodeState};
 
 use crate::base::{
-    ActionQueue, Change, Instant, Membership, PairMode, PeerRecord, PeerSample, PeerState, Settings, micros,
+    ActionQueue, Change, Instant, Membership, PairMode, PeerRecord, PeerSample, PeerState, Predecessor, Settings, micros,
 };
 use crate::peers::link::Link;
 
@@ -135,7 +135,7 @@ impl Peer {
     }
 
     /// Makes the next local heartbeat acknowledge this one, and all before it.
-    fn acknowledge(&mut self, sample: &PeerSample) {
+    pub(crate) fn acknowledge(&mut self, sample: &PeerSample) {
         self.known.seq = self.known.seq.max(sample.beat.seq);
     }
 
@@ -158,7 +158,8 @@ impl Peer {
         }
     }
 
-    /// *Incarnation*: discards all state of the previous incarnation, including its claims.
+    /// *Incarnation*: discards the state of the previous incarnation, including its claims. Only what a promise
+    /// to it needs is kept.
     fn begin_incarnation(&mut self, sample: &PeerSample, now: Instant, out: &mut ActionQueue) {
         let beat = &sample.beat;
         if self.known.incarnation != 0 {
@@ -170,6 +171,12 @@ impl Peer {
                 },
             );
         }
+        self.predecessor = self.sighting().map(|seen| {
+            let predecessor = Predecessor { node: self.id(), seen, deadtime_us: self.known.deadtime_us, may_serve: true };
+            (predecessor, GroupId::all().filter(|group| !self.has_released(*group)).collect())
+        });
+        self.follow_predecessor(now);
+        self.valid_seq = 0;
         self.restarted_at = self
             .is_reachable()
             .then_some(sample.received_at.min(sample.read_at));
@@ -194,6 +201,9 @@ impl Peer {
     fn record_valid(&mut self, at: Instant, beat: &Beat, settings: &Settings, outcome: &mut SampleOutcome) {
         self.known.valid_at = Some(at);
         self.known.has_valid_heartbeat = true;
+        self.valid_seq = beat.seq;
+        self.valid_sent_ns = beat.sent_ns;
+        outcome.changed |= core::mem::replace(&mut self.duplicates, beat.duplicates) != beat.duplicates;
         self.restarted_at = None;
         self.known.deadtime_us = beat.deadtime_us.min(micros(settings.timing.initdead));
         self.join_wait = match beat.state {

@@ -461,6 +461,8 @@ const fn is_unplanned(reason: LeaseReason) -> bool {
         | LeaseReason::Preempted
         | LeaseReason::PingLost
         | LeaseReason::NoCarrier
+        | LeaseReason::Duplicate
+        | LeaseReason::Superseded
         | LeaseReason::FencingFailed
         | LeaseReason::SendFailed => true,
         LeaseReason::Majority

@@ -58,6 +58,8 @@ impl StatusInputs<'_> {
         let mut found = Vec::from_iter(maintenance.problem(me).filter(|_| status.maintenance));
         found.extend(settings.links.iter().filter_map(|link| self.send_problem(link)));
         found.extend(bgp::problems(self));
+        let duplicated = NodeId::all().zip(&self.snapshot.nodes).filter(|(_, view)| view.is_duplicated);
+        found.extend(duplicated.map(|(id, _)| Details::DuplicateNode {}.on(settings.node_name(id))));
         found.extend(problems::network::probe_ports(&self.agent.stats, settings, status));
         let network_problems = problems::network::from_stats(&self.agent.stats, settings, self.now);
         found.extend(network_problems.into_iter().map(|details| details.on(me)));

@@ -295,7 +295,8 @@ impl Evidence {
                     .find_user(|command| matches!(&command.request, Request::Standby { group: target } if applies_to(target, name)));
                 CauseDetails { detail: user.unwrap_or_default(), ..CauseDetails::new(Cause::Standby) }
             }
-            LeaseReason::Takeover => return None,
+            LeaseReason::Takeover | LeaseReason::Superseded => return None,
+            LeaseReason::Duplicate => CauseDetails::new(Cause::Duplicate),
             LeaseReason::Failback => CauseDetails::new(Cause::Failback),
             LeaseReason::Connectivity => CauseDetails::new(Cause::Connectivity),
             LeaseReason::Leaving => CauseDetails::new(Cause::Stopped),

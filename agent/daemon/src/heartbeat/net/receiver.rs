@@ -2,6 +2,7 @@
 //! writes slots of the same type. Datagrams carry the kernel's receive timestamps.
 
 use std::collections::VecDeque;
+use std::iter;
 use std::os::fd::AsFd as _;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -9,7 +10,8 @@ use std::time::Duration;
 use agent_common::duplicate_node::{self, DuplicateNodes, Origin};
 use agent_common::frame::SliceFrame;
 use agent_common::maps::connections::is_message;
-use agent_common::maps::{Address, ClusterConfig, Counter, Gap, PeerSlot};
+use agent_common::maps::{Address, ClusterConfig, Counter, Gap, OUTDATED_FRAMES_MAX, PeerSlot};
+use agent_common::validate::authenticate;
 use agent_common::window::{PeerWindow, Slots, Windows};
 use agent_common::wire::at;
 use agent_common::{Accepted, Keys, LinkId, NodeId, Reject, receive};
@@ -48,6 +50,8 @@ struct Validator {
     slots: Box<Slots>,
     duplicates: DuplicateNodes,
     gaps: VecDeque<Gap>,
+    /// A sample of the heartbeats that a replay window has rejected. They are not authenticated yet.
+    outdated: Vec<Frame>,
 }
 
 impl Drop for Validator {
@@ -65,6 +69,7 @@ impl FrameReceiver {
             slots: Box::new([PeerSlot::EMPTY; agent_common::ids::MAX_NODES]),
             duplicates: DuplicateNodes::default(),
             gaps: VecDeque::with_capacity(GAPS_MAX),
+            outdated: Vec::with_capacity(OUTDATED_FRAMES_MAX),
         };
         let mut receiver =
             Self { validator, batch: Batch::default(), fallbacks_at: Instant::ZERO, messages: None };
@@ -89,6 +94,17 @@ impl FrameReceiver {
     /// Returns the latest heartbeats that had this node's own id.
     pub const fn duplicates(&self) -> &DuplicateNodes {
         &self.validator.duplicates
+    }
+
+    /// Adds a frame that the kernel's replay window has rejected to the sample.
+    pub fn sample_outdated(&mut self, frame: &[u8]) {
+        self.validator.sample_outdated(frame);
+    }
+
+    /// Takes the next authentic frame from that sample.
+    pub fn next_outdated(&mut self) -> Option<Frame> {
+        let Validator { outdated, keys, .. } = &mut self.validator;
+        iter::from_fn(|| outdated.pop()).find(|frame| authenticate(SliceFrame(frame.bytes()), &**keys).is_ok())
     }
 
     /// Takes the oldest buffered heartbeat gap.
@@ -186,6 +202,12 @@ impl Validator {
         }
     }
 
+    fn sample_outdated(&mut self, frame: &[u8]) {
+        if self.outdated.len() < OUTDATED_FRAMES_MAX {
+            self.outdated.extend(Frame::new(frame));
+        }
+    }
+
     fn process(&mut self, frame: &[u8], link: LinkId, origin: Origin) -> Result<Accepted, Reject> {
         let Self { config, keys, windows, slots, duplicates, .. } = self;
         let outcome = receive(frame, link, config, keys, windows, slots, origin.stamp_ns);
@@ -194,6 +216,9 @@ impl Validator {
             && let Some(entry) = duplicates.get_mut(duplicate_node::entry(frame, config.incarnation))
         {
             duplicate_node::record(entry, frame, config.incarnation, &origin);
+        }
+        if outcome.is_err_and(Reject::is_outdated) {
+            self.sample_outdated(frame.0);
         }
         outcome
     }

@@ -1,16 +1,11 @@
-//! Detects another machine that uses this node's id, from authentic heartbeats that have the id but were not
-//! sent by this process. The eBPF program and the socket path record the latest of them, and the realtime
-//! thread evaluates them here.
+//! Collects the evidence of two machines with one node id. The core decides which of them keeps it.
 //!
-//! A heartbeat of an earlier incarnation may be a replay from before this node's start. It is only reported
-//! and counted. One that is *ahead* of this process, by incarnation or sequence number, must come from
-//! another machine, because both only increase. In that case a node that has just started exits, so that it
-//! does not displace the other. A node that has run for longer than initdead stays, because it was there
-//! first.
+//! - For a peer's id, the core gets a sample of the heartbeats that the replay windows have rejected.
+//! - For this node's id, the eBPF program and the socket path record the latest heartbeat that this process has
+//!   not sent, with its source. Any of them may be a replay, and so is only reported and counted.
 //!
-//! When a peer knows a higher incarnation of this node, that may come from a duplicate rather than from this
-//! node's past. So a newly started node listens for one deadtime before it raises its incarnation, and no
-//! node raises it more than [`STARTS_MAX`] times within initdead.
+//! A node that has just started exits if such a heartbeat is *ahead* of its own, by incarnation or sequence
+//! number, and the peers confirm that the sender is running. It also exits if there is no peer to ask.
 
 use std::net::IpAddr;
 use std::sync::atomic::Ordering;
@@ -18,18 +13,18 @@ use std::time::Duration;
 
 use agent_common::LinkId;
 use agent_common::duplicate_node::DuplicateNodes;
-use agent_common::maps::{DUPLICATE_KINDS, DuplicateNode};
-use agent_core::Instant;
+use agent_common::maps::{DUPLICATE_KINDS, DuplicateNode, OutdatedFrame};
+use agent_common::wire::{TAG_LEN, decode};
 use agent_core::config::Start;
+use agent_core::{Event, Instant};
 use agent_kernel::clock;
 use agent_kernel::xdp::mapped::MappedDuplicates;
 
 use crate::channels::thread_events::{DuplicateReport, ThreadEvent};
 use crate::heartbeat::rt::{ExitReason, Rt};
 
-/// Maximum number of reinitializations within initdead. More cannot come from a clock that went backwards:
-/// two nodes are competing for the id.
-const STARTS_MAX: usize = 3;
+/// Maximum number of outdated heartbeats drained from the kernel per iteration: a ring buffer of one 64 KiB page.
+const DRAINED_MAX: usize = 46;
 /// Number of frames of earlier incarnations needed for a report. One or two may still have been in flight.
 const STALE_FRAMES_MIN: u64 = 3;
 /// Interval at which the same duplicate is reported again.
@@ -47,25 +42,43 @@ pub(super) struct DuplicateState {
     began: Option<Instant>,
     /// Number of frames of earlier incarnations seen.
     stale_frames: u64,
-    /// The duplicate because of which this node must exit.
-    lost_to: Option<DuplicateReport>,
-    /// Time since which a peer knows a higher incarnation of this node.
-    stale_since: Option<Instant>,
-    /// Times of the last reinitializations, most recent first.
-    starts: [Option<Instant>; STARTS_MAX],
+    /// The first duplicate that was ahead of this node while it was newly started, and when.
+    incumbent: Option<(DuplicateReport, Instant)>,
 }
 
 impl Rt {
+    /// Passes the sampled heartbeats that a replay window has rejected to the core.
+    pub(super) fn examine_outdated(&mut self, now: Instant) {
+        if let Some(kernel) = &mut self.parts.kernel {
+            for _ in 0..DRAINED_MAX {
+                let Some(record) = kernel.outdated.next() else { break };
+                self.parts.receiver.sample_outdated(OutdatedFrame::read(&record).unwrap_or_default());
+            }
+        }
+        while let Some(frame) = self.parts.receiver.next_outdated() {
+            if let Some((body, _)) = frame.bytes().split_last_chunk::<TAG_LEN>()
+                && let Ok(beat) = decode(body, self.parts.sender.names())
+            {
+                self.node.handle(Event::Outdated(&beat), now);
+            }
+        }
+    }
+
     pub(super) fn check_for_duplicates(&mut self, now: Instant) {
         let is_newly_started = self.is_newly_started(now);
         let sent = self.last_sent();
+        if self.node.is_duplicated() {
+            let incarnation = sent.incarnation;
+            let unseen = DuplicateReport { address: None, link: None, incarnation, is_ahead: true, frames: 0 };
+            self.report_duplicate(self.duplicate_state.detector.newest().unwrap_or(unseen), now);
+        }
         let kernel = self.parts.kernel.as_ref().map(|kernel| &kernel.duplicates);
         let socket: &DuplicateNodes = self.parts.receiver.duplicates();
         let state = &mut self.duplicate_state;
         let Some(duplicate) = state.detector.poll(kernel, socket, sent) else { return };
         self.parts.stats.duplicate_node_heartbeats.fetch_add(duplicate.frames, Ordering::Relaxed);
         if duplicate.is_ahead && is_newly_started {
-            state.lost_to = Some(duplicate);
+            state.incumbent.get_or_insert((duplicate, now));
         }
         if !duplicate.is_ahead {
             state.stale_frames = state.stale_frames.saturating_add(duplicate.frames);
@@ -76,36 +89,15 @@ impl Rt {
     }
 
     /// Returns whether the loop must exit, because of a duplicate node or to raise the incarnation.
-    pub(super) fn check_id_conflict(&mut self) -> Option<ExitReason> {
-        if let Some(duplicate) = self.duplicate_state.lost_to {
-            return Some(ExitReason::DuplicateNode(duplicate));
-        }
-        let incarnation = self.node.required_incarnation()?;
-        let now = clock::now();
-        let timing = self.parts.config.timing;
-        let is_newly_started = self.is_newly_started(now);
-        let state = &mut self.duplicate_state;
-        let stale_since = *state.stale_since.get_or_insert(now);
-        if is_newly_started && now.since(stale_since) < timing.deadtime {
-            return None;
-        }
-        let is_recent = |start: &Option<Instant>| start.is_some_and(|at| now.since(at) < timing.initdead);
-        if state.starts.iter().all(is_recent) {
-            let unseen =
-                DuplicateReport { address: None, link: None, incarnation, is_ahead: true, frames: 0 };
-            let duplicate = state.detector.newest().unwrap_or(unseen);
-            if is_newly_started {
-                return Some(ExitReason::DuplicateNode(duplicate));
+    pub(super) fn check_id_conflict(&self) -> Option<ExitReason> {
+        if let Some((incumbent, since)) = self.duplicate_state.incumbent {
+            // Half a deadtime is more than a keepalive, and too little for a tie-break to let this node serve.
+            let has_waited = clock::now().since(since) > self.parts.config.timing.deadtime / 2;
+            if self.node.has_lost_id() || has_waited && !self.node.has_seen_peer() {
+                return Some(ExitReason::DuplicateNode(incumbent));
             }
-            self.report_duplicate(duplicate, now);
-            return None;
         }
-        state.stale_since = None;
-        state.starts.rotate_right(1);
-        if let Some(newest) = state.starts.first_mut() {
-            *newest = Some(now);
-        }
-        Some(ExitReason::StaleIncarnation(incarnation))
+        self.node.required_incarnation().map(ExitReason::StaleIncarnation)
     }
 
     /// Returns whether this process started less than initdead ago, without the previous process's state.
@@ -121,11 +113,11 @@ impl Rt {
     pub(super) fn remember_incarnation(&mut self) {
         let sent = self.last_sent();
         self.duplicate_state.detector.remember(sent);
+        self.duplicate_state.incumbent = None;
     }
 
     fn last_sent(&self) -> LastSent {
-        let beat = self.node.outgoing();
-        LastSent { incarnation: beat.incarnation, seq: beat.seq }
+        LastSent { incarnation: self.node.outgoing().incarnation, seq: self.node.last_seq() }
     }
 
     fn report_duplicate(&mut self, duplicate: DuplicateReport, now: Instant) {

@@ -247,6 +247,7 @@ impl Rt {
         let read_at = self.receive_frames();
         self.check_for_duplicates(now);
         self.read_slots(read_at, now);
+        self.examine_outdated(now);
         self.node.handle_timeout(now);
         self.perform(now);
         self.forward_gaps();

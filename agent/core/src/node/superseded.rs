@@ -1,0 +1,79 @@
+//! Decides what a host does once a peer has acknowledged more than it has sent. Either the host was restored
+//! from a backup or a snapshot, or a second host uses its ID. It serves nothing until it has rejoined with a
+//! higher incarnation.
+//!
+//! *Superseded*:
+//!
+//! - If the newer incarnation has sent fewer heartbeats, it is a clone that has just booted. This host
+//!   *reclaims* the ID at once, with a number that the clone's restarts do not reach.
+//! - Otherwise it waits until the other incarnation is dead. A reclaimed ID is never reclaimed again, so two
+//!   hosts cannot keep displacing each other.
+
+use agent_common::Ack;
+
+use crate::base::{Instant, PeerSample, Settings};
+
+/// Reclaimed incarnations are the multiples of this. With `generation = "time"`, it amounts to 49 days.
+const RECLAIM_STEP: u64 = 1 << 32;
+
+pub(super) const fn is_reclaimed(incarnation: u64) -> bool {
+    incarnation.is_multiple_of(RECLAIM_STEP)
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Superseded {
+    /// The last sequence number that this host has used.
+    pub(super) last_seq: u64,
+    since: Instant,
+    reclaims: bool,
+    /// The highest incarnation and sequence number that a peer has acknowledged.
+    highest: (u64, u64),
+    advanced_at: Instant,
+    /// The arrival of the latest heartbeat from any peer.
+    received_at: Instant,
+    /// The arrival of the latest heartbeat from a peer that considers this node dead.
+    reported_dead_at: Instant,
+}
+
+impl Superseded {
+    pub(super) const fn new(ack: &Ack, last_seq: u64, settings: &Settings, now: Instant) -> Self {
+        Self {
+            last_seq,
+            since: now,
+            reclaims: ack.seq < last_seq && !is_reclaimed(ack.incarnation),
+            highest: (settings.incarnation, last_seq),
+            advanced_at: now,
+            received_at: now,
+            reported_dead_at: Instant::ZERO,
+        }
+    }
+
+    pub(super) fn observe(&mut self, sample: &PeerSample, settings: &Settings, now: Instant) {
+        let acked = sample.beat.ack_of(settings.me).map_or((0, 0), |ack| (ack.incarnation, ack.seq));
+        if acked > self.highest {
+            self.highest = acked;
+            self.advanced_at = now;
+        }
+        self.received_at = self.received_at.max(sample.received_at);
+        if sample.beat.dead_nodes.is_some_and(|dead| dead.contains(settings.me)) {
+            self.reported_dead_at = self.reported_dead_at.max(sample.received_at);
+        }
+    }
+
+    /// Returns whether the peers have kept receiving heartbeats with this ID, which this host has not sent.
+    pub(super) fn has_rival(&self, settings: &Settings) -> bool {
+        self.advanced_at > self.since.after(settings.timing.deadtime)
+    }
+
+    /// Returns the incarnation with which to rejoin, once that is due.
+    pub(super) fn next_incarnation(&self, settings: &Settings, now: Instant) -> Option<u64> {
+        let (highest, _) = self.highest;
+        if self.reclaims {
+            return (highest / RECLAIM_STEP + 2).checked_mul(RECLAIM_STEP);
+        }
+        let is_other_dead = self.reported_dead_at > self.advanced_at.after(settings.timing.deadtime);
+        // A rival with this host's address may be receiving the peers' heartbeats.
+        let is_alone = now > self.received_at.after(settings.timing.initdead) && !self.has_rival(settings);
+        highest.checked_add(1).filter(|_| is_other_dead || is_alone)
+    }
+}

@@ -1,0 +1,115 @@
+//! Proves that two hosts use a peer's ID. The replay window accepts the heartbeats of only one of them, so the
+//! evidence is in the *outdated* ones. An attacker can replay those, which must prove nothing.
+//!
+//! *Duplicate*: the proof has two steps.
+//!
+//! 1. A *fork*: an outdated heartbeat was sent after a newer one. Either it acknowledges a local heartbeat from
+//!    after that one's arrival, or its sender's clock shows that it has outlived its successor's start.
+//! 2. The accepted host keeps sending after the fork. Otherwise there is one host, which was restored.
+
+use core::time::Duration;
+
+use agent_common::{Beat, NodeSet};
+
+use crate::base::{Instant, Settings, Sighting};
+
+use super::Peer;
+
+/// The number of deadtimes by which a valid heartbeat may be late (docs/safety.md, "Late heartbeats").
+const LATE_DEADTIMES: u32 = 3;
+/// The time for which a proof holds, beyond what the next one takes. A clone may be restarting meanwhile.
+const PROOF_LIFETIME: Duration = Duration::from_secs(30);
+
+/// A heartbeat that acknowledges `seq` was sent after the one at `position`.
+#[derive(Clone, Copy, Debug)]
+struct Challenge {
+    /// The peer's incarnation and sequence number.
+    position: (u64, u64),
+    seq: u64,
+    at: Instant,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct DuplicateDetector {
+    challenge: Option<Challenge>,
+    /// The host whose heartbeats are outdated.
+    other_host: Option<Sighting>,
+    /// The time after which only a second host can have sent them.
+    overlaps_from: Instant,
+    forked_at: Option<Instant>,
+    proven_until: Instant,
+}
+
+impl Peer {
+    /// Starts to follow the incarnation that has just been replaced, if it was running.
+    pub(super) fn follow_predecessor(&mut self, now: Instant) {
+        self.duplicate = DuplicateDetector {
+            other_host: self.sighting().filter(|_| self.is_reachable()),
+            overlaps_from: now.after(self.lateness_max()),
+            proven_until: self.duplicate.proven_until,
+            ..DuplicateDetector::default()
+        };
+    }
+
+    /// Examines an outdated heartbeat with this peer's ID. `next_seq` is that of the next local heartbeat.
+    pub(crate) fn examine_outdated(&mut self, beat: &Beat, next_seq: u64, settings: &Settings, now: Instant) {
+        let is_response = self.meets_challenge(beat, settings);
+        let may_be_accepted_host = beat.incarnation == self.known.incarnation && beat.seq != 0;
+        let detector = &mut self.duplicate;
+        let mut is_fork = is_response;
+        if is_response {
+            detector.other_host = Some(Sighting { incarnation: beat.incarnation, sent_ns: beat.sent_ns, at: now });
+            detector.overlaps_from = now;
+        } else if !may_be_accepted_host && let Some(host) = &mut detector.other_host {
+            is_fork = host.follow(beat, now) && host.at > detector.overlaps_from;
+        }
+        if is_fork {
+            detector.forked_at.get_or_insert(now);
+        }
+        let is_current = |challenge: Challenge| now.since(challenge.at) < settings.timing.initdead;
+        if is_response || !detector.challenge.is_some_and(is_current) {
+            let position = (self.known.incarnation, self.known.seq);
+            detector.challenge = Some(Challenge { position, seq: next_seq, at: now });
+        }
+    }
+
+    fn meets_challenge(&self, beat: &Beat, settings: &Settings) -> bool {
+        let (Some(challenge), Some(ack)) = (self.duplicate.challenge, beat.ack_of(settings.me)) else {
+            return false;
+        };
+        let is_fresh = ack.incarnation == settings.incarnation && ack.seq >= challenge.seq;
+        let position = (beat.incarnation, beat.seq);
+        // Two copies of one memory image may send the same sequence numbers, but not in the same nanosecond.
+        let is_in_step = position == (self.known.incarnation, self.valid_seq) && beat.sent_ns != self.valid_sent_ns;
+        is_fresh && (position <= challenge.position || is_in_step)
+    }
+
+    /// Completes or drops a pending proof. Returns whether it is still pending.
+    pub(crate) fn resolve_fork(&mut self, now: Instant) -> bool {
+        let Some(forked_at) = self.duplicate.forked_at else { return false };
+        let has_continued = self.known.valid_at > Some(forked_at.after(self.lateness_max()));
+        if has_continued {
+            self.duplicate.proven_until = now.after(PROOF_LIFETIME).after(self.lateness_max());
+        }
+        if has_continued || !self.is_reachable() {
+            self.duplicate.forked_at = None;
+        }
+        self.duplicate.forked_at.is_some()
+    }
+
+    /// Returns whether this node has a recent proof that two hosts use the peer's ID.
+    pub(crate) fn is_duplicated(&self, now: Instant) -> bool {
+        now < self.duplicate.proven_until
+    }
+
+    /// Returns the nodes for which the peer has such a proof. The report outlasts the peer's heartbeats, since
+    /// a second host with this one's address may be receiving them.
+    pub(crate) fn reported_duplicates(&self, now: Instant) -> NodeSet {
+        let until = self.known.valid_at.map(|at| at.after(PROOF_LIFETIME).after(self.lateness_max()));
+        if Some(now) < until { self.duplicates } else { NodeSet::EMPTY }
+    }
+
+    fn lateness_max(&self) -> Duration {
+        self.deadtime().saturating_mul(LATE_DEADTIMES)
+    }
+}
