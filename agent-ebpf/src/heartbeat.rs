@@ -17,7 +17,8 @@ use agent_common::{
     ids::MAX_LINKS,
     maps::{
         Address, BeatSummary, ClusterConfig, Counter, KeyState, LastRejected, LinkConfig, PeerSlot,
-        PeerWindow, SlotChanged, volatile::{get, put},
+        PeerWindow, SlotChanged,
+        volatile::{get, put},
     },
     receive::sections::Valid,
     validate::{MAGIC_WORD, Tables, validate},

@@ -12,6 +12,8 @@ pub struct Rule {
     pub budget: u64,
     /// Empty for a rule of the kernel or the daemon, which the simulator breaks itself.
     pub patches: &'static [Patch],
+    /// The only kind of scenario that can detect the violation, if there is just one.
+    pub scenario: Option<&'static str>,
 }
 
 impl Rule {
@@ -47,9 +49,22 @@ pub const FIRST_MEMBERSHIP: &str = "a node without state adopts any peer's membe
 pub const ANY_SYNC_SET: &str = "a node adopts any sync set that it receives";
 /// A new primary publishes the sync set from its previous time as primary.
 pub const STALE_SERVICES: &str = "services report a sync set from before their start";
+/// The kernel of a reverted host ignores a holder that knows what became of it.
+pub const LATER_INCARNATION: &str = "an ack of a later incarnation closes no gate";
+/// The kernel of a reverted host ignores a holder that has never heard of it.
+pub const RESTARTED_HOLDER: &str = "a restarted holder closes no gate";
+/// A holder whose clock was paused takes the clients back.
+pub const UNCONFIRMED_DEFENSE: &str = "a lease suffices to defend a VIP";
+/// Two holders under a tie-break keep taking the clients from each other.
+pub const ENDLESS_DEFENSE: &str = "a VIP is defended without limit under a tie-break";
 
 const fn rule(text: &'static str, budget: u64, patches: &'static [Patch]) -> Rule {
-    Rule { text, budget, patches }
+    Rule { text, budget, patches, scenario: None }
+}
+
+/// Returns a rule for `scenario`, which only about one seed in fifty runs.
+const fn rule_in(scenario: &'static str, text: &'static str, patches: &'static [Patch]) -> Rule {
+    Rule { text, budget: 10_000, patches, scenario: Some(scenario) }
 }
 
 pub const RULES: &[Rule] = &[
@@ -509,5 +524,58 @@ pub const RULES: &[Rule] = &[
             "cluster.promises.lease_expiry(self.votes) > cluster.now",
             "OLD || BROKEN && self.is_granted",
         )],
+    ),
+    rule_in("snapshots", LATER_INCARNATION, &[]),
+    rule_in("snapshots", RESTARTED_HOLDER, &[]),
+    rule_in(
+        "snapshots",
+        "acknowledged claims are not sent again",
+        &[("node/outgoing.rs", "|= may_have_forgotten", "OLD && !BROKEN")],
+    ),
+    rule_in(
+        "clones",
+        "a new incarnation ends the promise to the old one",
+        &[("lease/mod.rs", "peer.predecessor(group)", "OLD.filter(|_| !BROKEN)")],
+    ),
+    rule_in(
+        "clones",
+        "the promise to an old incarnation ends while its services run",
+        &[("lease/ballot.rs", "if predecessor.may_serve", "OLD && !BROKEN")],
+    ),
+    rule_in(
+        "clones",
+        "a superseded host rejoins at once",
+        &[("node/superseded.rs", "is_other_dead || is_alone", "BROKEN || OLD")],
+    ),
+    rule_in(
+        "clones",
+        "a reclaimed ID is reclaimed again",
+        &[("node/superseded.rs", "!is_reclaimed(ack.incarnation)", "(BROKEN || OLD)")],
+    ),
+    rule_in(
+        "clones",
+        "a superseded host keeps its sequence numbers",
+        &[("node/sending.rs", "outgoing.beat.seq = 0;", "if !BROKEN { OLD }")],
+    ),
+    rule_in(
+        "clones",
+        "a duplicated node serves like any other",
+        &[("node/identity.rs", "has_just_reclaimed || self.cluster.is_duplicated()", "!BROKEN && (OLD)")],
+    ),
+    rule(
+        "a replayed heartbeat proves a clone",
+        500,
+        &[("peers/peer/duplicate.rs", "is_fresh && (", "(BROKEN || is_fresh) && (")],
+    ),
+    rule_in(
+        "snapshots",
+        "a reverted host counts as a clone",
+        &[("peers/peer/duplicate.rs", "let has_continued =", "OLD BROKEN ||")],
+    ),
+    rule(UNCONFIRMED_DEFENSE, 0, &[("node/defense.rs", "let may_defend =", "OLD BROKEN ||")]),
+    rule(
+        ENDLESS_DEFENSE,
+        0,
+        &[("node/defense.rs", "u8::from(is_tie_break)", "u8::from(is_tie_break && !BROKEN)")],
     ),
 ];

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use agent_core::{RULES, Rule};
 use agent_tests::simulator::batch::{Detection, Summary, detect_mutation, run_all};
 use agent_tests::simulator::{RunOptions, ScenarioKind, run};
-use clap::Parser;
+use clap::{Parser, ValueEnum as _};
 
 /// Simulate clusters under random faults.
 #[derive(Parser)]
@@ -159,6 +159,7 @@ fn report(summary: &Summary) {
         "volumes reverted {}, backups restored {}, copies chosen by the operator {}, restarted Redis servers promoted {}",
         coverage.reverts, coverage.restores, coverage.choices, coverage.restarts_promoted
     );
+    println!("machines cloned {}, reverted to a memory snapshot {}", coverage.clones, coverage.snapshots);
     println!(
         "runs {}, violations {}, availability {:.1} %, transitions {}",
         summary.runs,
@@ -177,6 +178,7 @@ fn mutations(args: &Args, threads: usize) -> bool {
     for rule @ Rule { text, budget, .. } in rules(args).filter(|rule| rule.budget > 0) {
         let options = RunOptions {
             broken: Some(text),
+            only: rule.scenario.and_then(|name| ScenarioKind::from_str(name, false).ok()),
             only_databases: rule.concerns_databases(),
             ..RunOptions::default()
         };

@@ -3,6 +3,7 @@
 //! Each iteration reads the clock, feeds the inputs to the core, and executes the resulting actions in order.
 //! The agent can be interrupted, paused or killed between any two of these steps.
 
+use agent_common::{Beat, NodeId};
 use agent_core::{Action, Change, CommandReply, GATE_INHERITED, Instant, LeaseReason, is_broken};
 
 use super::event_queue::SimEvent;
@@ -78,12 +79,12 @@ impl World {
                 self.slew(node, ppm);
             }
         }
-        for peer in (0..self.machines.len()).filter(|peer| *peer != index) {
+        let me = self.machines[index].node_id;
+        for peer in (0..self.plan.total()).filter(|peer| *peer != me).map(usize::from) {
             let machine = &mut self.machines[index];
             let Some(agent) = machine.agent.as_mut() else { return };
             let generation = machine.kernel.generation(peer as u8);
-            let deadline =
-                agent_common::NodeId::new(peer as u8).and_then(|peer| agent.node.peer_deadline(peer));
+            let deadline = NodeId::new(peer as u8).and_then(|peer| agent.node.peer_deadline(peer));
             if agent.slot_generations[peer] != generation || deadline.is_some_and(|at| at <= local) {
                 agent.slot_generations[peer] = generation;
                 let truth = *machine.kernel.truth(peer as u8);
@@ -93,7 +94,13 @@ impl World {
                 self.drain_actions(node, local);
             }
         }
-        let Some(agent) = self.machines[index].agent.as_mut() else { return };
+        let machine = &mut self.machines[index];
+        let Some(agent) = machine.agent.as_mut() else { return };
+        for packet in machine.kernel.outdated.drain(..) {
+            let mut beat = Beat::empty(NodeId::new(packet.node).unwrap_or(NodeId::FIRST));
+            packet.write(&mut beat);
+            agent.node.handle(agent_core::Event::Outdated(&beat), local);
+        }
         agent.node.handle_timeout(local);
         self.drain_actions(node, local);
         let verdict = self.oracle.check_timeouts(&self.machines[index], local, self.now);

@@ -57,7 +57,7 @@ pub(super) struct Backup {
 }
 
 /// The part of a [`Database`] that concerns restores and reverted volumes. It survives a power loss.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Custody {
     pub(super) backup: Option<Backup>,
     /// The agent's watermarks, and those on its disk.
@@ -84,7 +84,7 @@ pub(super) struct Memory {
 }
 
 /// One machine's copy of a group's data, its server, and its executor.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Database {
     pub(super) newest: u32,
     /// Whether the server starts as a replica.

@@ -21,7 +21,7 @@ use super::world::{RunOptions, World};
 use crate::rng::Rng;
 
 const WEB: Option<GroupId> = Some(GroupId::FIRST);
-const ADDRESS: AddressRef = AddressRef { group: GroupId::FIRST, index: 0 };
+pub(super) const ADDRESS: AddressRef = AddressRef { group: GroupId::FIRST, index: 0 };
 const KEEPALIVE: u64 = 10 * MS;
 const DEADTIME: u64 = 50 * MS;
 /// Enough time for the nodes to join, to exchange their claims, and to complete a transition.

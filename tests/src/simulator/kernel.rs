@@ -4,9 +4,12 @@
 //! A test compares this model with `agent_common::window`. No digest is computed, since an attacker without
 //! the key can only replay.
 
+use agent_common::held::closable_from;
+use agent_common::maps::OUTDATED_FRAMES_MAX;
+use agent_common::window::INDIRECT;
 use agent_common::{Claim, GroupId, GroupSet, LinkId};
 use agent_core::handover::PeerRecord;
-use agent_core::{Instant, LinkSample, PeerSample};
+use agent_core::{Instant, LATER_INCARNATION, LinkSample, PeerSample, RESTARTED_HOLDER, is_broken};
 
 use super::packet::{GROUPS, LINKS, NODES, Packet};
 
@@ -109,6 +112,8 @@ pub struct Kernel {
     pub(super) own_incarnation: u64,
     peers: Vec<Peer>,
     pub(super) gates: [Gate; GROUPS],
+    /// The first frames that a replay window has rejected since the agent last took them.
+    pub(super) outdated: Vec<Packet>,
     order_per_link: bool,
     /// By link: the interval that the peer's frames advertise, or 0 for the node's keepalive.
     pub(super) intervals_us: [u32; LINKS],
@@ -117,7 +122,9 @@ pub struct Kernel {
 impl Kernel {
     /// Returns the groups whose gates are open indefinitely.
     pub(super) fn left_open(&self) -> GroupSet {
-        let gates = GroupId::all().zip(&self.gates).filter(|(_, gate)| gate.expiry == Instant::NEVER);
+        let gates = GroupId::all()
+            .zip(&self.gates)
+            .filter(|(_, gate)| gate.expiry == Instant::NEVER && gate.is_open(Instant::ZERO));
         gates.map(|(group, _)| group).collect()
     }
 
@@ -129,6 +136,7 @@ impl Kernel {
             own_incarnation: 0,
             peers: Vec::new(),
             gates: [Gate::default(); GROUPS],
+            outdated: Vec::new(),
             order_per_link,
             intervals_us: [0; LINKS],
         };
@@ -189,7 +197,13 @@ impl Kernel {
         let interval_us = self.intervals_us[usize::from(link)];
         let age_max = AGE_MAX * 1000 * u64::from(self.deadtime_max_us);
         let peer = &mut self.peers[usize::from(packet.node)];
-        if !is_known || !is_bounded || !peer.passes_replay_check(packet, link) {
+        if !is_known || !is_bounded {
+            return Reception::default();
+        }
+        if !peer.passes_replay_check(packet, link) {
+            if self.outdated.len() < OUTDATED_FRAMES_MAX {
+                self.outdated.push(*packet);
+            }
             return Reception::default();
         }
         if packet.incarnation > peer.incarnation {
@@ -203,8 +217,12 @@ impl Kernel {
         if newest {
             reception.must_wake = peer.record(packet, own_incarnation, me, stamp);
             peer.sample.link = LinkId::new(link).unwrap_or(LinkId::FIRST);
-            if peer.acked == own_incarnation && own_incarnation != 0 && packet.has_claims {
-                reception.raised = self.raise_min_epochs(packet);
+            let acked = packet.ack_for(me).map_or(0, |ack| ack.incarnation);
+            let is_ignored = !packet.has_claims
+                || acked > own_incarnation && is_broken(LATER_INCARNATION)
+                || acked == 0 && is_broken(RESTARTED_HOLDER);
+            if let Some(expiry) = closable_from(peer.acked, acked, own_incarnation).filter(|_| !is_ignored) {
+                reception.raised = self.raise_min_epochs(packet, Instant(expiry));
             }
         }
         let peer = &mut self.peers[usize::from(packet.node)];
@@ -212,13 +230,13 @@ impl Kernel {
         reception
     }
 
-    /// Raises the minimum epoch of each group that the sender holds at a higher epoch. Returns a bitmask of
-    /// these groups.
-    fn raise_min_epochs(&mut self, packet: &Packet) -> u8 {
+    /// Raises the minimum epoch of each group that the sender holds at a higher epoch, unless its gate
+    /// expires before `closable_from`. Returns a bitmask of these groups.
+    fn raise_min_epochs(&mut self, packet: &Packet, closable_from: Instant) -> u8 {
         let mut raised = 0;
         for (group, (gate, claim)) in self.gates.iter_mut().zip(&packet.claims).enumerate() {
             let holds = claim.flags & Claim::HELD != 0 && claim.candidate == packet.node;
-            if holds && claim.epoch > gate.min_epoch {
+            if holds && claim.epoch > gate.min_epoch && gate.expiry >= closable_from {
                 gate.min_epoch = claim.epoch;
                 raised |= 1 << group;
             }
@@ -244,7 +262,7 @@ impl Peer {
     fn reset(&mut self, incarnation: u64) {
         self.incarnation = incarnation;
         self.top = 0;
-        self.acked = 0;
+        self.acked |= INDIRECT;
         self.links = [Window::default(); LINKS];
         for link in &mut self.sample.links {
             *link = LinkSample { at: link.at, ..LinkSample::default() };
@@ -276,8 +294,11 @@ impl Peer {
     /// Records the newest frame of the peer. Returns whether userspace must be woken.
     fn record(&mut self, packet: &Packet, own_incarnation: u64, me: u8, stamp: Instant) -> bool {
         self.top = packet.seq;
-        if packet.ack_for(me).is_some_and(|ack| ack.incarnation == own_incarnation) {
+        let acked = packet.ack_for(me).map_or(0, |ack| ack.incarnation);
+        if acked == own_incarnation {
             self.acked = own_incarnation;
+        } else if acked > own_incarnation && self.acked != own_incarnation {
+            self.acked = own_incarnation | INDIRECT;
         }
         let counts = own_incarnation != 0 && self.acked == own_incarnation;
         let stamp = stamp.max(self.sample.received_at);

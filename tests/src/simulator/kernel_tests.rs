@@ -6,7 +6,7 @@ use agent_common::ids::{MAX_LINKS, MAX_NODES};
 use agent_common::maps::{ClusterConfig, KeyState, PeerSlot};
 use agent_common::window::PeerWindow;
 use agent_common::wire::{FRAME_MAX, Names, encode};
-use agent_common::{Ack, Beat, KeyId, LinkId, NodeId, NodeState, receive};
+use agent_common::{Ack, Beat, KeyId, LinkId, NodeId, NodeState, Reject, receive};
 use agent_core::Instant;
 
 use crate::rng::Rng;
@@ -70,7 +70,11 @@ fn the_model_validates_heartbeats_as_the_kernel_does() {
             expected,
             "step {step}: {beat:?}"
         );
+        if beat.node != NodeId::FIRST && beat.deadtime_us <= INITDEAD_US {
+            assert_eq!(model.outdated.pop().is_some(), real.is_err_and(Reject::is_outdated), "step {step}");
+        }
         for (peer, slot) in slots.iter().enumerate().take(3).skip(1) {
+            assert_eq!(model.peers[peer].acked, windows[peer].acked, "step {step}");
             let sample = model.read(peer as u8, Instant(stamp));
             let counts = (slot.alive_ns != 0).then_some(Instant(slot.alive_ns));
             assert_eq!((sample.valid_at, sample.received_at.0), (counts, slot.received_ns), "step {step}");

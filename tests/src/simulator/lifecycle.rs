@@ -17,7 +17,8 @@ impl World {
     /// anything.
     pub(super) fn start(&mut self, node: u8) {
         let index = usize::from(node);
-        if !self.machines[index].list.contains(node) && !self.plan.is_joined(node) {
+        let node_id = self.machines[index].node_id;
+        if !self.machines[index].list.contains(node_id) && !self.plan.is_joined(node) {
             return;
         }
         self.load_pair_config(node);
@@ -39,7 +40,7 @@ impl World {
         machine.process += 1;
         machine.has_opened = [is_handover; GROUPS];
         let local = machine.clock.at(now);
-        let mut config = self.plan.config(node, machine.list, machine.knows_joined);
+        let mut config = self.plan.config(node_id, machine.list, machine.knows_joined);
         config.quorum.membership = machine.membership;
         config.persistent = machine.stored.clone();
         config.left_open = left_open;

@@ -126,7 +126,7 @@ pub(super) struct AliveBounds {
     pub(super) max: Option<(Instant, u64)>,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Agent {
     pub(super) node: Node,
     pub(super) inbox: Vec<Message>,
@@ -249,9 +249,12 @@ impl Services {
     }
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Machine {
+    /// The index in `World::machines`.
     pub(super) id: u8,
+    /// The node ID with which its agent runs. It differs from `id` only on a clone.
+    pub(super) node_id: u8,
     pub(super) clock: Clock,
     /// Milliseconds since 1970 when the clock showed zero.
     pub(super) wall_ms_at_zero: u64,
@@ -330,6 +333,7 @@ impl Machine {
     pub(super) fn new(id: u8, clock: Clock, kernel: Kernel, list: NodeList) -> Self {
         Self {
             id,
+            node_id: id,
             clock,
             wall_ms_at_zero: 0,
             kernel,

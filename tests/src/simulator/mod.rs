@@ -11,6 +11,7 @@
 //! | `agent_loop`, `lifecycle` | an agent's main loop; its start and exit |
 //! | `faults`, `clock_faults`, `connectivity`, `rolling_restart`, `stalls` | fault injection |
 //! | `scenario` | the stages of a run, and the liveness checks after the faults end |
+//! | `clones`, `snapshots` | a second host with a node's ID; a host that is reverted to a memory snapshot |
 //! | `third_node` | adding a third node to a two-node cluster |
 //! | `services`, `fencing`, `watchdogs`, `etcd` | exclusive services, fence devices, watchdogs, and the etcd tie-break |
 //! | `database_engine`, `database_server`, `replication`, `write_history` | replicated databases and their clients; the seed chooses PostgreSQL, MariaDB or Redis |
@@ -18,7 +19,7 @@
 //! | `kernel`, `machine`, `clock`, `net`, `packet`, `event_queue`, `ping_scores` | models of the components |
 //! | `oracle`, `records` | the invariants, checked in true time at each gate update and each heartbeat |
 //! | `batch`, `report` | parallel runs of many seeds, mutation testing (`tests/broken`), and results |
-//! | `directed`, `carrier_tests`, `reboot_lock_tests` | tests with scripted faults, under the same invariants |
+//! | `directed`, `carrier_tests`, `defense_tests`, `reboot_lock_tests` | tests with scripted faults, under the same invariants |
 //!
 //! Other tests must cover what the simulator does not:
 //!
@@ -29,6 +30,7 @@
 //!   count. None of 2000 seeds detects when these rules are broken.
 //! - While the voters change, leases are not checked against promises. While a clock is slewed or has been
 //!   paused, it is not checked that no healthy node is declared dead.
+//! - Once a machine is cloned or reverted, only effects are checked: open gates and running services.
 //! - Heartbeats are not encoded or signed, and adding a virtual IP never fails.
 //! - An agent learns at once that its clock is slewed. The real agent polls the kernel at least once a second.
 #![allow(clippy::cast_possible_truncation, reason = "ids of a simulated cluster are below 8")]
@@ -39,10 +41,13 @@ pub mod batch;
 mod carrier_tests;
 mod clock;
 mod clock_faults;
+mod clones;
 mod connectivity;
 mod data_faults;
 mod database_engine;
 mod database_server;
+#[cfg(test)]
+mod defense_tests;
 #[cfg(test)]
 mod directed;
 mod etcd;
@@ -66,6 +71,7 @@ mod rolling_restart;
 mod run;
 mod scenario;
 mod services;
+mod snapshots;
 mod stalls;
 mod third_node;
 mod trace;

@@ -47,6 +47,8 @@ pub(super) struct Oracle {
     reused_incarnation: [bool; NODES],
     /// By node: the true time until which its gate may overlap with another, because its clock was paused.
     exempt_until: [u64; NODES],
+    /// Whether a machine was cloned or reverted. The records assume one history for each node, and so are void.
+    has_fork: bool,
     pub coverage: Coverage,
 }
 
@@ -71,6 +73,7 @@ impl Oracle {
             served: [0; GROUPS],
             reused_incarnation: [false; NODES],
             exempt_until: [0; NODES],
+            has_fork: false,
             coverage: Coverage::default(),
         }
     }
@@ -82,6 +85,10 @@ impl Oracle {
         machines: &[Machine],
         now: u64,
     ) -> Result<(), Violation> {
+        // No node accepts sequence number 0.
+        if self.has_fork || packet.seq == 0 {
+            return Ok(());
+        }
         let me = usize::from(packet.node);
         self.sent[me].push(packet);
         for peer in 0..self.nodes {
@@ -220,6 +227,9 @@ impl Oracle {
             self.last_holder[group] = Some(machine.id);
         }
         self.check_others(me, group, machines, now)?;
+        if self.has_fork {
+            return Ok(());
+        }
         match self.epochs[group].insert(gate.epoch, machine.id) {
             Some(before) if before != machine.id => {
                 let text = format!("epoch {:#x} of group {group} is held by {before} and {me}", gate.epoch);
@@ -238,7 +248,7 @@ impl Oracle {
         machines: &[Machine],
         now: u64,
     ) -> Result<(), Violation> {
-        for other in (0..self.nodes).filter(|other| *other != me) {
+        for other in (0..machines.len()).filter(|other| *other != me) {
             if !machines[other].is_open(group, now) || !self.one_server {
                 continue;
             }
@@ -246,7 +256,7 @@ impl Oracle {
                 self.coverage.pause_overlaps += 1;
                 continue;
             }
-            if self.reused_incarnation[me] || self.reused_incarnation[other] {
+            if !self.has_fork && (self.reused_incarnation[me] || self.reused_incarnation[other]) {
                 continue;
             }
             let gate = machines[other].kernel.gates[group];
@@ -336,6 +346,12 @@ impl Oracle {
         self.coverage.reused_incarnations += u64::from(is_reused);
     }
 
+    /// Records that `machine` runs from an image. Its gates may overlap with others until `exempt_until`.
+    pub(super) fn record_fork(&mut self, machine: u8, exempt_until: u64) {
+        self.has_fork = true;
+        self.exempt_until[usize::from(machine)] = exempt_until;
+    }
+
     /// Records that a machine loses power, and with it the clock that timed its promises.
     pub(super) fn power_off(&mut self, machine: &Machine) {
         let sent = &mut self.sent[usize::from(machine.id)];
@@ -366,7 +382,7 @@ impl Oracle {
         now: u64,
     ) -> Result<(), Violation> {
         let Some(agent) = &machine.agent else { return Ok(()) };
-        if to != PeerState::Dead {
+        if to != PeerState::Dead || self.has_fork {
             return Ok(());
         }
         self.coverage.deaths += 1;
@@ -400,7 +416,9 @@ impl Oracle {
         local: Instant,
         now: u64,
     ) -> Result<(), Violation> {
-        let Some(agent) = machine.agent.as_ref().filter(|agent| !agent.has_left()) else { return Ok(()) };
+        let Some(agent) = machine.agent.as_ref().filter(|agent| !agent.has_left() && !self.has_fork) else {
+            return Ok(());
+        };
         for peer in 0..self.nodes {
             let Some((stamp, deadtime)) = agent.alive_bounds[peer].max else { continue };
             let is_alive = matches!(agent.peer_states[peer], PeerState::Up | PeerState::Late);

@@ -29,6 +29,7 @@ pub(super) struct Packet {
     pub(super) acked: NodeSet,
     pub(super) acks: [Ack; NODES],
     pub(super) dead_nodes: Option<NodeSet>,
+    pub(super) duplicates: NodeSet,
     pub(super) has_claims: bool,
     /// The sender's votes, whether or not the frame carries them.
     pub(super) claims: [Claim; GROUPS],
@@ -56,6 +57,7 @@ impl Packet {
             acked: beat.acked,
             acks: [Ack::default(); NODES],
             dead_nodes: beat.dead_nodes,
+            duplicates: beat.duplicates,
             has_claims: beat.has_claims,
             claims: [Claim::default(); GROUPS],
             maintenance: beat.maintenance,
@@ -84,6 +86,7 @@ impl Packet {
             *to = if self.acked.0 >> node & 1 == 1 { *from } else { Ack::default() };
         }
         beat.dead_nodes = self.dead_nodes;
+        beat.duplicates = self.duplicates;
         beat.has_claims = self.has_claims;
         let none = [Claim::default(); GROUPS];
         let claims = if self.has_claims { &self.claims } else { &none };

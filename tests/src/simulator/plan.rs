@@ -44,6 +44,10 @@ pub enum ScenarioKind {
     Restarts,
     /// A holder of exclusive services, or the network, stalls briefly. No other faults.
     Stalls,
+    /// A copy of a machine's disk or memory runs beside it, while heartbeats are replayed. No other faults.
+    Clones,
+    /// A former holder is reverted to a memory snapshot, while heartbeats are replayed. No other faults.
+    Snapshots,
 }
 
 impl ScenarioKind {
@@ -68,7 +72,13 @@ impl ScenarioKind {
     pub(super) const fn is_single_fault(self) -> bool {
         match self {
             Self::Storm | Self::Standstill | Self::Voters | Self::Growth => false,
-            Self::OneWay | Self::Lossy | Self::Reach | Self::Restarts | Self::Stalls => true,
+            Self::OneWay
+            | Self::Lossy
+            | Self::Reach
+            | Self::Restarts
+            | Self::Stalls
+            | Self::Clones
+            | Self::Snapshots => true,
         }
     }
 }
@@ -227,6 +237,20 @@ impl Plan {
         self.keeps_tie_break = !(roll / 8).is_multiple_of(3);
     }
 
+    /// Turns the plan into one in which a machine is cloned or reverted.
+    pub(super) fn add_images(&mut self, roll: u64) {
+        self.kind = if roll.is_multiple_of(3) { ScenarioKind::Snapshots } else { ScenarioKind::Clones };
+        self.pings = 0;
+        self.has_rollbacks = false;
+        // A late agent may lose its lease, which would count as a disturbance.
+        self.late = 0;
+        self.interrupted = 0;
+        self.replay_every = nanos(self.timing.keepalive) * (roll / 3 % 3);
+        if self.kind == ScenarioKind::Snapshots {
+            self.witnesses &= !0b11;
+        }
+    }
+
     /// Returns the node list of the initial configuration.
     pub(super) fn first_list(&self) -> NodeList {
         let count = if self.kind == ScenarioKind::Growth { 2 } else { self.nodes };
@@ -248,6 +272,8 @@ impl Plan {
             | ScenarioKind::Lossy
             | ScenarioKind::Reach
             | ScenarioKind::Restarts
+            | ScenarioKind::Clones
+            | ScenarioKind::Snapshots
             | ScenarioKind::Stalls => Membership::initial(NodeSet::first(self.nodes)),
         }
     }

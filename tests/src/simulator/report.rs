@@ -23,6 +23,8 @@ pub enum Invariant {
     Stall,
     /// An acknowledged write was lost.
     DataLoss,
+    /// A clone was not reported or kept disturbing the cluster, or one was reported that does not exist.
+    Duplicate,
     /// The run exceeded the event limit, so it would never end.
     Runaway,
 }
@@ -43,6 +45,7 @@ impl Invariant {
             Self::RestartOutage => "outage in a planned restart",
             Self::Stall => "disruption by a short stall",
             Self::DataLoss => "acknowledged write lost",
+            Self::Duplicate => "two hosts with one ID",
             Self::Runaway => "runaway",
         }
     }
@@ -126,5 +129,8 @@ counters! {
         choices,
         /// Promotions of an in-memory server that had restarted.
         restarts_promoted,
+        /// Machines that were cloned, and that were reverted to a memory snapshot.
+        clones,
+        snapshots,
     }
 }

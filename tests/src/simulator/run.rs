@@ -1,6 +1,6 @@
 //! Runs one seed from beginning to end, and returns the result.
 
-use super::plan::Plan;
+use super::plan::{Plan, ScenarioKind};
 use super::report::{Coverage, Violation};
 use super::world::{RunOptions, World};
 
@@ -41,6 +41,11 @@ pub fn run(seed: u64, options: RunOptions) -> Outcome {
     world.log(|| format!("{plan:?}"));
     let end = world.begin();
     world.run(end);
+    if plan.kind == ScenarioKind::Clones {
+        world.run_with_clone();
+    } else if plan.kind == ScenarioKind::Snapshots {
+        world.revert_holder();
+    }
     world.update_served_time();
     Outcome {
         seed,

@@ -22,7 +22,8 @@ const DATABASE_RECOVERY: u64 = 15_000 * MS;
 const AVAILABILITY_MIN: u64 = 950;
 
 impl World {
-    /// Schedules the first events of the run. Returns an upper bound for its end, in true time.
+    /// Schedules the first events of the run. Returns an upper bound for its end in true time, or for the
+    /// start of a scripted scenario.
     pub(super) fn begin(&mut self) -> u64 {
         let initdead = nanos(self.plan.timing.initdead);
         let keepalive = nanos(self.plan.timing.keepalive);
@@ -47,6 +48,12 @@ impl World {
             | ScenarioKind::Restarts
             | ScenarioKind::Stalls => {
                 self.queue.schedule(convergence_time, SimEvent::Stage);
+            }
+            ScenarioKind::Clones | ScenarioKind::Snapshots => {
+                if self.plan.replay_every != 0 {
+                    self.queue.schedule(convergence_time, SimEvent::Replay);
+                }
+                return convergence_time + self.plan.failback() + ELECTION_BACKOFF;
             }
         }
         let fencing = if self.plan.has_fences || self.plan.has_watchdogs { 1000 * keepalive } else { 0 };
@@ -89,6 +96,7 @@ impl World {
             (ScenarioKind::Restarts, 1) => self.schedule_rolling_restart(),
             (ScenarioKind::Restarts, _) => self.check_no_outage(),
             (ScenarioKind::Stalls, _) => self.next_stall(),
+            (ScenarioKind::Clones | ScenarioKind::Snapshots, _) => {}
         }
     }
 
@@ -256,7 +264,7 @@ impl World {
         None
     }
 
-    fn check_liveness(&mut self) {
+    pub(super) fn check_liveness(&mut self) {
         let newest = self.newest_list();
         if self.plan.kind.changes_voters() {
             self.check_voters(newest);
@@ -279,7 +287,7 @@ impl World {
         let mut snapshot = Snapshot::default();
         agent.node.snapshot_into(&mut snapshot, machine.clock.at(self.now));
         let reported_holder = snapshot.groups.get(group).and_then(|group| group.holder).map(NodeId::raw);
-        if reported_holder != Some(holder) {
+        if reported_holder != Some(self.machines[usize::from(holder)].node_id) {
             return Err(format!(
                 "node {index} considers {reported_holder:?} the holder of group {group}, which {holder} serves"
             ));
@@ -292,7 +300,9 @@ impl World {
             return Err(format!("node {index} considers {wrong} {:?}", snapshot.nodes[wrong].state));
         }
         let is_up = |node: &NodeView, link: u8| node.links[usize::from(link)].state == LinkState::Up;
-        for (_, peer) in snapshot.nodes.iter().enumerate().filter(|(node, _)| *node != index) {
+        for (_, peer) in
+            snapshot.nodes.iter().enumerate().filter(|(node, _)| *node != usize::from(machine.node_id))
+        {
             if let Some(link) = (0..self.plan.links).find(|link| !is_up(peer, *link)) {
                 return Err(format!("node {index} does not consider link {link} up: {:?}", snapshot.nodes));
             }

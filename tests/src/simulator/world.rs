@@ -10,6 +10,7 @@ use agent_core::{Config, ORDER_PER_LINK, break_rule, is_broken};
 use crate::rng::Rng;
 
 use super::clock::Clock;
+use super::clones::Twins;
 use super::event_queue::{Queue, SimEvent};
 use super::kernel::{Kernel, Reception};
 use super::machine::{Agent, Machine, Message};
@@ -79,6 +80,8 @@ pub(super) struct World {
     pub(super) is_interrupted: bool,
     pub(super) ping_scores: PingScores,
     pub(super) etcd: Etcd,
+    /// The two hosts with one node ID, once a machine has been cloned.
+    pub(super) twins: Option<Twins>,
     pub(super) history: History,
     /// Hook with which a directed test adjusts the configuration of every agent that starts.
     pub(super) configure: fn(&mut Config),
@@ -100,13 +103,22 @@ impl World {
             plan.kind = ScenarioKind::Stalls;
             plan.auto_failback = false;
         }
+        if matches!(plan.kind, ScenarioKind::OneWay | ScenarioKind::Lossy | ScenarioKind::Reach)
+            && seed % 3 == 1
+        {
+            plan.add_images(seed / 3);
+        }
         plan.has_services = match plan.kind {
-            ScenarioKind::Storm | ScenarioKind::Standstill | ScenarioKind::Restarts => seed % 5 < 2,
+            ScenarioKind::Storm
+            | ScenarioKind::Standstill
+            | ScenarioKind::Restarts
+            | ScenarioKind::Clones => seed % 5 < 2,
             ScenarioKind::Stalls => true,
             ScenarioKind::Voters
             | ScenarioKind::Growth
             | ScenarioKind::OneWay
             | ScenarioKind::Lossy
+            | ScenarioKind::Snapshots
             | ScenarioKind::Reach => false,
         };
         if let (Policy::TwoNode(tie_break), false) = (plan.policy, plan.kind == ScenarioKind::Growth) {
@@ -121,8 +133,10 @@ impl World {
             plan.add_databases(seed / 5);
         }
         let breaks_tie = plan.policy == Policy::TwoNode(TieBreak::Fence);
-        plan.has_fences = breaks_tie || plan.has_services && seed.is_multiple_of(2);
-        plan.has_watchdogs = plan.has_services && seed % 4 < 3 && plan.policy == Policy::Majority;
+        // A fence device knows only one of two hosts with the same ID.
+        let may_fence = plan.has_services && plan.kind != ScenarioKind::Clones;
+        plan.has_fences = breaks_tie || may_fence && seed.is_multiple_of(2);
+        plan.has_watchdogs = may_fence && seed % 4 < 3 && plan.policy == Policy::Majority;
         // Simulate a rolling upgrade, with some nodes on an earlier release.
         if seed % 7 == 3 && !plan.kind.is_single_fault() {
             plan.without_grace = (seed / 7) as u8;
@@ -154,6 +168,7 @@ impl World {
             is_interrupted: false,
             ping_scores: PingScores::default(),
             etcd: Etcd::default(),
+            twins: None,
             history: History::default(),
             configure: |_| {},
             services_rng: Rng::new(rng.clone().next()),
@@ -202,6 +217,11 @@ impl World {
             }
         }
         self.now = self.now.max(end);
+    }
+
+    /// Runs for `span` true nanoseconds.
+    pub(super) fn run_for(&mut self, span: u64) {
+        self.run(self.now + span);
     }
 
     pub(super) fn violate(&mut self, invariant: Invariant, text: String) {
@@ -372,8 +392,11 @@ impl World {
         let packet = self.packets[index as usize];
         let verdict = self.oracle.check_heartbeat(&packet, &self.machines, self.now);
         self.record_verdict(verdict);
+        self.check_reported_duplicates(&packet);
+        let twins = self.twins;
+        let receives = |to: &u8| *to != node && twins.is_none_or(|twins| twins.delivers(node, *to));
         for link in links.iter().map(LinkId::raw) {
-            for to in (0..self.plan.total()).filter(|to| *to != node) {
+            for to in (0..self.machines.len() as u8).filter(receives) {
                 for delay in self.net.transmit(node, to, link, &mut self.rng).into_iter().flatten() {
                     self.queue.schedule(
                         self.now + 1 + delay,

@@ -56,7 +56,9 @@ pub struct Predecessor {
 
 impl Predecessor {
     pub(crate) fn promised_until(&self, slew: Slew) -> Instant {
-        self.seen.at.just_after(slew.wait(Duration::from_micros(self.deadtime_us.into())))
+        self.seen
+            .at
+            .just_after(slew.wait(Duration::from_micros(self.deadtime_us.into())))
     }
 }
 
@@ -77,10 +79,23 @@ mod tests {
             (6, 5_064, 164, None),
             (7, 9_000, 164, None),
         ] {
-            let mut seen = Sighting { incarnation: 7, sent_ns: 5_000 * MS, at: Instant(100 * MS) };
-            let beat = Beat { incarnation, sent_ns: sent_ms * MS, deadtime_us: 50_000, ..Beat::empty(NodeId::FIRST) };
+            let mut seen = Sighting {
+                incarnation: 7,
+                sent_ns: 5_000 * MS,
+                at: Instant(100 * MS),
+            };
+            let beat = Beat {
+                incarnation,
+                sent_ns: sent_ms * MS,
+                deadtime_us: 50_000,
+                ..Beat::empty(NodeId::FIRST)
+            };
             let is_later = seen.follow(&beat, Instant(now_ms * MS));
-            assert_eq!(is_later.then_some(seen.at.0 / MS), expected_ms, "{incarnation} {sent_ms} {now_ms}");
+            assert_eq!(
+                is_later.then_some(seen.at.0 / MS),
+                expected_ms,
+                "{incarnation} {sent_ms} {now_ms}"
+            );
         }
     }
 }

@@ -78,7 +78,9 @@ impl Ballot {
     /// *Predecessor*: extends the promise if `beat`, an outdated heartbeat, shows that its host still serves.
     pub(super) fn follow_predecessor(&mut self, beat: &Beat, group: &Group, cluster: &Cluster) {
         let is_promised = self.promised_to_predecessor(cluster).is_some();
-        let Some(predecessor) = self.predecessor.as_mut().filter(|_| is_promised) else { return };
+        let Some(predecessor) = self.predecessor.as_mut().filter(|_| is_promised) else {
+            return;
+        };
         let mut seen = predecessor.seen;
         if predecessor.node != beat.node || !seen.follow(beat, cluster.now) {
             return;

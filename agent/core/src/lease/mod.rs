@@ -204,7 +204,8 @@ impl Lease {
     /// Returns whether a majority votes for this node, and has acknowledged heartbeat `seq` or a later one.
     pub(crate) fn is_confirmed_since(&self, seq: u64, cluster: &Cluster) -> bool {
         let votes = self.candidacy.votes;
-        cluster.is_majority(|peer| votes.contains(peer.id()) && peer.table_is_known() && peer.acked >= Some(seq))
+        cluster
+            .is_majority(|peer| votes.contains(peer.id()) && peer.table_is_known() && peer.acked >= Some(seq))
     }
 
     /// Handles a membership change. The current lease stays valid until its expiry.

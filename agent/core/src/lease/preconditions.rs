@@ -75,7 +75,11 @@ fn check_local_status(context: &GroupContext<'_>) -> Option<Wait> {
     first_blocker([
         (!context.is_eligible(), Reason::NotEligible, NO_TIMER),
         (cluster.lifecycle.is_leaving(), Reason::Leaving, NO_TIMER),
-        (cluster.identity == Identity::Superseded, Reason::Superseded, NO_TIMER),
+        (
+            cluster.identity == Identity::Superseded,
+            Reason::Superseded,
+            NO_TIMER,
+        ),
         (local.phase.has_failed(), Reason::Failed, NO_TIMER),
         (!context.is_cleanly_stopped(), Reason::NotCleanlyStopped, NO_TIMER),
         (context.lacks_watchdog(), Reason::NoWatchdog, NO_TIMER),
@@ -217,7 +221,10 @@ fn check_tie_break(cluster: &Cluster) -> Option<Wait> {
     let may_take = other == OtherNode::Reachable || two_node.may_take(other, cluster.deadtime(), cluster.now);
     // A clone with this host's address may be receiving the heartbeats of a live peer.
     let may_be_deaf = other == OtherNode::Dead && cluster.identity == Identity::Contested;
-    first_blocker([(may_be_deaf, Reason::Duplicate, NO_TIMER), (!may_take, Reason::TieBreak, NO_TIMER)])
+    first_blocker([
+        (may_be_deaf, Reason::Duplicate, NO_TIMER),
+        (!may_take, Reason::TieBreak, NO_TIMER),
+    ])
 }
 
 fn next_keepalive(cluster: &Cluster) -> Instant {

@@ -158,7 +158,11 @@ impl Switchover {
         }
         let is_planned = matches!(
             reason,
-            LeaseReason::Standby | LeaseReason::Takeover | LeaseReason::Failback | LeaseReason::Connectivity | LeaseReason::Duplicate
+            LeaseReason::Standby
+                | LeaseReason::Takeover
+                | LeaseReason::Failback
+                | LeaseReason::Connectivity
+                | LeaseReason::Duplicate
         );
         self.state = if is_planned && local.can_serve() {
             SwitchoverState::InProgress
@@ -365,7 +369,11 @@ const fn may_wait(reason: LeaseReason) -> bool {
     matches!(
         reason,
         // `Failed`: one VIP is missing, but the others work.
-        LeaseReason::Failed | LeaseReason::Standby | LeaseReason::Takeover | LeaseReason::Failback | LeaseReason::Duplicate
+        LeaseReason::Failed
+            | LeaseReason::Standby
+            | LeaseReason::Takeover
+            | LeaseReason::Failback
+            | LeaseReason::Duplicate
     )
 }
 

@@ -64,13 +64,21 @@ impl Defense {
     }
 
     /// Requests the announcements that are due. Returns whether one waits for the heartbeat `next_seq`.
-    pub(super) fn evaluate(&mut self, next_seq: u64, groups: &Groups, cluster: &Cluster, out: &mut ActionQueue) -> bool {
+    pub(super) fn evaluate(
+        &mut self,
+        next_seq: u64,
+        groups: &Groups,
+        cluster: &Cluster,
+        out: &mut ActionQueue,
+    ) -> bool {
         let mut awaits_heartbeat = false;
         for (defense, entry) in self.groups.iter_mut().zip(&groups.entries) {
             defense.evaluate(next_seq, entry, cluster, out);
             match defense.confirmation {
                 Some(confirmation) => awaits_heartbeat |= confirmation.seq == next_seq,
-                None if defense.conflicts == 0 && defense.under_tie_break == 0 => self.active.remove(entry.group.id),
+                None if defense.conflicts == 0 && defense.under_tie_break == 0 => {
+                    self.active.remove(entry.group.id)
+                }
                 None => {}
             }
         }
@@ -90,9 +98,14 @@ impl GroupDefense {
         }
         if self.conflicts != 0 && self.confirmation.is_none() && cluster.now >= self.not_before {
             let addresses = core::mem::take(&mut self.conflicts);
-            self.confirmation = Some(Confirmation { seq: next_seq, addresses });
+            self.confirmation = Some(Confirmation {
+                seq: next_seq,
+                addresses,
+            });
         }
-        let Some(Confirmation { seq, addresses }) = self.confirmation else { return };
+        let Some(Confirmation { seq, addresses }) = self.confirmation else {
+            return;
+        };
         let may_defend = is_tie_break || entry.lease.is_confirmed_since(seq, cluster);
         if !may_defend || !entry.lease.is_gate_open() {
             return;
@@ -103,7 +116,10 @@ impl GroupDefense {
         self.not_before = cluster.now.after(DEFEND_INTERVAL);
         self.under_tie_break += u8::from(is_tie_break);
         for index in (0..64).filter(|index| addresses >> index & 1 == 1) {
-            let address = AddressRef { group: entry.group.id, index };
+            let address = AddressRef {
+                group: entry.group.id,
+                index,
+            };
             out.push(Action::Defend { address });
         }
     }

@@ -17,12 +17,15 @@ impl Node {
     /// Returns the incarnation with which this node must restart now, because a peer has acknowledged a
     /// heartbeat that this host has not sent.
     pub fn required_incarnation(&self) -> Option<u64> {
-        self.superseded.as_ref()?.next_incarnation(&self.cluster.settings, self.cluster.now)
+        self.superseded
+            .as_ref()?
+            .next_incarnation(&self.cluster.settings, self.cluster.now)
     }
 
     /// Returns whether the peers accept the heartbeats of another host with this ID, instead of this one's.
     pub fn has_lost_id(&self) -> bool {
-        self.superseded.is_some_and(|superseded| superseded.has_rival(&self.cluster.settings))
+        self.superseded
+            .is_some_and(|superseded| superseded.has_rival(&self.cluster.settings))
     }
 
     /// Returns whether a second host is known to use this node's ID.
@@ -37,7 +40,8 @@ impl Node {
 
     /// Returns the highest sequence number that this host has sent in its incarnation.
     pub fn last_seq(&self) -> u64 {
-        self.superseded.map_or(self.outgoing.beat.seq, |superseded| superseded.last_seq)
+        self.superseded
+            .map_or(self.outgoing.beat.seq, |superseded| superseded.last_seq)
     }
 
     /// *Incarnation*: detects an ack for a heartbeat that this host has not sent, or for a higher incarnation.
@@ -62,7 +66,9 @@ impl Node {
     pub(super) fn handle_outdated(&mut self, beat: &Beat) {
         let cluster = &mut self.cluster;
         let index = cluster.peer_index(beat.node);
-        let Some(peer) = index.and_then(|index| cluster.peers.get_mut(index)) else { return };
+        let Some(peer) = index.and_then(|index| cluster.peers.get_mut(index)) else {
+            return;
+        };
         if self.superseded.is_some() {
             // The peer's acks are for another host, and so prove nothing.
             return;
@@ -98,12 +104,15 @@ impl Node {
         if (duplicates, self.cluster.identity) != before {
             self.work = Work::Everything;
         }
-        self.has_identity_timers = has_fork || !duplicates.is_empty() || self.cluster.identity != Identity::Unique;
+        self.has_identity_timers =
+            has_fork || !duplicates.is_empty() || self.cluster.identity != Identity::Unique;
     }
 
     fn identity(&self) -> Identity {
         let settings = &self.cluster.settings;
-        let contested_until = settings.started_at.after(settings.timing.deadtime.saturating_mul(CONTESTED_DEADTIMES));
+        let contested_until = settings
+            .started_at
+            .after(settings.timing.deadtime.saturating_mul(CONTESTED_DEADTIMES));
         let has_just_reclaimed = is_reclaimed(settings.incarnation) && self.cluster.now < contested_until;
         if self.superseded.is_some() {
             Identity::Superseded

@@ -346,7 +346,10 @@ impl Node {
 
     fn defend(&mut self) {
         let next_seq = self.outgoing.next_seq();
-        if self.defense.evaluate(next_seq, &self.groups, &self.cluster, &mut self.actions) {
+        if self
+            .defense
+            .evaluate(next_seq, &self.groups, &self.cluster, &mut self.actions)
+        {
             self.pacer.send_soon();
         }
     }

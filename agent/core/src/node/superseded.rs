@@ -49,13 +49,20 @@ impl Superseded {
     }
 
     pub(super) fn observe(&mut self, sample: &PeerSample, settings: &Settings, now: Instant) {
-        let acked = sample.beat.ack_of(settings.me).map_or((0, 0), |ack| (ack.incarnation, ack.seq));
+        let acked = sample
+            .beat
+            .ack_of(settings.me)
+            .map_or((0, 0), |ack| (ack.incarnation, ack.seq));
         if acked > self.highest {
             self.highest = acked;
             self.advanced_at = now;
         }
         self.received_at = self.received_at.max(sample.received_at);
-        if sample.beat.dead_nodes.is_some_and(|dead| dead.contains(settings.me)) {
+        if sample
+            .beat
+            .dead_nodes
+            .is_some_and(|dead| dead.contains(settings.me))
+        {
             self.reported_dead_at = self.reported_dead_at.max(sample.received_at);
         }
     }

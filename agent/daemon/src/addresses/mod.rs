@@ -130,7 +130,11 @@ impl AddressManager {
             addresses: virtual_ip::all(settings),
             netlink,
             changes,
-            conflicts: if packets.is_some() { ConflictDetector::open(settings) } else { ConflictDetector::default() },
+            conflicts: if packets.is_some() {
+                ConflictDetector::open(settings)
+            } else {
+                ConflictDetector::default()
+            },
             packets,
             stats,
             refresh: settings.runtime.announce_refresh,

@@ -120,7 +120,8 @@ mod tests {
     #[test]
     fn the_filter_accepts_every_address_and_few_others() {
         for count in [1, 3, 128, 129, 4096] {
-            let addresses: Vec<IpAddr> = (1..=count).map(|host| Ipv4Addr::from_bits(2 * host).into()).collect();
+            let addresses: Vec<IpAddr> =
+                (1..=count).map(|host| Ipv4Addr::from_bits(2 * host).into()).collect();
             let (sender, receiver) = Socket::pair(Domain::UNIX, Type::DGRAM, None).unwrap();
             receiver.attach_filter(&suffix_filter(0, &addresses)).unwrap();
             let passes = |value: u32| {

@@ -348,8 +348,11 @@ fn open_without_expiry(directory: &Path, names: &Names) -> GroupSet {
     let map = |name| MapData::from_pin(map_path(directory, name)).ok();
     let gates = map(name::GATES).and_then(|map| Array::<_, Gate>::try_from(Map::Array(map)).ok());
     let numbers = map(name::GROUPS).and_then(|map| HashMap::<_, u32, u32>::try_from(Map::HashMap(map)).ok());
-    let min_epochs = map(name::MIN_EPOCHS).and_then(|map| Array::<_, MinEpoch>::try_from(Map::Array(map)).ok());
-    let (Some(gates), Some(numbers), Some(min_epochs)) = (gates, numbers, min_epochs) else { return GroupSet::EMPTY };
+    let min_epochs =
+        map(name::MIN_EPOCHS).and_then(|map| Array::<_, MinEpoch>::try_from(Map::Array(map)).ok());
+    let (Some(gates), Some(numbers), Some(min_epochs)) = (gates, numbers, min_epochs) else {
+        return GroupSet::EMPTY;
+    };
     let has_no_expiry = |hash: &u32| -> Result<bool, MapError> {
         let number = numbers.get(hash, 0)?;
         Ok(gates.get(&number, 0)?.is_open(min_epochs.get(&number, 0)?.epoch, u64::MAX - 1))

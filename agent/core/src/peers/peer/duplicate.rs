@@ -58,7 +58,11 @@ impl Peer {
         let detector = &mut self.duplicate;
         let mut is_fork = is_response;
         if is_response {
-            detector.other_host = Some(Sighting { incarnation: beat.incarnation, sent_ns: beat.sent_ns, at: now });
+            detector.other_host = Some(Sighting {
+                incarnation: beat.incarnation,
+                sent_ns: beat.sent_ns,
+                at: now,
+            });
             detector.overlaps_from = now;
         } else if !may_be_accepted_host && let Some(host) = &mut detector.other_host {
             is_fork = host.follow(beat, now) && host.at > detector.overlaps_from;
@@ -69,7 +73,11 @@ impl Peer {
         let is_current = |challenge: Challenge| now.since(challenge.at) < settings.timing.initdead;
         if is_response || !detector.challenge.is_some_and(is_current) {
             let position = (self.known.incarnation, self.known.seq);
-            detector.challenge = Some(Challenge { position, seq: next_seq, at: now });
+            detector.challenge = Some(Challenge {
+                position,
+                seq: next_seq,
+                at: now,
+            });
         }
     }
 
@@ -80,13 +88,16 @@ impl Peer {
         let is_fresh = ack.incarnation == settings.incarnation && ack.seq >= challenge.seq;
         let position = (beat.incarnation, beat.seq);
         // Two copies of one memory image may send the same sequence numbers, but not in the same nanosecond.
-        let is_in_step = position == (self.known.incarnation, self.valid_seq) && beat.sent_ns != self.valid_sent_ns;
+        let is_in_step =
+            position == (self.known.incarnation, self.valid_seq) && beat.sent_ns != self.valid_sent_ns;
         is_fresh && (position <= challenge.position || is_in_step)
     }
 
     /// Completes or drops a pending proof. Returns whether it is still pending.
     pub(crate) fn resolve_fork(&mut self, now: Instant) -> bool {
-        let Some(forked_at) = self.duplicate.forked_at else { return false };
+        let Some(forked_at) = self.duplicate.forked_at else {
+            return false;
+        };
         let has_continued = self.known.valid_at > Some(forked_at.after(self.lateness_max()));
         if has_continued {
             self.duplicate.proven_until = now.after(PROOF_LIFETIME).after(self.lateness_max());
@@ -105,8 +116,15 @@ impl Peer {
     /// Returns the nodes for which the peer has such a proof. The report outlasts the peer's heartbeats, since
     /// a second host with this one's address may be receiving them.
     pub(crate) fn reported_duplicates(&self, now: Instant) -> NodeSet {
-        let until = self.known.valid_at.map(|at| at.after(PROOF_LIFETIME).after(self.lateness_max()));
-        if Some(now) < until { self.duplicates } else { NodeSet::EMPTY }
+        let until = self
+            .known
+            .valid_at
+            .map(|at| at.after(PROOF_LIFETIME).after(self.lateness_max()));
+        if Some(now) < until {
+            self.duplicates
+        } else {
+            NodeSet::EMPTY
+        }
     }
 
     fn lateness_max(&self) -> Duration {

@@ -12,7 +12,8 @@ use agent_common::held::epoch_max;
 use agent_common::{Beat, Claim, GroupId, NodeSet, NodeState};
 
 use crate::base::{
-    ActionQueue, Change, Instant, Membership, PairMode, PeerRecord, PeerSample, PeerState, Predecessor, Settings, micros,
+    ActionQueue, Change, Instant, Membership, PairMode, PeerRecord, PeerSample, PeerState, Predecessor,
+    Settings, micros,
 };
 use crate::peers::link::Link;
 
@@ -172,8 +173,18 @@ impl Peer {
             );
         }
         self.predecessor = self.sighting().map(|seen| {
-            let predecessor = Predecessor { node: self.id(), seen, deadtime_us: self.known.deadtime_us, may_serve: true };
-            (predecessor, GroupId::all().filter(|group| !self.has_released(*group)).collect())
+            let predecessor = Predecessor {
+                node: self.id(),
+                seen,
+                deadtime_us: self.known.deadtime_us,
+                may_serve: true,
+            };
+            (
+                predecessor,
+                GroupId::all()
+                    .filter(|group| !self.has_released(*group))
+                    .collect(),
+            )
         });
         self.follow_predecessor(now);
         self.valid_seq = 0;

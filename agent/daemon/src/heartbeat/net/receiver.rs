@@ -104,7 +104,8 @@ impl FrameReceiver {
     /// Takes the next authentic frame from that sample.
     pub fn next_outdated(&mut self) -> Option<Frame> {
         let Validator { outdated, keys, .. } = &mut self.validator;
-        iter::from_fn(|| outdated.pop()).find(|frame| authenticate(SliceFrame(frame.bytes()), &**keys).is_ok())
+        iter::from_fn(|| outdated.pop())
+            .find(|frame| authenticate(SliceFrame(frame.bytes()), &**keys).is_ok())
     }
 
     /// Takes the oldest buffered heartbeat gap.

@@ -69,7 +69,8 @@ impl Rt {
         let sent = self.last_sent();
         if self.node.is_duplicated() {
             let incarnation = sent.incarnation;
-            let unseen = DuplicateReport { address: None, link: None, incarnation, is_ahead: true, frames: 0 };
+            let unseen =
+                DuplicateReport { address: None, link: None, incarnation, is_ahead: true, frames: 0 };
             self.report_duplicate(self.duplicate_state.detector.newest().unwrap_or(unseen), now);
         }
         let kernel = self.parts.kernel.as_ref().map(|kernel| &kernel.duplicates);

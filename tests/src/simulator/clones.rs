@@ -1,0 +1,174 @@
+//! Simulates a second host with a node's ID. Every node must report it, the groups must settle and stay where
+//! they are, and all of that must end when the clone is gone.
+
+use agent_core::Snapshot;
+
+use super::machine::Machine;
+use super::packet::Packet;
+use super::plan::{MS, nanos};
+use super::report::Invariant;
+use super::world::World;
+
+/// The time for which a duplicate is still reported after it has gone.
+const REPORT_LIFETIME: u64 = 30_000 * MS;
+/// Number of deadtimes for which the settled cluster is watched.
+const WATCHED_DEADTIMES: u64 = 60;
+/// Number of deadtimes for which a copy of a holder's memory may serve beside another host (docs/safety.md).
+const OVERLAP_DEADTIMES: u64 = 10;
+
+/// Two hosts with one node ID.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Twins {
+    original: u8,
+    clone: u8,
+    /// If the hosts share a unicast address: a bitmask of the peers whose ARP entry points to the clone.
+    diverted: Option<u8>,
+    /// Whether the clone's agent keeps crashing.
+    restarts: bool,
+}
+
+impl Twins {
+    /// Returns whether the heartbeats of one machine are addressed to another.
+    pub(super) fn delivers(self, from: u8, to: u8) -> bool {
+        let is_twin = to == self.original || to == self.clone;
+        self.diverted.is_none_or(|diverted| !is_twin || (diverted >> from & 1 == 1) == (to == self.clone))
+    }
+}
+
+impl World {
+    /// Checks that a heartbeat reports no duplicate that never existed, whatever was replayed or delayed.
+    pub(super) fn check_reported_duplicates(&mut self, packet: &Packet) {
+        let cloned = self.twins.map(|twins| twins.original);
+        if let Some(node) = packet.duplicates.iter().find(|node| Some(node.raw()) != cloned) {
+            let text = format!("node {} reports a clone of node {}, which has none", packet.node, node.raw());
+            self.violate(Invariant::Duplicate, text);
+        }
+    }
+
+    /// Runs [`super::ScenarioKind::Clones`].
+    pub(super) fn run_with_clone(&mut self) {
+        let Some(holder) = self.holder(0) else { return };
+        let twins = Twins {
+            original: if self.rng.chance(750) {
+                holder
+            } else {
+                self.rng.below(self.plan.nodes.into()) as u8
+            },
+            clone: self.plan.total(),
+            diverted: self.rng.chance(500).then(|| self.rng.next() as u8),
+            restarts: self.rng.chance(300),
+        };
+        // Services run on in a copy of the memory, whatever the cluster decides.
+        if self.plan.has_services || self.rng.chance(500) {
+            self.clone_disk(twins);
+        } else {
+            self.clone_memory(twins);
+        }
+        self.oracle.coverage.clones += 1;
+        let settled_at = self.now + 3 * self.recovery_time();
+        while self.now < settled_at {
+            self.run_twins();
+        }
+        self.watch_twins(twins);
+        let gone = if self.rng.chance(750) { twins.clone } else { twins.original };
+        self.remove_twin(twins, gone);
+    }
+
+    /// Boots a copy of the original's disk. The original may have restarted twice since it was made.
+    fn clone_disk(&mut self, twins: Twins) {
+        let image = self.take_snapshot(twins.original);
+        for _ in 0..[0, 0, 1, 2][self.rng.below(4) as usize] {
+            self.kill(twins.original);
+            self.start(twins.original);
+            self.run_for(self.recovery_time());
+        }
+        self.add_twin(twins, &image);
+        self.oracle.record_fork(twins.clone, 0);
+        self.start(twins.clone);
+    }
+
+    /// Resumes a copy of the original's memory, at once or later.
+    fn clone_memory(&mut self, twins: Twins) {
+        let image = self.take_snapshot(twins.original);
+        let deadtimes = [0, 1, 20, 20][self.rng.below(4) as usize];
+        let lag = self.random_deadtimes(deadtimes);
+        self.run_for(lag);
+        self.add_twin(twins, &image);
+        let exempt_until = self.now + OVERLAP_DEADTIMES * nanos(self.plan.timing.deadtime);
+        self.oracle.record_fork(twins.original, exempt_until);
+        self.oracle.record_fork(twins.clone, exempt_until);
+        self.resume_snapshot(twins.clone, image);
+    }
+
+    /// Adds a machine with the disk of `image`.
+    fn add_twin(&mut self, twins: Twins, image: &Machine) {
+        self.log(|| format!("{twins:?}"));
+        let mut machine = self.boot(twins.original, image.list);
+        machine.id = twins.clone;
+        machine.incarnation = image.incarnation;
+        machine.membership = image.membership;
+        machine.stored = image.stored.clone();
+        self.machines.push(machine);
+        self.twins = Some(twins);
+    }
+
+    /// Runs for a deadtime, after which an ARP entry may change, and the clone may restart.
+    fn run_twins(&mut self) {
+        self.run_for(nanos(self.plan.timing.deadtime));
+        let Some(twins) = &mut self.twins else { return };
+        let (clone, restarts) = (twins.clone, twins.restarts);
+        if let Some(diverted) = twins.diverted.as_mut().filter(|_| self.rng.chance(300)) {
+            *diverted ^= 1 << self.rng.below(self.plan.nodes.into());
+        }
+        if restarts && self.rng.chance(100) {
+            self.kill(clone);
+            self.start(clone);
+        }
+    }
+
+    /// Checks that the groups stay where they are, and that the other nodes report the duplicate.
+    fn watch_twins(&mut self, twins: Twins) {
+        self.log(|| "the cluster must have settled".to_owned());
+        let others: Vec<u8> = (0..self.plan.nodes).filter(|node| *node != twins.original).collect();
+        let has_alternative = others.iter().any(|node| self.plan.witnesses >> node & 1 == 0);
+        let groups = if has_alternative { usize::from(self.plan.groups) } else { 0 };
+        let holders: Vec<_> = (0..groups).map(|group| self.holder(group)).collect();
+        let mut unaware = others;
+        for _ in 0..WATCHED_DEADTIMES {
+            self.run_twins();
+            unaware.retain(|node| !self.reports_duplicate(*node));
+            if let Some(group) = (0..groups).find(|group| self.holder(*group) != holders[*group]) {
+                return self.violate(Invariant::Duplicate, format!("group {group} moves again"));
+            }
+        }
+        if !unaware.is_empty() {
+            self.violate(Invariant::Duplicate, format!("nodes {unaware:?} report no duplicate"));
+        }
+    }
+
+    /// Powers one of the two off, and checks that the other becomes an ordinary node.
+    fn remove_twin(&mut self, twins: Twins, gone: u8) {
+        self.log(|| format!("machine {gone} is powered off"));
+        self.stop_accounting(usize::from(gone));
+        self.kill(gone);
+        let machine = &mut self.machines[usize::from(gone)];
+        machine.is_up = false;
+        machine.services = Default::default();
+        self.twins = Some(Twins { diverted: None, ..twins });
+        self.run_for(REPORT_LIFETIME + 3 * self.recovery_time());
+        if let Some(node) = (0..=twins.clone).find(|node| self.reports_duplicate(*node)) {
+            return self.violate(Invariant::Duplicate, format!("machine {node} still reports a duplicate"));
+        }
+        self.check_liveness();
+    }
+
+    fn reports_duplicate(&self, host: u8) -> bool {
+        let machine = &self.machines[usize::from(host)];
+        let mut snapshot = Snapshot::default();
+        machine
+            .agent
+            .iter()
+            .for_each(|agent| agent.node.snapshot_into(&mut snapshot, machine.clock.at(self.now)));
+        snapshot.nodes.iter().any(|node| node.is_duplicated)
+    }
+}

@@ -1,0 +1,59 @@
+//! Tests which holders announce a VIP again when another host claims it, and how often.
+
+use agent_core::config::{Policy, TieBreak};
+use agent_core::{ENDLESS_DEFENSE, Event, UNCONFIRMED_DEFENSE};
+
+use super::directed::{ADDRESS, quiet_plan, serving};
+use super::plan::MS;
+use super::world::World;
+
+/// Lets every node see a claim for the VIP, `count` times at intervals of 100 ms. Returns how often each node has
+/// defended it so far.
+fn claim(world: &mut World, count: u32) -> Vec<u32> {
+    for _ in 0..count {
+        for node in 0..world.plan.nodes {
+            let machine = &mut world.machines[usize::from(node)];
+            if let Some(agent) = &mut machine.agent {
+                agent.node.handle(Event::Conflict { address: ADDRESS }, machine.clock.at(world.now));
+            }
+            world.wake(node);
+        }
+        world.advance(100 * MS);
+    }
+    world.machines.iter().map(|machine| machine.defenses).collect()
+}
+
+#[test]
+fn only_the_holder_defends_and_at_most_once_a_second() {
+    let mut world = serving(quiet_plan(3, Policy::Majority), 1, |_| {}, None);
+    assert_eq!(claim(&mut world, 1), [1, 0, 0]);
+    assert_eq!(claim(&mut world, 54), [6, 0, 0]);
+    world.advance(5_000 * MS);
+    assert_eq!(claim(&mut world, 0), [7, 0, 0], "the last claim is answered too");
+}
+
+#[test]
+fn a_resumed_holder_does_not_defend_with_the_rest_of_its_lease() {
+    for (broken, defenses) in [(None, [0, 1, 0]), (Some(UNCONFIRMED_DEFENSE), [1, 1, 0])] {
+        let mut world = serving(quiet_plan(3, Policy::Majority), 1, |_| {}, broken);
+        world.freeze_for(0, 1_000 * MS, true);
+        (1..3).for_each(|other| world.partition(0, other));
+        world.advance(1_001 * MS);
+        assert_eq!(world.served_by(), [0, 1]);
+        assert_eq!(claim(&mut world, 1), defenses);
+    }
+}
+
+#[test]
+fn two_holders_under_a_tie_break_defend_three_times_each() {
+    for (broken, defenses) in [(None, [3, 3]), (Some(ENDLESS_DEFENSE), [6, 6])] {
+        let mut world = serving(quiet_plan(2, Policy::TwoNode(TieBreak::Always)), 1, |_| {}, broken);
+        world.partition(0, 1);
+        world.advance(1_000 * MS);
+        assert_eq!(claim(&mut world, 55), defenses);
+        world.net.heal();
+        world.advance(3_000 * MS);
+        let before: u32 = claim(&mut world, 0).iter().sum();
+        assert_eq!(claim(&mut world, 45).iter().sum::<u32>(), before + 5, "no limit once the pair is whole");
+    }
+}
