@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use agent_common::{
     Reject,
-    maps::{COUNTERS, Counter, DuplicateNode, Gap, KeyState, PeerSlot, SlotChanged, name},
+    maps::{COUNTERS, Counter, DuplicateNode, Gap, KeyState, OutdatedFrame, PeerSlot, SlotChanged, name},
 };
 use anyhow::{Context as _, Result};
 use aya::{
@@ -237,6 +237,12 @@ impl Kernel {
     pub fn take_gaps(&mut self) -> Result<Vec<Gap>> {
         let mut ring = RingBuf::try_from(self.object.map_mut(name::GAPS).context("no ring")?)?;
         Ok(std::iter::from_fn(|| Gap::read(&ring.next()?)).collect())
+    }
+
+    /// Drains the ring buffer of heartbeats that a replay window has rejected.
+    pub fn take_outdated(&mut self) -> Result<Vec<Vec<u8>>> {
+        let mut ring = RingBuf::try_from(self.object.map_mut(name::OUTDATED).context("no ring")?)?;
+        Ok(std::iter::from_fn(|| OutdatedFrame::read(&ring.next()?).map(<[u8]>::to_vec)).collect())
     }
 
     /// Drains the ring buffer of connection messages.

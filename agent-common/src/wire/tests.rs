@@ -458,6 +458,14 @@ fn maintenance_command_is_sent_with_the_votes_if_it_fits() {
     assert_eq!(read(&body(&full)), Ok(largest()));
 }
 
+#[test]
+fn duplicated_nodes_are_an_extension() {
+    let beat = Beat { duplicates: NodeSet(0x8000_0002), ..steady() };
+    let encoded = body(&beat);
+    assert!(encoded.windows(7).any(|part| part == [13, 0, 4, 0x80, 0, 0, 2]));
+    assert_eq!(read(&encoded), Ok(beat));
+}
+
 /// An older release reads the maintenance command, and skips the rest of the extension.
 #[test]
 fn reboot_lock_follows_the_maintenance_command() {

@@ -17,6 +17,17 @@ use common::{agent, agent_with_services, peer_states, run_until};
 /// First of three ports, since the tests run in parallel.
 const PORT: u16 = 46_981;
 
+/// Runs both agents until the loop of the first one must exit, and returns why.
+fn run_to_exit(agent: &mut common::Agent, peer: &mut common::Agent) -> ExitReason {
+    let mut reason = None;
+    run_until(&mut [peer], |_| {
+        agent.rt.run_once();
+        reason = agent.rt.exit_reason();
+        reason.is_some()
+    });
+    reason.unwrap()
+}
+
 #[test]
 fn a_node_with_a_lower_incarnation_rejoins_with_a_higher_one() {
     let (mut alpha, mut beta) = (agent(0, 5, PORT), agent(1, 5, PORT));
@@ -27,7 +38,7 @@ fn a_node_with_a_lower_incarnation_rejoins_with_a_higher_one() {
     let refused =
         |agent: &common::Agent| agent.stats.socket[Reject::Incarnation.index()].load(Ordering::Relaxed);
     run_until(&mut [&mut again, &mut beta], |agents| agents[0].received() > 0 && refused(agents[1]) > 0);
-    assert_eq!(again.rt.run(), ExitReason::StaleIncarnation(6));
+    assert_eq!(run_to_exit(&mut again, &mut beta), ExitReason::StaleIncarnation(6));
 
     // Whatever the old incarnation may have held is released before the new one decides anything.
     while again.jobs.take().is_some() {}
@@ -65,5 +76,5 @@ fn a_node_with_a_reused_incarnation_rejoins_with_a_higher_one() {
     let mut again = agent(0, 5, PORT + 1);
     let refused = |agent: &common::Agent| agent.stats.socket[Reject::TooOld.index()].load(Ordering::Relaxed);
     run_until(&mut [&mut again, &mut beta], |agents| agents[0].received() > 0 && refused(agents[1]) > 0);
-    assert_eq!(again.rt.run(), ExitReason::StaleIncarnation(6));
+    assert_eq!(run_to_exit(&mut again, &mut beta), ExitReason::StaleIncarnation(6));
 }

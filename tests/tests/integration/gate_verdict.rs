@@ -6,7 +6,7 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 use agent_common::maps::{Direction, GATE_ADDRESSES_MAX, Gate};
 use agent_common::{Beat, Claim};
 use agent_tests::corpus::corpus;
-use agent_tests::frames::{ME, PEER, Packet, beat, frame, resigned};
+use agent_tests::frames::{ME, OWN_INCARNATION, PEER, Packet, beat, frame, resigned};
 use agent_tests::gate::{GateKernel, GateVerdict, arp, ethernet, ipv4, ipv6, neighbour};
 use agent_tests::kernel::{INGRESS, Outcome, XDP};
 use agent_tests::lab::clock::now_ns as now;
@@ -311,6 +311,38 @@ fn duplicates_replays_and_forgeries_do_not_raise_the_minimum_epoch() {
     let earlier = Beat { incarnation: 4, ..claiming(99, 700, PEER, Claim::HELD) };
     assert!(matches!(receive(&mut gate, &earlier), Outcome::Rejected(_)));
     assert_eq!(gate.min_epoch(GROUP).unwrap(), 10);
+}
+
+/// A host that is reverted to a snapshot has an old incarnation, and may have a gate without an expiry.
+#[test]
+fn a_holder_closes_the_gate_of_a_reverted_host() {
+    use GateVerdict::{Dropped, Passed};
+    let (timed, endless) = (open(100), Gate { epoch: 100, expiry_ns: u64::MAX });
+    // Columns: whether the peer was known, the gate, the peer's incarnation, the one that it acknowledges.
+    let cases = [
+        ("this host has rebooted since", true, timed, 5, Some(OWN_INCARNATION + 1), Dropped),
+        ("both have rebooted since", true, timed, 6, Some(OWN_INCARNATION + 1), Dropped),
+        ("the peer was down at the time", false, endless, 6, Some(OWN_INCARNATION + 2), Dropped),
+        ("the peer has rebooted while this host was off", true, endless, 6, None, Dropped),
+        ("a peer that has restarted in a partition", true, timed, 6, None, Passed),
+        ("a replay from before this incarnation", false, endless, 5, Some(OWN_INCARNATION - 1), Passed),
+        ("a replay without an ack", false, endless, 5, None, Passed),
+        ("a replay of the peer's last incarnation", true, endless, 4, Some(OWN_INCARNATION + 1), Passed),
+    ];
+    for (name, was_known, lease, incarnation, acked, expected) in cases {
+        let Some(mut gate) = guarded(XDP) else { return };
+        gate.set(GROUP, lease).unwrap();
+        if was_known {
+            receive(&mut gate, &beat(PEER, 5, 1));
+        }
+        let mut claim = Beat { incarnation, ..claiming(2, 200, PEER, Claim::HELD) };
+        match acked {
+            Some(acked) => claim.acks[usize::from(ME)].incarnation = acked,
+            None => claim.acked = agent_common::NodeSet::EMPTY,
+        }
+        receive(&mut gate, &claim);
+        assert_eq!(gate.ingress(&ethernet(&[], 0x0806, &arp(1, OTHER_V4, V4))).unwrap(), expected, "{name}");
+    }
 }
 
 #[test]

@@ -106,6 +106,22 @@ fn assert_same(name: &str, kernel: &PeerSlot, userspace: &PeerSlot) {
     assert_eq!(kernel.body(), userspace.body(), "{name}");
 }
 
+#[test]
+fn outdated_heartbeats_reach_userspace_unchanged() {
+    for program in [XDP, INGRESS] {
+        let Some(Pair { mut kernel, .. }) = Pair::new(program) else { return };
+        kernel.submit(&Packet::on(0, frame(&beat(PEER, 5, 100), 0)).bytes()).unwrap();
+        assert!(kernel.take_outdated().unwrap().is_empty());
+        for (incarnation, seq, claims) in [(4, 200, 0), (5, 100, 3), (5, 1, 64), (5, 0, 20), (6, 0, 1)] {
+            let mut outdated = beat(PEER, incarnation, seq);
+            outdated.has_claims = claims != 0;
+            outdated.claims.iter_mut().take(claims).for_each(|claim| claim.epoch = 7);
+            kernel.submit(&Packet::on(0, frame(&outdated, 0)).bytes()).unwrap();
+            assert_eq!(kernel.take_outdated().unwrap(), [frame(&outdated, 0)], "{incarnation} {seq}");
+        }
+    }
+}
+
 /// XDP and the classifier reach the same verdicts.
 #[test]
 fn every_corpus_packet_gets_its_expected_verdict() {

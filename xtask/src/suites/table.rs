@@ -210,6 +210,7 @@ pub(crate) static SUITES: &[Suite] = &[
             Percent(35),
             &[
                 "integration::config_mismatch",
+                "integration::defense",
                 "integration::duplicate_node",
                 "integration::interface_changes",
                 "integration::join",
@@ -739,6 +740,15 @@ pub(crate) static SUITES: &[Suite] = &[
             "agent/core/src/votes/",
         ],
         seconds: 20,
+    },
+    Suite {
+        name: "clones",
+        about: "A clone of the holder boots beside it, also among nodes with the last release",
+        tier: Tier::All,
+        work: Tests(Percent(35), &["integration::clones"]),
+        needs: &[Root, Installed(NetTools), Agent, Release(LAST)],
+        guards: &["agent/core/src/node/", "agent/core/src/peers/", "agent/daemon/src/heartbeat/rt/"],
+        seconds: 90,
     },
     Suite {
         name: "mixed-push",

@@ -1,0 +1,69 @@
+//! Tests that the holder takes its clients back from another host that has announced the VIP.
+
+use std::net::{IpAddr, Ipv6Addr};
+use std::time::Duration;
+
+use agent_tests::lab::echo::Echo;
+use agent_tests::lab::frame::Kind;
+use agent_tests::lab::{Cluster, Spec, TIMEOUT, clock, scenario};
+use anyhow::{Result, ensure};
+
+const HOLDER: usize = 0;
+/// Longer than the announcements that follow a failover.
+const BURST: Duration = Duration::from_secs(6);
+
+/// Lets a host that is no node announce the VIP, as its kernel does when the MAC address changes.
+fn announce_from_stranger(cluster: &Cluster, round: u8) -> Result<()> {
+    cluster
+        .network()
+        .host(cluster.spec().router())?
+        .ip(&format!("link set eth0 address 02:00:00:00:77:{round:02x}"))
+}
+
+fn expect_defense(spec: Spec) -> Result<()> {
+    scenario(spec, |cluster| {
+        cluster.start_on(HOLDER)?;
+        clock::pause(BURST)?;
+        let (vip, stranger) = (cluster.address()?, cluster.network().host(cluster.spec().router())?);
+        // The stranger answers, so the client has no reason to resolve the VIP again.
+        let _echo = Echo::start(stranger, 9, vip)?;
+        stranger.sysctl("net/ipv4/conf/eth0/arp_notify", "1")?;
+        stranger.sysctl("net/ipv6/conf/eth0/ndisc_notify", "1")?;
+        stranger.ip(&format!("addr add {vip} dev eth0 {}", if vip.is_ipv6() { "nodad" } else { "" }))?;
+        let own_mac = cluster.host(HOLDER)?.run(|| agent_tests::lab::network::mac("eth0"))?;
+        let (capture, from_ns) = (cluster.capture(HOLDER)?, clock::now_ns());
+        for round in 0..50 {
+            announce_from_stranger(cluster, round)?;
+            clock::pause(Duration::from_millis(50))?;
+        }
+        ensure!(
+            cluster.client().answers_since(from_ns).iter().any(|answer| answer.node == 9),
+            "no client followed"
+        );
+        cluster.wait_service_from(HOLDER, TIMEOUT)?;
+        let sent = capture
+            .frames(from_ns, |frame| frame.kind == Kind::GratuitousArp(vip) && frame.bytes[6..12] == own_mac);
+        let mut times: Vec<u64> = sent.iter().map(|frame| frame.at_ns).collect();
+        // An announcement may consist of a request and a reply.
+        times.dedup_by(|later, earlier| clock::ms_between(*earlier, *later) < 10.0);
+        let seconds = Duration::from_nanos(clock::now_ns() - from_ns).as_secs();
+        ensure!(
+            (2..=seconds + 2).contains(&(times.len() as u64)),
+            "{} announcements in {seconds} s",
+            times.len()
+        );
+        Ok(())
+    })
+}
+
+#[test]
+fn the_holder_answers_gratuitous_arp_at_a_limited_rate() -> Result<()> {
+    expect_defense(Spec::with_witness())
+}
+
+#[test]
+fn the_holder_answers_neighbor_advertisements_at_a_limited_rate() -> Result<()> {
+    let mut segments = agent_tests::lab::Port { host: HOLDER, bridge: 0 }.ipv6().segments();
+    segments[7] = 0x100;
+    expect_defense(Spec { addresses: vec![IpAddr::V6(Ipv6Addr::from(segments))], ..Spec::with_witness() })
+}
