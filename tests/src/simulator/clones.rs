@@ -1,7 +1,7 @@
 //! Simulates a second host with a node's ID. Every node must report it, the groups must settle and stay where
 //! they are, and all of that must end when the clone is gone.
 
-use agent_core::Snapshot;
+use agent_core::{OperatorCommand, Snapshot};
 
 use super::machine::Machine;
 use super::packet::Packet;
@@ -74,8 +74,12 @@ impl World {
         self.remove_twin(twins, gone);
     }
 
-    /// Boots a copy of the original's disk. The original may have restarted twice since it was made.
+    /// Boots a copy of the original's disk. The original may have restarted twice since it was made, and
+    /// the cluster may be in maintenance mode at first.
     fn clone_disk(&mut self, twins: Twins) {
+        let peer = (twins.original + 1) % self.plan.nodes;
+        let in_maintenance = self.rng.chance(200);
+        self.operate(peer, OperatorCommand::Maintenance(in_maintenance));
         let image = self.take_snapshot(twins.original);
         for _ in 0..[0, 0, 1, 2][self.rng.below(4) as usize] {
             self.kill(twins.original);
@@ -85,6 +89,8 @@ impl World {
         self.add_twin(twins, &image);
         self.oracle.record_fork(twins.clone, 0);
         self.start(twins.clone);
+        (0..20).for_each(|_| self.run_twins());
+        self.operate(peer, OperatorCommand::Maintenance(false));
     }
 
     /// Resumes a copy of the original's memory, at once or later.

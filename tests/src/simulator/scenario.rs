@@ -353,6 +353,8 @@ impl World {
             | ScenarioKind::Lossy
             | ScenarioKind::Reach
             | ScenarioKind::Restarts
+            | ScenarioKind::Clones
+            | ScenarioKind::Snapshots
             | ScenarioKind::Stalls => {
                 self.net.paths().for_each(|path| path.loss = 307);
                 self.log(|| "30 % of all frames are lost from now on".to_owned());

@@ -57,7 +57,8 @@ impl World {
         let hangs_persist = self.plan.kind == ScenarioKind::Storm;
         let is_stuck = hangs_persist
             && self.machines[usize::from(node)].services[id.index()].report.state == ServicesState::Stuck;
-        let hangs = !self.faults_ended && self.services_rng.chance(if is_stuck { 800 } else { 100 });
+        let may_hang = !self.faults_ended && self.plan.kind != ScenarioKind::Clones;
+        let hangs = may_hang && self.services_rng.chance(if is_stuck { 800 } else { 100 });
         let fails = hangs && self.services_rng.chance(500);
         let never_stops = self.machines[usize::from(node)].never_stops[id.index()];
         let may_serve = self.machines[usize::from(node)].databases[id.index()].may_serve();

@@ -77,7 +77,7 @@ impl World {
     }
 
     /// Sends an operator command, and gives it time to take effect.
-    fn operate(&mut self, node: u8, command: OperatorCommand) {
+    pub(super) fn operate(&mut self, node: u8, command: OperatorCommand) {
         self.log(|| format!("node {node}: operator command {command:?}"));
         self.machines[usize::from(node)].command(command);
         self.wake(node);

@@ -27,8 +27,8 @@ fn expect_defense(spec: Spec) -> Result<()> {
         let (vip, stranger) = (cluster.address()?, cluster.network().host(cluster.spec().router())?);
         // The stranger answers, so the client has no reason to resolve the VIP again.
         let _echo = Echo::start(stranger, 9, vip)?;
-        stranger.sysctl("net/ipv4/conf/eth0/arp_notify", "1")?;
-        stranger.sysctl("net/ipv6/conf/eth0/ndisc_notify", "1")?;
+        stranger.sysctl("ipv4/conf/eth0/arp_notify", "1")?;
+        stranger.sysctl("ipv6/conf/eth0/ndisc_notify", "1")?;
         stranger.ip(&format!("addr add {vip} dev eth0 {}", if vip.is_ipv6() { "nodad" } else { "" }))?;
         let own_mac = cluster.host(HOLDER)?.run(|| agent_tests::lab::network::mac("eth0"))?;
         let (capture, from_ns) = (cluster.capture(HOLDER)?, clock::now_ns());

@@ -36,7 +36,7 @@ pub(super) struct Superseded {
 }
 
 impl Superseded {
-    pub(super) const fn new(ack: &Ack, last_seq: u64, settings: &Settings, now: Instant) -> Self {
+    pub(super) fn new(ack: &Ack, last_seq: u64, settings: &Settings, now: Instant) -> Self {
         Self {
             last_seq,
             since: now,

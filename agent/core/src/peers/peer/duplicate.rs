@@ -6,6 +6,8 @@
 //! 1. A *fork*: an outdated heartbeat was sent after a newer one. Either it acknowledges a local heartbeat from
 //!    after that one's arrival, or its sender's clock shows that it has outlived its successor's start.
 //! 2. The accepted host keeps sending after the fork. Otherwise there is one host, which was restored.
+//!
+//! A fork alone renews a proof, since either host may be deaf while the other one has their address.
 
 use core::time::Duration;
 
@@ -17,8 +19,9 @@ use super::Peer;
 
 /// The number of deadtimes by which a valid heartbeat may be late (docs/safety.md, "Late heartbeats").
 const LATE_DEADTIMES: u32 = 3;
-/// The time for which a proof holds, beyond what the next one takes. A clone may be restarting meanwhile.
-const PROOF_LIFETIME: Duration = Duration::from_secs(30);
+/// The number of seconds for which a proof holds, or of deadtimes if those are longer. A clone may be restarting
+/// meanwhile.
+const PROOF_LIFETIME: u32 = 30;
 
 /// A heartbeat that acknowledges `seq` was sent after the one at `position`.
 #[derive(Clone, Copy, Debug)]
@@ -41,8 +44,13 @@ pub(super) struct DuplicateDetector {
 }
 
 impl Peer {
-    /// Starts to follow the incarnation that has just been replaced, if it was running.
+    /// Starts to follow the incarnation that has just been replaced, if it was running. A second host that is
+    /// known to run takes precedence, since it may no longer receive challenges.
     pub(super) fn follow_predecessor(&mut self, now: Instant) {
+        let is_running = |host: Sighting| now.since(host.at) < self.deadtime();
+        if self.is_duplicated(now) && self.duplicate.other_host.is_some_and(is_running) {
+            return;
+        }
         self.duplicate = DuplicateDetector {
             other_host: self.sighting().filter(|_| self.is_reachable()),
             overlaps_from: now.after(self.lateness_max()),
@@ -55,6 +63,7 @@ impl Peer {
     pub(crate) fn examine_outdated(&mut self, beat: &Beat, next_seq: u64, settings: &Settings, now: Instant) {
         let is_response = self.meets_challenge(beat, settings);
         let may_be_accepted_host = beat.incarnation == self.known.incarnation && beat.seq != 0;
+        let recent_from = now.before(self.lateness_max());
         let detector = &mut self.duplicate;
         let mut is_fork = is_response;
         if is_response {
@@ -65,7 +74,7 @@ impl Peer {
             });
             detector.overlaps_from = now;
         } else if !may_be_accepted_host && let Some(host) = &mut detector.other_host {
-            is_fork = host.follow(beat, now) && host.at > detector.overlaps_from;
+            is_fork = host.follow(beat, now) && host.at > detector.overlaps_from.max(recent_from);
         }
         if is_fork {
             detector.forked_at.get_or_insert(now);
@@ -99,10 +108,11 @@ impl Peer {
             return false;
         };
         let has_continued = self.known.valid_at > Some(forked_at.after(self.lateness_max()));
-        if has_continued {
-            self.duplicate.proven_until = now.after(PROOF_LIFETIME).after(self.lateness_max());
+        let is_proven = has_continued || self.is_duplicated(now);
+        if is_proven {
+            self.duplicate.proven_until = now.after(self.proof_lifetime());
         }
-        if has_continued || !self.is_reachable() {
+        if is_proven || !self.is_reachable() {
             self.duplicate.forked_at = None;
         }
         self.duplicate.forked_at.is_some()
@@ -116,15 +126,18 @@ impl Peer {
     /// Returns the nodes for which the peer has such a proof. The report outlasts the peer's heartbeats, since
     /// a second host with this one's address may be receiving them.
     pub(crate) fn reported_duplicates(&self, now: Instant) -> NodeSet {
-        let until = self
-            .known
-            .valid_at
-            .map(|at| at.after(PROOF_LIFETIME).after(self.lateness_max()));
+        let until = self.known.valid_at.map(|at| at.after(self.proof_lifetime()));
         if Some(now) < until {
             self.duplicates
         } else {
             NodeSet::EMPTY
         }
+    }
+
+    fn proof_lifetime(&self) -> Duration {
+        self.deadtime()
+            .max(Duration::from_secs(1))
+            .saturating_mul(PROOF_LIFETIME)
     }
 
     fn lateness_max(&self) -> Duration {

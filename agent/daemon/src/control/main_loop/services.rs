@@ -78,6 +78,7 @@ impl MainLoop {
             | Refusal::NotAwaited
             | Refusal::Reachable
             | Refusal::NotHeld
+            | Refusal::Duplicate
             | Refusal::NotReserved
             | Refusal::Reserved
             | Refusal::Superseded
