@@ -36,8 +36,12 @@ impl Twins {
 }
 
 impl World {
-    /// Checks that a heartbeat reports no duplicate that never existed, whatever was replayed or delayed.
+    /// Checks that a heartbeat reports no duplicate that never existed, whatever was replayed or delayed. The
+    /// proof relies on the reporter's clock and incarnation.
     pub(super) fn check_reported_duplicates(&mut self, packet: &Packet) {
+        if !self.oracle.is_steady(packet.node.into()) {
+            return;
+        }
         let cloned = self.twins.map(|twins| twins.original);
         if let Some(node) = packet.duplicates.iter().find(|node| Some(node.raw()) != cloned) {
             let text = format!("node {} reports a clone of node {}, which has none", packet.node, node.raw());
@@ -59,7 +63,8 @@ impl World {
             restarts: self.rng.chance(300),
         };
         // Services run on in a copy of the memory, whatever the cluster decides.
-        if self.plan.has_services || self.rng.chance(500) {
+        let is_disk_clone = self.plan.has_services || self.rng.chance(500);
+        if is_disk_clone {
             self.clone_disk(twins);
         } else {
             self.clone_memory(twins);
@@ -70,6 +75,13 @@ impl World {
             self.run_twins();
         }
         self.watch_twins(twins);
+        let rejoins = self.oracle.coverage.incarnation_bumps;
+        if is_disk_clone && twins.diverted.is_none() && rejoins > 1 {
+            self.violate(
+                Invariant::Duplicate,
+                format!("the hosts have displaced each other {rejoins} times"),
+            );
+        }
         let gone = if self.rng.chance(750) { twins.clone } else { twins.original };
         self.remove_twin(twins, gone);
     }

@@ -330,7 +330,7 @@ impl Oracle {
     }
 
     /// Returns whether the clock of `node` was never paused, slewed, or replaced under the same incarnation.
-    fn is_steady(&self, node: usize) -> bool {
+    pub(super) fn is_steady(&self, node: usize) -> bool {
         !self.reused_incarnation[node] && self.sent[node].is_steady()
     }
 
