@@ -75,6 +75,7 @@ impl Twin {
             clock::pause(WATCHED / 6)?;
             cluster.network().host(host)?.ip("neigh flush dev eth0")?;
             if self.agent.try_wait()?.is_some() {
+                self.agent.reap(TIMEOUT)?;
                 self.agent.start(cluster.network().host(CLONE)?)?;
             }
         }
