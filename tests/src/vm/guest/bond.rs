@@ -17,7 +17,7 @@ const OPTIONS: [(&str, &str); 2] = [("mode", "active-backup"), ("miimon", "100")
 pub(super) fn create(address: Ipv4Addr, address_in_vlan: Ipv4Addr) -> Result<()> {
     let socket = datagram_socket()?;
     clear_interface_address(&socket, NICS[0])?;
-    fs::write("cannot create the bond", format!("+{BOND}")).context("the kernel did not create the bond")?;
+    fs::write("/sys/class/net/bonding_masters", format!("+{BOND}")).context("cannot create the bond")?;
     for (option, value) in OPTIONS {
         set(option, value)?;
     }
