@@ -4,7 +4,7 @@
 use std::ops::Range;
 
 use agent_api::event::wall_time;
-use agent_api::states::Word::{Known, Other};
+use agent_api::states::Word::{self, Known, Other};
 use agent_api::transitions::{CauseDetails, GroupTransition};
 use agent_common::{Cause, Explanation, GroupId, NodeId};
 use agent_config::settings::Settings;
@@ -231,7 +231,7 @@ impl Record {
             Known(Cause::Unknown | Cause::Silent | Cause::Takeover) => false,
             Known(_) | Other(_) => details.cause.is_reported_by_new_holder(),
         };
-        if keeps_known_cause {
+        if keeps_known_cause || disproves(&self.transition.cause, &Known(details.cause)) {
             return;
         }
         let previous = self.transition.why.clone();
@@ -242,6 +242,16 @@ impl Record {
             self.publish_at = Some(at);
         }
     }
+}
+
+/// Returns whether `known` shows that a lease had ended before the crash that is `claimed` as its end. A node
+/// infers a crash from its event log, which is outdated if its disk was restored.
+pub(super) const fn disproves(known: &Word<Cause>, claimed: &Word<Cause>) -> bool {
+    let may_be_crash = matches!(
+        known,
+        Known(Cause::Unknown | Cause::Silent | Cause::Fenced | Cause::Crashed | Cause::Reset)
+    );
+    matches!(claimed, Known(Cause::Crashed | Cause::Reset)) && !may_be_crash
 }
 
 /// Returns whether `epoch` belongs to the lease that ended at epoch `ended`, given that its predecessor ended

@@ -88,6 +88,16 @@ struct Peer {
     host_is_up: bool,
 }
 
+impl Peer {
+    /// Returns whether the peer was dead for all of `period`, except perhaps for its last moments.
+    fn was_dead_throughout(&self, period: Range<Instant>) -> bool {
+        let died_before = Instant::ZERO < self.last_seen && self.last_seen <= period.start;
+        let has_just_recovered =
+            self.recovered_at.is_some_and(|then| period.start < then && period.end.since(then) < RECENT);
+        died_before && (self.state == PeerState::Dead || has_just_recovered)
+    }
+}
+
 #[derive(Debug, Default)]
 struct Failure {
     resource: String,
@@ -311,10 +321,12 @@ impl Evidence {
             | LeaseReason::Unhealthy
             | LeaseReason::FencingFailed
             | LeaseReason::NotStopped => self.failure_cause(name),
-            LeaseReason::Expired
-            | LeaseReason::Preempted
-            | LeaseReason::PingLost
-            | LeaseReason::SendFailed => self.lease_expiry_cause(reason, at, context),
+            LeaseReason::Preempted => self
+                .stale_holder_cause(name, at, context.settings)
+                .unwrap_or_else(|| self.lease_expiry_cause(reason, at, context)),
+            LeaseReason::Expired | LeaseReason::PingLost | LeaseReason::SendFailed => {
+                self.lease_expiry_cause(reason, at, context)
+            }
             LeaseReason::Majority | LeaseReason::TieBreak | LeaseReason::Resumed => return None,
         })
     }
@@ -325,6 +337,22 @@ impl Evidence {
         };
         let what = if why.is_empty() { what.clone() } else { format!("{what}: {why}") };
         CauseDetails { cause: Cause::Failed, number: *count, detail: what }
+    }
+
+    /// Returns the cause of a preemption that no election explains, because the other nodes lacked a majority.
+    /// The higher epoch then came from an earlier holder, which has resumed with its clock behind.
+    fn stale_holder_cause(&self, group: &str, at: Instant, settings: &Settings) -> Option<CauseDetails> {
+        let acquired_at = *self.acquired_at.get(group)?;
+        let eligible = &settings.find_group(group)?.prefer;
+        let absent = self.peers.iter().filter(|(_, peer)| peer.was_dead_throughout(acquired_at..at));
+        let present_peers = settings.listed().saturating_sub(1 + absent.clone().count());
+        if settings.quorum.policy != Policy::Majority || present_peers > settings.listed() / 2 {
+            return None;
+        }
+        let (node, _) =
+            absent.filter(|(node, _)| eligible.contains(node)).max_by_key(|(_, peer)| peer.last_seen)?;
+        let detail = format!("{} returned with an outdated lease", settings.node_name(*node));
+        Some(CauseDetails { detail, ..CauseDetails::new(Cause::Link) })
     }
 
     /// Returns why the peers did not renew the lease in time: this node stalled, or heartbeats were lost.

@@ -21,7 +21,7 @@ use agent_config::settings::{LinkSettings, Settings};
 use agent_core::Instant;
 use jiff::Timestamp;
 
-use crate::control::transitions::causes::is_pair;
+use crate::control::transitions::causes::{disproves, is_pair};
 use crate::control::transitions::evidence::{carries_heartbeats, has_vip_on};
 use crate::control::transitions::{CAUSE_TIMEOUT, HISTORY_MAX, Holder, Record, TransitionHistory, cascades};
 
@@ -430,7 +430,7 @@ impl Record {
         } else {
             is_vague(&self.transition.cause) && reported.cause != Known(Cause::Unknown)
         };
-        if is_more_specific {
+        if is_more_specific || disproves(&reported.cause, &self.transition.cause) {
             self.transition.cause = reported.cause;
             self.transition.why = reported.why;
         }

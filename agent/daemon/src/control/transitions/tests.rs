@@ -1,6 +1,7 @@
 //! Tests of the history of failovers and switchovers. Each test feeds events to one node of a three-node
 //! cluster, in which `gamma` is a witness.
 
+mod stale_nodes;
 mod unreachable;
 
 use std::time::Duration;
