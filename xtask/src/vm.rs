@@ -12,6 +12,7 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 
 use anyhow::{Result, ensure};
+use clap::ValueEnum;
 
 use crate::setup::{self, Need};
 use crate::{arch::Arch, build_ebpf, old_releases, privilege::Privilege, shell, skips, workspace::Workspace};
@@ -32,6 +33,19 @@ pub(crate) struct Args {
     /// Only the service tests: a database on DRBD, moved between nodes under write load
     #[arg(long, requires = "vm", conflicts_with = "processor")]
     services: bool,
+    /// Only these checks [default: all]
+    #[arg(
+        long,
+        value_enum,
+        value_name = "PARTS",
+        value_delimiter = ',',
+        requires = "vm",
+        conflicts_with = "services"
+    )]
+    only: Vec<Part>,
+    /// Reuse the ordinary tests' binaries, instead of building static, optimized ones
+    #[arg(long, requires = "only", conflicts_with = "processor")]
+    unoptimized: bool,
     /// Leave the machines' logs in the target directory
     #[arg(long, requires = "vm")]
     keep: bool,
@@ -40,11 +54,42 @@ pub(crate) struct Args {
     json: bool,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Part {
+    /// The verifier, and the verdicts of the eBPF programs
+    Ebpf,
+    /// An agent's gate, beside other qdiscs and on a VLAN
+    Gate,
+    /// Restarts and upgrades with three NIC drivers
+    Nics,
+    /// Killed agents, panics, watchdogs, serial links and bonds
+    Failover,
+    /// Pauses, save and restore, and reverted memory snapshots
+    Snapshots,
+    /// IPVS direct routing to the standby
+    Ipvs,
+    /// A database on DRBD
+    Services,
+}
+
+impl Args {
+    fn parts(&self) -> &[Part] {
+        if self.services {
+            &[Part::Services]
+        } else if self.only.is_empty() {
+            Part::value_variants()
+        } else {
+            &self.only
+        }
+    }
+}
+
 pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
     ensure!(Arch::HOST == Arch::AMD64, "it needs a machine with x86_64");
     let arch = args.processor.unwrap_or(Arch::HOST);
     let mut wanted = kernels::select(&args.kernel)?;
-    if args.services {
+    let parts = args.parts();
+    if parts == [Part::Services] {
         wanted.drain(..wanted.len().saturating_sub(1));
     }
     // Check what may be missing before doing the slow steps.
@@ -66,32 +111,40 @@ pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
     }
     ensure!(had > 0, "no kernel could be fetched, so nothing was tested: see above");
     if arch == Arch::HOST {
+        setup::ensure(workspace, &[Need::NetTools])?;
+    }
+    if arch == Arch::HOST && parts.contains(&Part::Services) {
         match debian::ensure(workspace) {
             Ok(image) => found.extend(["--debian".into(), image.into()]),
             Err(error) => skips::skip("services", &format!("{error:#}")),
         }
     }
-    if arch == Arch::HOST && !args.services {
+    if arch == Arch::HOST && parts.contains(&Part::Nics) {
         found.extend(["--old-release".into(), stripped_old_release(workspace)?.into()]);
     }
     build_ebpf::update_all(workspace)?;
     // The machines take all objects from one directory.
     build_ebpf::copy_all(workspace, workspace.target())?;
-    let programs = binaries::build(workspace, arch, !args.services)?;
+    let with_tests = parts.contains(&Part::Ebpf);
+    let programs = if args.unoptimized {
+        binaries::build_unoptimized(workspace, with_tests)?
+    } else {
+        binaries::build(workspace, arch, with_tests)?
+    };
     let mut command = Privilege::detect().command_or_user(&programs.host.join("xbeat-vm"));
     command.env("XBEAT_BINARY", programs.host.join("xbeat")).args(found);
     command.args(["--processor", arch.debian()]).arg("--qemu").arg(qemu);
     command.arg("--programs").arg(&programs.guest).arg("--objects").arg(workspace.target());
     command.arg("--run").arg(workspace.machines().join("run"));
-    command.args(args.services.then_some("--services"));
+    for part in parts.iter().filter_map(Part::to_possible_value) {
+        command.args(["--parts", part.get_name()]);
+    }
     command.args(args.keep.then_some("--keep")).args(args.json.then_some("--json"));
     shell::exec(&mut command)
 }
 
-/// Returns a stripped 0.3.0 that fits into a VM's memory. The VMs run it with the host's `ip`, `tc` and
-/// `ethtool`.
+/// Returns a stripped 0.3.0 that fits into a VM's memory.
 fn stripped_old_release(workspace: &Workspace) -> Result<PathBuf> {
-    setup::ensure(workspace, &[Need::NetTools])?;
     let stripped = workspace.machines().join("xbeat-old");
     shell::output(
         shell::command("strip")

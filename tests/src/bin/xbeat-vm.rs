@@ -1,4 +1,4 @@
-//! Runs the VM tests: boots two machines for each kernel in turn, and prints a table of results.
+//! Runs the VM tests: boots machines for each kernel in turn, and prints a table of results.
 //!
 //! `cargo xtask test --vm` finds or builds the inputs, and runs this program on the host.
 
@@ -11,6 +11,7 @@ use agent_tests::lab::agent::new_keys;
 use agent_tests::lab::clock;
 use agent_tests::vm::checks;
 use agent_tests::vm::initramfs::Inputs;
+use agent_tests::vm::part::Part;
 use agent_tests::vm::processor::Processor;
 use agent_tests::vm::results::{Check, Outcome, Row, Table};
 use anyhow::{Context as _, Result};
@@ -25,7 +26,7 @@ struct Arguments {
     /// QEMU binary for that architecture
     #[arg(long)]
     qemu: PathBuf,
-    /// The directory of static binaries
+    /// The directory of the guests' binaries
     #[arg(long)]
     programs: PathBuf,
     /// The directory of the eBPF objects
@@ -47,9 +48,9 @@ struct Arguments {
     /// tested
     #[arg(long)]
     old_release: Option<PathBuf>,
-    /// Test services only
-    #[arg(long)]
-    services: bool,
+    /// The checks to run
+    #[arg(long, value_enum, value_delimiter = ',', required = true)]
+    parts: Vec<Part>,
     /// Keep sockets and logs
     #[arg(long)]
     keep: bool,
@@ -98,48 +99,52 @@ fn run_checks(arguments: &Arguments) -> Result<Vec<Row>> {
         clock::check_interrupt()?;
         let mut row = Row::new(series);
         let inputs = inputs_for_kernel(arguments, &keys, Path::new(directory));
-        if !arguments.services {
+        if Part::ON_PAIR.iter().any(|part| arguments.parts.contains(part)) {
             checks::kernel(&mut row, inputs, Path::new(series));
         }
-        if inputs.old_release.is_none() && !arguments.services && !row.has_failed() {
-            let needs_tools = [
-                Check::Ingress,
-                Check::Deleted,
-                Check::KilledOnVlan,
-                Check::Virtio,
-                Check::Igb,
-                Check::Vmxnet3,
-            ];
-            for check in needs_tools {
-                row.record(check, Outcome::Skipped("it needs binaries for this architecture".to_owned()));
-            }
+        if arguments.parts.contains(&Part::Snapshots) {
+            let inputs = Inputs { parts: &[Part::Snapshots], old_release: None, ..inputs };
+            checks::snapshots(&mut row, inputs, Path::new(&format!("{series}-snapshots")));
         }
-        let mut skip_services = |reason: &str| {
-            for check in [Check::Moved, Check::Died] {
-                row.record(check, Outcome::Skipped(reason.to_owned()));
-            }
-        };
-        if index + 1 < arguments.kernel.len() {
-            skip_services("the last kernel is enough");
-        } else if arguments.debian.is_none() {
-            skip_services("there is no disk image");
-        } else {
+        if arguments.parts.contains(&Part::Ipvs) && inputs.has_tools() {
+            let inputs = Inputs { parts: &[Part::Ipvs], old_release: None, ..inputs };
+            checks::ipvs(&mut row, inputs, Path::new(&format!("{series}-ipvs")));
+        }
+        if arguments.parts.contains(&Part::Services) {
             let debian = arguments.debian.as_deref();
-            checks::services(&mut row, Inputs { debian, old_release: None, ..inputs }, Path::new(series));
+            let inputs = Inputs { parts: &[Part::Services], debian, old_release: None, ..inputs };
+            if index + 1 < arguments.kernel.len() {
+                skip_services(&mut row, "the last kernel is enough");
+            } else if debian.is_none() {
+                skip_services(&mut row, "there is no disk image");
+            } else {
+                checks::services(&mut row, inputs, Path::new(series));
+            }
         }
-        row.skip_remaining(if arguments.services { "not requested" } else { "after a failure" });
+        row.skip_remaining(match (row.has_failed(), inputs.has_tools()) {
+            (true, _) => "not requested, or after a failure",
+            (false, true) => "not requested",
+            (false, false) => "not requested, or it needs binaries for this architecture",
+        });
         rows.push(row);
     }
     clock::check_interrupt()?;
-    if arguments.services || arguments.processor != Processor::Amd64 {
+    if !arguments.parts.contains(&Part::Ebpf) || arguments.processor != Processor::Amd64 {
         return Ok(rows);
     }
     rows.push(checks::host(inputs_for_kernel(arguments, &keys, Path::new(""))));
     Ok(rows)
 }
 
+fn skip_services(row: &mut Row, reason: &str) {
+    for check in [Check::Moved, Check::Died] {
+        row.record(check, Outcome::Skipped(reason.to_owned()));
+    }
+}
+
 fn inputs_for_kernel<'a>(arguments: &'a Arguments, keys: &'a str, kernel: &'a Path) -> Inputs<'a> {
     Inputs {
+        parts: &arguments.parts,
         processor: arguments.processor,
         qemu: &arguments.qemu,
         kernel,

@@ -1,5 +1,5 @@
-//! Runs the checks for one kernel, in order: loading the eBPF object, attaching it, and failovers in a
-//! two-node cluster.
+//! Runs the checks for one kernel, in order: loading the eBPF object, attaching it, failovers in a
+//! two-node cluster, and snapshots.
 //!
 //! Timing assertions use the guests' own clocks.
 
@@ -13,11 +13,14 @@ use anyhow::{Context as _, Result, ensure};
 use super::config::{Node, Setup};
 use super::faults::{self, Traffic};
 use super::initramfs::{Inputs, OBJECTS, TESTS};
+use super::ipvs;
 use super::nic_checks;
 use super::pair::Pair;
+use super::part::Part;
 use super::protocol::{GuestCommand, Program, TestResult};
-use super::results::{Check, Row};
+use super::results::{Check, Outcome, Row};
 use super::services;
+use super::snapshots::Cluster;
 use super::verifier;
 use crate::lab::{Xdp, clock};
 use crate::privileged;
@@ -33,17 +36,51 @@ pub fn kernel(row: &mut Row, inputs: Inputs<'_>, directory: &Path) {
     let mut booted = None;
     let started = clock::now_ns();
     row.run(Check::Boot, || {
-        let pair = booted.insert(Pair::boot(inputs, directory)?);
+        let pair = booted.insert(Pair::boot(inputs, directory, &Node::BOTH)?);
         let release = pair.on(Node::Alpha).release();
         let seconds = (clock::now_ns() - started) as f64 / 1e9;
         Ok(format!("{release}: two machines in {seconds:.1} s"))
     });
     if let Some(mut pair) = booted {
         row.release = pair.on(Node::Alpha).release().to_owned();
-        check_guests(row, &mut pair, inputs.old_release.is_some());
+        check_guests(row, &mut pair, inputs);
         if row.has_failed() {
             show_consoles(&mut pair);
         }
+    }
+}
+
+/// Runs the checks of pauses and snapshots, in a cluster with a witness.
+pub fn snapshots(row: &mut Row, inputs: Inputs<'_>, directory: &Path) {
+    if let Err(error) = check_snapshots(row, inputs, directory) {
+        row.run(Check::Witness, || Err(error));
+    }
+}
+
+/// Fails if the cluster does not start.
+fn check_snapshots(row: &mut Row, inputs: Inputs<'_>, directory: &Path) -> Result<()> {
+    let mut pair = Pair::boot(inputs, directory, &Node::ALL)?;
+    row.release = pair.on(Node::Alpha).release().to_owned();
+    let mut cluster = Cluster::start(&mut pair, inputs, directory)?;
+    row.record(Check::Witness, Outcome::Passed(String::new()));
+    row.run(Check::Paused, || cluster.pause());
+    row.run(Check::ResumedWithWitness, || cluster.resume_with_witness());
+    row.run(Check::ResumedIsolated, || cluster.resume_isolated());
+    row.run(Check::Restored, || cluster.save_and_restore());
+    row.run(Check::Reverted, || cluster.revert());
+    row.run(Check::RevertedAfterReboot, || cluster.revert_after_reboot());
+    if row.has_failed() {
+        show_consoles(&mut pair);
+    }
+    Ok(())
+}
+
+/// Runs the check of IPVS, which cannot be undone, in machines of its own.
+pub fn ipvs(row: &mut Row, inputs: Inputs<'_>, directory: &Path) {
+    let mut booted = None;
+    row.run(Check::Ipvs, || ipvs::direct_routing(booted.insert(Pair::boot(inputs, directory, &Node::ALL)?)));
+    if let Some(mut pair) = booted {
+        row.release = pair.on(Node::Alpha).release().to_owned();
     }
 }
 
@@ -51,7 +88,7 @@ pub fn kernel(row: &mut Row, inputs: Inputs<'_>, directory: &Path) {
 pub fn services(row: &mut Row, inputs: Inputs<'_>, directory: &Path) {
     let mut booted = None;
     row.run(Check::Moved, || {
-        let pair = booted.insert(Pair::boot(inputs, directory)?);
+        let pair = booted.insert(Pair::boot(inputs, directory, &Node::ALL)?);
         services::start(pair)?;
         services::switchovers(pair)
     });
@@ -93,7 +130,27 @@ fn run_on_host(inputs: Inputs<'_>, test: &str) -> Result<TestResult> {
     Ok(TestResult { passed: output.status.success(), tail: text.lines().map(str::to_owned).collect() })
 }
 
-fn check_guests(row: &mut Row, pair: &mut Pair, has_tools: bool) {
+fn check_guests(row: &mut Row, pair: &mut Pair, inputs: Inputs<'_>) {
+    if inputs.parts.contains(&Part::Ebpf) {
+        check_ebpf(row, pair, inputs.has_tools());
+    }
+    for node in Node::BOTH {
+        pair.on(node).prioritise();
+    }
+    if inputs.parts.contains(&Part::Gate) {
+        check_gate(row, pair, inputs.has_tools());
+    }
+    if inputs.parts.contains(&Part::Nics) && inputs.old_release.is_some() {
+        for (check, nic) in [(Check::Virtio, "eth0"), (Check::Igb, "eth2"), (Check::Vmxnet3, "eth3")] {
+            row.run(check, || nic_checks::nic_unchanged(pair, nic));
+        }
+    }
+    if inputs.parts.contains(&Part::Failover) {
+        check_failovers(row, pair);
+    }
+}
+
+fn check_ebpf(row: &mut Row, pair: &mut Pair, has_tools: bool) {
     row.run(Check::Load, || loaded(pair.on(Node::Alpha).query(GuestCommand::Load)?));
     // Run one test in each machine, in parallel.
     let test = |pair: &mut Pair, node: Node, name: &str| {
@@ -108,22 +165,24 @@ fn check_guests(row: &mut Row, pair: &mut Pair, has_tools: bool) {
     row.run(Check::Gates, || {
         verdicts(&pair.on(Node::Beta).collect(gates?, "the test of the gate's verdicts", timeout)?)
     });
-    for node in Node::BOTH {
-        pair.on(node).prioritise();
-    }
-    row.run(Check::Classifier, || classifier(pair));
     if has_tools {
         row.run(Check::ProbePort, || {
             let started = test(pair, Node::Alpha, "probe_port_verdict")?;
             verdicts(&pair.on(Node::Alpha).collect(started, "the test of the probe port", timeout)?)
         });
+    }
+}
+
+fn check_gate(row: &mut Row, pair: &mut Pair, has_tools: bool) {
+    row.run(Check::Classifier, || classifier(pair));
+    if has_tools {
         row.run(Check::Ingress, || nic_checks::with_ingress_qdisc(pair));
         row.run(Check::Deleted, || nic_checks::after_deleted_qdisc(pair));
         row.run(Check::KilledOnVlan, || nic_checks::on_vlan(pair));
-        for (check, nic) in [(Check::Virtio, "eth0"), (Check::Igb, "eth2"), (Check::Vmxnet3, "eth3")] {
-            row.run(check, || nic_checks::nic_unchanged(pair, nic));
-        }
     }
+}
+
+fn check_failovers(row: &mut Row, pair: &mut Pair) {
     if !row.run(Check::Cluster, || cluster(pair)) {
         return;
     }
@@ -139,6 +198,7 @@ fn check_guests(row: &mut Row, pair: &mut Pair, has_tools: bool) {
     row.run(Check::Watchdog, || faults::watchdog(pair, Setup { watchdog: true, ..CLUSTER }));
     if row.run(Check::Stop, || faults::stop(pair)) && row.run(Check::Bond, || faults::nic_lost(pair)) {
         row.run(Check::Vlan, || faults::gate_in_vlan(pair));
+        row.run(Check::Softdog, || faults::softdog(pair));
     }
 }
 

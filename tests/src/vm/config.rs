@@ -22,7 +22,7 @@ pub const FILES: &str = "/etc/xbeat";
 pub enum Node {
     Alpha,
     Beta,
-    /// Only in the service tests: the witness, which also runs the client.
+    /// The witness or the client, in the checks that need one.
     Gamma,
 }
 
@@ -84,6 +84,31 @@ impl Setup {
         let watchdog = if self.watchdog { "[watchdog]\ndevice = \"/dev/watchdog\"\n" } else { "" };
         spec.toml(node as usize, Path::new(FILES), Path::new(BPFFS)) + watchdog
     }
+}
+
+/// Returns a configuration with a witness. No periodic gratuitous ARP brings a lost client back.
+pub fn with_witness(node: Node) -> String {
+    let spec = Spec {
+        cluster: "witnessed".to_owned(),
+        keepalive: Duration::from_millis(250),
+        deadtime: DEADTIME,
+        runtime: "announce_refresh = \"1h\"\n".to_owned(),
+        ..Spec::with_witness()
+    };
+    spec.toml(node as usize, Path::new(FILES), Path::new(BPFFS))
+}
+
+/// Returns a configuration with softdog, which is the guest's second watchdog.
+pub fn with_softdog(node: Node, deadtime: Duration) -> String {
+    let spec = Spec {
+        cluster: "softdog".to_owned(),
+        keepalive: Duration::from_millis(250),
+        deadtime,
+        initdead: 2 * deadtime,
+        xdp: Xdp::Off,
+        ..Spec::default()
+    };
+    spec.toml(node as usize, Path::new(FILES), Path::new(BPFFS)) + "[watchdog]\ndevice = \"/dev/watchdog1\"\n"
 }
 
 /// Returns a configuration for bonded NICs: heartbeats use the bond and its VLAN, and the virtual IP is on

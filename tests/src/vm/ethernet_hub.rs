@@ -6,6 +6,7 @@
 use std::io::ErrorKind;
 use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
@@ -13,6 +14,7 @@ use anyhow::{Context as _, Result};
 use super::config::Node;
 use super::machine::PRIORITY;
 use super::protocol::DRIVERS;
+use crate::lab::frame;
 use crate::lab::worker::{Stop, Workers};
 
 /// Larger than any frame.
@@ -20,41 +22,76 @@ const FRAME_MAX: usize = 1 << 16;
 /// Interval at which a thread checks whether it should stop.
 const STOP_POLL: Duration = Duration::from_millis(100);
 
+/// The name of the port for a client on the host.
+pub const CLIENT: &str = "client";
+
+/// The paths on which heartbeats are dropped, by the names of sender and receiver.
+type Blocked = Mutex<Vec<(&'static str, &'static str)>>;
+
 #[derive(Debug)]
-pub struct Hub(#[expect(dead_code, reason = "its threads end with it")] Workers);
+pub struct Hub {
+    blocked: Arc<Blocked>,
+    _workers: Workers,
+}
+
+/// The way from one port to one NIC. Each has its own socket, because the frames that wait for a paused
+/// machine fill the sender's buffer.
+struct Output {
+    ports: (&'static str, &'static str),
+    socket: UnixDatagram,
+    nic: PathBuf,
+}
 
 impl Hub {
     /// Starts the hub. Its sockets, `NODE.wire`, exist when this returns. Those of the machines are
     /// `NODE.card`, `NODE.second`, and one for each additional driver.
     pub fn start(directory: &Path) -> Result<Self> {
         let mut workers = Workers::default();
-        for node in Node::ALL {
-            let from = directory.join(format!("{}.wire", node.name()));
-            let others = Node::ALL.into_iter().filter(|other| *other != node);
-            let ends = |other: Node| {
-                ["card", "second", DRIVERS[0], DRIVERS[1]]
-                    .map(|end| directory.join(format!("{}.{end}", other.name())))
-            };
-            let others = others.flat_map(ends).collect::<Vec<_>>();
+        let blocked = Arc::<Blocked>::default();
+        let ports = Node::ALL.map(Node::name).into_iter().chain([CLIENT]);
+        for from in ports.clone() {
+            let mut outputs = Vec::new();
+            for to in ports.clone().filter(|to| *to != from) {
+                for end in ["card", "second", DRIVERS[0], DRIVERS[1]] {
+                    let socket = UnixDatagram::unbound()?;
+                    socket.set_nonblocking(true)?;
+                    outputs.push(Output {
+                        ports: (from, to),
+                        socket,
+                        nic: directory.join(format!("{to}.{end}")),
+                    });
+                }
+            }
+            let wire = directory.join(format!("{from}.wire"));
             let socket =
-                UnixDatagram::bind(&from).with_context(|| format!("cannot create {}", from.display()))?;
+                UnixDatagram::bind(&wire).with_context(|| format!("cannot create {}", wire.display()))?;
             socket.set_read_timeout(Some(STOP_POLL))?;
-            let out = UnixDatagram::unbound()?;
-            out.set_nonblocking(true)?;
-            workers.start("wire", PRIORITY + 1, move |stop| forward(&socket, &out, &others, stop))?;
+            let blocked = Arc::clone(&blocked);
+            workers.start("wire", PRIORITY + 1, move |stop| forward(&socket, &outputs, &blocked, stop))?;
         }
-        Ok(Self(workers))
+        Ok(Self { blocked, _workers: workers })
+    }
+
+    /// Drops the heartbeats on exactly these paths, each from a sender to a receiver.
+    pub fn block_heartbeats(&self, paths: &[(Node, Node)]) {
+        let names = paths.iter().map(|(from, to)| (from.name(), to.name())).collect();
+        *self.blocked.lock().unwrap_or_else(PoisonError::into_inner) = names;
     }
 }
 
-fn forward(socket: &UnixDatagram, out: &UnixDatagram, others: &[PathBuf], stop: &Stop) {
-    let mut frame = vec![0; FRAME_MAX];
+fn forward(socket: &UnixDatagram, outputs: &[Output], blocked: &Blocked, stop: &Stop) {
+    let mut buffer = vec![0; FRAME_MAX];
     while !stop.is_set() {
-        match socket.recv(&mut frame) {
+        match socket.recv(&mut buffer) {
             Ok(length) => {
-                for other in others {
+                let frame = buffer.get(..length).unwrap_or_default();
+                let is_heartbeat = frame::kind(frame).is_any_heartbeat();
+                let blocked = blocked.lock().unwrap_or_else(PoisonError::into_inner);
+                for output in
+                    outputs.iter().filter(|output| !(is_heartbeat && blocked.contains(&output.ports)))
+                {
                     // The frame is lost if the machine is down, or its queue is full.
-                    let _ = out.send_to(frame.get(..length).unwrap_or_default(), other);
+                    let _ = output.socket.send_to(frame, &output.nic);
                 }
             }
             Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => {}

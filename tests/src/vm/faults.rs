@@ -179,6 +179,21 @@ pub(super) fn stop(pair: &mut Pair) -> Result<String> {
     Ok("the watchdog is closed and stays quiet".to_owned())
 }
 
+/// Stalls a machine while its clock runs. softdog resets it, unless the deadtime is longer than the stall.
+pub(super) fn softdog(pair: &mut Pair) -> Result<String> {
+    const STALL: Duration = Duration::from_secs(3);
+    let machine = pair.on(Node::Alpha);
+    let since_ns = clock::now_ns();
+    machine.run(GuestCommand::Start { config: config::with_softdog(Node::Alpha, 2 * STALL) })?;
+    machine.stall(STALL)?;
+    machine.run(GuestCommand::Stop).context("after a stall within the deadtime")?;
+    machine.run(GuestCommand::Start { config: config::with_softdog(Node::Alpha, DEADTIME) })?;
+    ensure!(machine.qmp().find("RESET", since_ns).is_none(), "reset before the second stall");
+    machine.stall(STALL)?;
+    machine.qmp().wait("RESET", since_ns, WATCHDOG_TIMEOUT)?;
+    Ok(format!("a stall of {STALL:?} resets with a deadtime of {DEADTIME:?}, but not of {:?}", 2 * STALL))
+}
+
 /// Unplugs one NIC of the holder's bond. The links over the bond and over its VLAN must stay up, and the
 /// holder must not change.
 pub(super) fn nic_lost(pair: &mut Pair) -> Result<String> {

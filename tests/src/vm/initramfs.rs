@@ -10,10 +10,11 @@ use anyhow::{Context as _, Result};
 use cpio::NewcBuilder;
 use cpio::newc::{ModeFileType, trailer};
 
+use super::part::Part;
 use super::processor::Processor;
 
 /// The modules that a guest loads. A kernel may have some built in, and lack others.
-const MODULES: [&str; 39] = [
+const MODULES: &[&str] = &[
     "virtio",
     "virtio_ring",
     "virtio_pci_legacy_dev",
@@ -27,6 +28,7 @@ const MODULES: [&str; 39] = [
     "virtio_rng",
     "watchdog",
     "i6300esb",
+    "softdog",
     "sch_ingress",
     "cls_bpf",
     "veth",
@@ -37,16 +39,8 @@ const MODULES: [&str; 39] = [
     "8021q",
     "tls",
     "bonding",
-    "virtio_blk",
     "crc32c_generic",
     "libcrc32c",
-    "crc16",
-    "mbcache",
-    "jbd2",
-    "ext4",
-    "lru_cache",
-    "drbd",
-    "autofs4",
     "igb",
     "vmxnet3",
     "i2c_algo_bit",
@@ -54,6 +48,10 @@ const MODULES: [&str; 39] = [
     "ptp",
     "pps_core",
 ];
+/// The modules that only a guest with a Debian disk loads.
+const DEBIAN_MODULES: &[&str] =
+    &["virtio_blk", "crc16", "mbcache", "jbd2", "ext4", "lru_cache", "drbd", "autofs4"];
+const IPVS_MODULES: &[&str] = &["nf_defrag_ipv4", "nf_defrag_ipv6", "nf_conntrack", "ip_vs", "ip_vs_rr"];
 /// The directory of the modules in the guest.
 pub const MODULES_DIRECTORY: &str = "modules";
 /// The eBPF objects, by their file names.
@@ -70,19 +68,27 @@ pub const KEYS: &str = "keys.toml";
 /// The inputs from which the machines of one kernel are built.
 #[derive(Clone, Copy, Debug)]
 pub struct Inputs<'a> {
+    /// The checks that the machines will run.
+    pub parts: &'a [Part],
     pub processor: Processor,
     pub qemu: &'a Path,
     /// The directory of `vmlinuz` and of `modules`, unpacked.
     pub kernel: &'a Path,
-    /// Static binaries: `xbeat`, `xbeat-vm-guest`, and [`TESTS`].
+    /// The directory of `xbeat`, `xbeat-vm-guest`, and [`TESTS`].
     pub programs: &'a Path,
     pub objects: &'a Path,
     pub keys: &'a str,
     /// A Debian image to boot into. Without it, the guest has only the initramfs.
     pub debian: Option<&'a Path>,
-    /// The agent of release 0.3.0. With it, guests also get the host's `ip`, `tc` and `ethtool`, and NICs
-    /// with other drivers.
+    /// The agent of release 0.3.0. With it, guests also get NICs with other drivers.
     pub old_release: Option<&'a Path>,
+}
+
+impl Inputs<'_> {
+    /// Returns whether the guests get the host's `ip`, `tc` and `ethtool`.
+    pub fn has_tools(&self) -> bool {
+        self.processor == Processor::Amd64 && self.debian.is_none()
+    }
 }
 
 /// A cpio archive in which root owns everything. The kernel provides `/dev/console` itself.
@@ -102,7 +108,7 @@ impl Archive {
         self.add(path, ModeFileType::Regular, &content)
     }
 
-    /// Adds dynamically linked programs with their libraries. Each is given as its path in the archive and on
+    /// Adds programs with their libraries, if any. Each is given as its path in the archive and on
     /// the host.
     fn add_programs(&mut self, programs: &[(String, PathBuf)]) -> Result<()> {
         let listed = Command::new("ldd")
@@ -127,13 +133,18 @@ pub fn build(inputs: Inputs<'_>) -> Result<Vec<u8>> {
     for directory in ["dev", "proc", "sys", "run", "tmp", "bin", "etc", "tests", MODULES_DIRECTORY] {
         archive.add(directory, ModeFileType::Directory, &[])?;
     }
-    archive.copy("init", &inputs.programs.join("xbeat-vm-guest"))?;
-    archive.copy("xbeat", &inputs.programs.join("xbeat"))?;
-    if inputs.debian.is_none() {
-        archive.copy(&format!("tests/{TESTS}"), &inputs.programs.join(TESTS))?;
+    let mut programs = vec![
+        ("init".to_owned(), inputs.programs.join("xbeat-vm-guest")),
+        ("xbeat".to_owned(), inputs.programs.join("xbeat")),
+    ];
+    if inputs.parts.contains(&Part::Ebpf) {
+        programs.push((format!("tests/{TESTS}"), inputs.programs.join(TESTS)));
     }
     if let Some(last) = inputs.old_release {
-        let mut programs = vec![(RELEASES[0].to_owned(), last.to_owned())];
+        programs.push((RELEASES[0].to_owned(), last.to_owned()));
+        programs.push((RELEASES[1].to_owned(), inputs.programs.join("xbeat")));
+    }
+    if inputs.has_tools() {
         for tool in TOOLS {
             let found = ["/usr/sbin", "/sbin", "/usr/bin"].map(|directory| Path::new(directory).join(tool));
             let found = found
@@ -142,9 +153,8 @@ pub fn build(inputs: Inputs<'_>) -> Result<Vec<u8>> {
                 .with_context(|| format!("{tool} is not installed"))?;
             programs.push((format!("/bin/{tool}"), found));
         }
-        archive.add_programs(&programs)?;
-        archive.copy(RELEASES[1], &inputs.programs.join("xbeat"))?;
     }
+    archive.add_programs(&programs)?;
     for object in OBJECTS {
         archive.copy(object, &inputs.objects.join(object))?;
     }
@@ -154,7 +164,9 @@ pub fn build(inputs: Inputs<'_>) -> Result<Vec<u8>> {
         let path = path?;
         // `-` and `_` are equivalent in module names.
         let name = path.file_stem().unwrap_or_default().to_string_lossy().replace('-', "_");
-        if MODULES.contains(&name.as_str()) {
+        let is_for_debian = inputs.debian.is_some() && DEBIAN_MODULES.contains(&name.as_str());
+        let is_for_ipvs = inputs.parts == [Part::Ipvs] && IPVS_MODULES.contains(&name.as_str());
+        if MODULES.contains(&name.as_str()) || is_for_ipvs || is_for_debian {
             archive.copy(&format!("{MODULES_DIRECTORY}/{name}"), &path)?;
         }
     }

@@ -12,14 +12,14 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use nix::sys::prctl::set_pdeathsig;
-use nix::sys::signal::Signal;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use serde::de::DeserializeOwned;
 
 use super::channel::Channel;
 use super::config::Node;
 use super::guest::{ADDRESS, NAME, ROOT};
 use super::initramfs::Inputs;
-use super::processor::Processor;
 use super::protocol::{DRIVERS, GuestCommand};
 use super::qmp::{NIC, Qmp};
 use crate::lab::{clock, realtime};
@@ -30,9 +30,7 @@ const SECOND_NIC: &str = "card1";
 const BOOT_TIMEOUT: Duration = Duration::from_secs(180);
 /// Timeout for a short command.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(45);
-const MEMORY_MIB: u32 = 224;
-/// For machines with systemd and a database, with two releases, or with the uncompressed arm64 kernel.
-const LARGE_MEMORY_MIB: u32 = 768;
+const MEMORY_MIB: u32 = 768;
 /// Size of the replicated disk.
 const DISK_BYTES: u64 = 256 << 20;
 /// The initramfs in the machines' directory.
@@ -64,17 +62,21 @@ impl Machine {
     /// Starts QEMU. Call [`Machine::wait_for_boot`] afterwards. Sockets and logs go to `directory`, which
     /// must be that of the [`super::ethernet_hub::Hub`].
     pub fn start(inputs: Inputs<'_>, directory: &Path, node: Node) -> Result<Self> {
+        if inputs.debian.is_some() {
+            File::create(directory.join(format!("{}.disk", node.name())))?.set_len(DISK_BYTES)?;
+        }
+        Self::spawn(&mut command(inputs, directory, node), directory, node)
+    }
+
+    fn spawn(qemu: &mut Command, directory: &Path, node: Node) -> Result<Self> {
         let name = node.name();
         let stderr_path = directory.join(format!("{name}.qemu"));
-        if inputs.debian.is_some() {
-            File::create(directory.join(format!("{name}.disk")))?.set_len(DISK_BYTES)?;
-        }
-        let mut process = command(inputs, directory, node)
+        let mut process = qemu
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(File::create(&stderr_path)?)
             .spawn()
-            .with_context(|| format!("cannot start {}", inputs.qemu.display()))?;
+            .with_context(|| format!("cannot start {}", qemu.get_program().display()))?;
         let connected = Qmp::connect(&directory.join(format!("{name}.qmp")))
             .and_then(|qmp| Ok((qmp, Channel::connect(&directory.join(format!("{name}.commands")))?)));
         let (qmp, channel) = match connected {
@@ -99,6 +101,40 @@ impl Machine {
         self.release = release;
         self.boot = boot;
         Ok(())
+    }
+
+    /// Resets the machine, and waits for its boot. Files outside a disk are lost.
+    pub fn reset(&mut self) -> Result<()> {
+        self.qmp.reset()?;
+        self.wait_for_boot()
+    }
+
+    /// Pauses the machine, and takes a snapshot of its memory.
+    pub fn save(&mut self) -> Result<()> {
+        self.qmp.pause()?;
+        self.qmp.save(&snapshot_file(self.node))
+    }
+
+    /// Replaces the machine with its last snapshot, paused. The arguments are those of [`Machine::start`].
+    pub fn restore(&mut self, inputs: Inputs<'_>, directory: &Path) -> Result<()> {
+        self.process.kill()?;
+        self.process.wait()?;
+        let mut qemu = command(inputs, directory, self.node);
+        qemu.args(["-S", "-incoming", &format!("exec:cat {}", snapshot_file(self.node))]);
+        let release = std::mem::take(&mut self.release);
+        *self = Self::spawn(&mut qemu, directory, self.node)?;
+        self.release = release;
+        self.qmp.wait_for_migration()?;
+        self.prioritise();
+        Ok(())
+    }
+
+    /// Stops QEMU itself for a while, so that the guest's clocks keep running.
+    pub fn stall(&mut self, duration: Duration) -> Result<()> {
+        let qemu = Pid::from_raw(i32::try_from(self.process.id())?);
+        kill(qemu, Signal::SIGSTOP)?;
+        clock::pause(duration)?;
+        Ok(kill(qemu, Signal::SIGCONT)?)
     }
 
     pub fn node(&self) -> Node {
@@ -171,6 +207,10 @@ impl Drop for Machine {
     }
 }
 
+fn snapshot_file(node: Node) -> String {
+    format!("{}.snapshot", node.name())
+}
+
 fn command(inputs: Inputs<'_>, directory: &Path, node: Node) -> Command {
     let name = node.name();
     let [machine, processor, console] = inputs.processor.names();
@@ -194,10 +234,7 @@ fn command(inputs: Inputs<'_>, directory: &Path, node: Node) -> Command {
     let mut command = Command::new(inputs.qemu);
     command.current_dir(directory);
     command.args(["-name", name, "-machine", machine, "-accel", TCG, "-cpu", processor, "-smp", "1"]);
-    let is_large =
-        inputs.debian.is_some() || inputs.old_release.is_some() || inputs.processor == Processor::Arm64;
-    let memory = if is_large { LARGE_MEMORY_MIB } else { MEMORY_MIB };
-    command.args(["-m", &memory.to_string()]);
+    command.args(["-m", &MEMORY_MIB.to_string()]);
     if let Some(debian) = inputs.debian {
         // Writes to the root disk are discarded when QEMU exits.
         let root = format!("file={},format=raw,if=virtio,snapshot=on", debian.display());

@@ -5,18 +5,22 @@
 
 pub mod channel;
 pub mod checks;
+mod client;
 pub mod config;
 pub mod ethernet_hub;
 pub mod faults;
 pub mod guest;
 pub mod initramfs;
+mod ipvs;
 pub mod json_socket;
 pub mod machine;
 mod nic_checks;
 pub mod pair;
+pub mod part;
 pub mod processor;
 pub mod protocol;
 pub mod qmp;
 pub mod results;
 pub mod services;
+mod snapshots;
 pub mod verifier;

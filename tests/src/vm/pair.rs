@@ -1,7 +1,7 @@
 //! A cluster of two virtual machines with the same kernel, connected by a network and a serial cable, and
 //! accessors for its status.
 //!
-//! In the service tests, a third machine is the witness.
+//! Some checks add a third machine, as a witness or a client.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -23,12 +23,12 @@ const AGREE_TIMEOUT: Duration = Duration::from_secs(45);
 pub struct Pair {
     machines: Vec<Machine>,
     directory: PathBuf,
-    _hub: Hub,
+    hub: Hub,
 }
 
 impl Pair {
     /// Boots the machines. Sockets and logs go to `directory`.
-    pub fn boot(inputs: Inputs<'_>, directory: &Path) -> Result<Self> {
+    pub fn boot(inputs: Inputs<'_>, directory: &Path, nodes: &[Node]) -> Result<Self> {
         if directory.exists() {
             // Remove the files of an earlier run, especially its sockets.
             fs::remove_dir_all(directory).context("cannot remove what an earlier run left")?;
@@ -36,15 +36,23 @@ impl Pair {
         fs::create_dir_all(directory)?;
         fs::write(directory.join(IMAGE), initramfs::build(inputs)?).context("cannot write the initramfs")?;
         let hub = Hub::start(directory)?;
-        let nodes = if inputs.debian.is_some() { &Node::ALL[..] } else { &Node::BOTH[..] };
         let start = |node: &Node| Machine::start(inputs, directory, *node);
         let mut machines = nodes.iter().map(start).collect::<Result<Vec<_>>>()?;
         machines.iter_mut().try_for_each(Machine::wait_for_boot)?;
-        Ok(Self { machines, directory: directory.to_owned(), _hub: hub })
+        Ok(Self { machines, directory: directory.to_owned(), hub })
     }
 
     pub fn on(&mut self, node: Node) -> &mut Machine {
         &mut self.machines[node as usize]
+    }
+
+    pub fn hub(&self) -> &Hub {
+        &self.hub
+    }
+
+    /// Replaces a machine with its last snapshot, paused.
+    pub fn restore(&mut self, node: Node, inputs: Inputs<'_>) -> Result<()> {
+        self.machines[node as usize].restore(inputs, &self.directory)
     }
 
     /// Returns the contents of the machines' shared log.

@@ -97,6 +97,16 @@ pub enum GuestCommand {
     Exec {
         line: String,
     },
+    /// Like `Exec`, but includes standard error, and accepts any exit code.
+    Output {
+        line: String,
+    },
+    /// Balances the virtual IP's connections over both nodes, with IPVS direct routing.
+    Director,
+    /// Starts a server for `Director`.
+    RealServer,
+    /// Connects to the virtual IP. Returns the name of the real server, if one answers.
+    Connect,
     /// Returns the contents of a file.
     Read {
         path: String,

@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 
 use super::json_socket::JsonSocket;
@@ -13,6 +13,8 @@ use crate::lab::clock;
 /// The QEMU device id of a machine's first NIC.
 pub const NIC: &str = "card0";
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Bytes per second. QEMU's default is meant for a network.
+const SAVE_BANDWIDTH: u64 = 1 << 40;
 
 /// A connection to one machine's QEMU.
 #[derive(Debug)]
@@ -25,15 +27,61 @@ impl Qmp {
         Ok(qmp)
     }
 
-    /// Runs a command, and waits for the response.
+    /// Runs a command that must succeed.
     pub fn command(&mut self, name: &str, arguments: &Value) -> Result<()> {
-        let is_answer = |message: &Value| message.get("return").is_some() || message.get("error").is_some();
-        let answers = |socket: &JsonSocket<Value>| {
-            socket.received().iter().filter(|(_, message)| is_answer(message)).count()
-        };
-        let before = answers(&self.0);
-        self.0.send(&json!({ "execute": name, "arguments": arguments }))?;
-        clock::wait_for(name, RESPONSE_TIMEOUT, || Ok((answers(&self.0) > before).then_some(())))
+        self.query(name, arguments).map(drop)
+    }
+
+    fn query(&mut self, name: &str, arguments: &Value) -> Result<Value> {
+        let id = clock::now_ns();
+        self.0.send(&json!({ "execute": name, "arguments": arguments, "id": id }))?;
+        let mut response = clock::wait_for(name, RESPONSE_TIMEOUT, || {
+            Ok(self
+                .0
+                .received()
+                .iter()
+                .map(|(_, message)| message)
+                .rfind(|message| message["id"] == id)
+                .cloned())
+        })?;
+        ensure!(response["error"].is_null(), "QEMU refuses {name}: {}", response["error"]["desc"]);
+        Ok(response["return"].take())
+    }
+
+    /// Stops the guest and its clocks.
+    pub fn pause(&mut self) -> Result<()> {
+        self.command("stop", &json!({}))
+    }
+
+    pub fn resume(&mut self) -> Result<()> {
+        self.command("cont", &json!({}))
+    }
+
+    pub fn reset(&mut self) -> Result<()> {
+        self.command("system_reset", &json!({}))
+    }
+
+    /// Makes the guest's kernel send gratuitous ARP for all its addresses, on the schedule that follows a
+    /// migration.
+    pub fn announce(&mut self) -> Result<()> {
+        self.command("announce-self", &json!({ "initial": 50, "max": 550, "rounds": 5, "step": 100 }))
+    }
+
+    /// Writes the guest's memory and devices to a file in QEMU's directory.
+    pub fn save(&mut self, file: &str) -> Result<()> {
+        self.command("migrate-set-parameters", &json!({ "max-bandwidth": SAVE_BANDWIDTH }))?;
+        // `file:` needs QEMU 8.2.
+        self.command("migrate", &json!({ "uri": format!("exec:cat >{file}") }))?;
+        self.wait_for_migration()
+    }
+
+    /// Waits until the guest is saved or loaded.
+    pub fn wait_for_migration(&mut self) -> Result<()> {
+        clock::wait_until("the migration", || {
+            let migration = self.query("query-migrate", &json!({}))?;
+            ensure!(migration["status"] != "failed", "the migration failed: {}", migration["error-desc"]);
+            Ok(migration["status"] == "completed")
+        })
     }
 
     /// Plugs or unplugs the cable of the first NIC.

@@ -49,6 +49,24 @@ pub enum Check {
     Bond,
     /// The gate on a VLAN drops incoming packets.
     Vlan,
+    /// softdog resets a machine that was stalled with its clock running.
+    Softdog,
+    /// Two nodes and a witness elect a holder.
+    Witness,
+    /// The holder is paused with its clock stopped.
+    Paused,
+    /// The same, and it resumes with heartbeats from the witness only.
+    ResumedWithWitness,
+    /// The same, and it resumes without heartbeats, and sends gratuitous ARP.
+    ResumedIsolated,
+    /// The holder is saved to a file, and restored.
+    Restored,
+    /// A former holder is reverted to a memory snapshot from maintenance mode, without an agent.
+    Reverted,
+    /// The same, with a reboot after the snapshot.
+    RevertedAfterReboot,
+    /// The standby is a real server for IPVS direct routing.
+    Ipvs,
     /// A database on a replicated disk is switched over under writes.
     Moved,
     /// The machine with the database dies under writes.
@@ -57,7 +75,7 @@ pub enum Check {
 
 impl Check {
     /// All checks with their labels, in the order of the Markdown table.
-    pub const ALL: [(Self, &str); 24] = [
+    pub const ALL: [(Self, &str); 33] = [
         (Self::Boot, "boot"),
         (Self::Load, "object loads"),
         (Self::Frames, "XDP verdicts"),
@@ -80,6 +98,15 @@ impl Check {
         (Self::Stop, "clean shutdown"),
         (Self::Bond, "bond and VLAN"),
         (Self::Vlan, "gate on a VLAN"),
+        (Self::Softdog, "stalled with softdog"),
+        (Self::Witness, "two nodes and a witness"),
+        (Self::Paused, "paused"),
+        (Self::ResumedWithWitness, "resumed, only the witness received"),
+        (Self::ResumedIsolated, "resumed without heartbeats"),
+        (Self::Restored, "saved and restored"),
+        (Self::Reverted, "snapshot reverted"),
+        (Self::RevertedAfterReboot, "snapshot reverted after a reboot"),
+        (Self::Ipvs, "IPVS direct routing"),
         (Self::Moved, "service switchover"),
         (Self::Died, "service failover"),
     ];
@@ -259,7 +286,7 @@ mod tests {
         absent.skip_remaining("no network");
         let table = Table::new(vec![old, absent]);
         let summary = table.summary;
-        assert_eq!(summary.to_string(), "kernels 1, checks 1 passed, 1 failed, 46 skipped");
+        assert_eq!(summary.to_string(), "kernels 1, checks 1 passed, 1 failed, 64 skipped");
         assert!(!summary.is_success());
         assert!(!Table::new(vec![Row::new("6.1")]).summary.is_success(), "nothing ran");
         let text = table.markdown();

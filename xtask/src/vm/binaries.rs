@@ -1,9 +1,9 @@
-//! Builds the programs that run in the VMs, statically linked because the VMs have no libraries. Native
+//! Builds the programs that run in the VMs, by default optimized and statically linked. Such native
 //! builds use a separate target directory, since their flags would force a rebuild of everything else. For a
-//! foreign architecture, the agent is the packaged binary.
+//! foreign architecture, the agent is the packaged binary. `XBEAT_BINARY` replaces the agent.
 
 use std::{
-    fs,
+    env, fs,
     path::{Path, PathBuf},
     process::Command,
 };
@@ -11,7 +11,7 @@ use std::{
 use anyhow::{Context, Result};
 use serde_json::Value;
 
-use crate::{arch::Arch, dist, progress, setup::StaticTarget, shell, workspace::Workspace};
+use crate::{arch::Arch, binaries, dist, progress, setup::StaticTarget, shell, workspace::Workspace};
 
 const TARGET: &str = "x86_64-unknown-linux-gnu";
 /// The test binary that runs in the machines.
@@ -28,12 +28,37 @@ pub(super) struct Programs {
 /// Builds the programs, and optionally the tests. The eBPF object must have been built.
 pub(super) fn build(workspace: &Workspace, arch: Arch, with_tests: bool) -> Result<Programs> {
     let programs = if arch == Arch::HOST { native(workspace) } else { foreign(workspace, arch) }?;
-    if with_tests {
-        let built = tests(static_cargo(workspace, arch, "test")?)?;
-        fs::copy(&built, programs.guest.join(TESTS))
-            .with_context(|| format!("cannot copy {}", built.display()))?;
+    let tests = with_tests.then(|| tests(static_cargo(workspace, arch, "test")?)).transpose()?;
+    Ok(Programs { guest: collect(workspace, &programs.guest, tests)?, ..programs })
+}
+
+/// Like [`build`], but shares the build of the ordinary tests. The VMs get the host's libraries.
+pub(super) fn build_unoptimized(workspace: &Workspace, with_tests: bool) -> Result<Programs> {
+    binaries::debug(
+        workspace,
+        &[("xbeat", "xbeat"), ("agent-tests", "xbeat-vm"), ("agent-tests", "xbeat-vm-guest")],
+    )?;
+    let mut cargo = workspace.cargo();
+    cargo.args(["test", "--package", binaries::FEATURES]);
+    let tests = with_tests.then(|| tests(cargo)).transpose()?;
+    let host = workspace.target().join("debug");
+    let guest = collect(workspace, &host, tests)?;
+    for entry in fs::read_dir(&guest)? {
+        shell::output(shell::command("strip").arg(entry?.path()))?;
     }
-    Ok(programs)
+    Ok(Programs { guest, host })
+}
+
+/// Copies the guests' programs into one directory, and returns it.
+fn collect(workspace: &Workspace, built: &Path, tests: Option<PathBuf>) -> Result<PathBuf> {
+    let directory = workspace.target().join("vm-programs");
+    fs::create_dir_all(&directory)?;
+    let agent = env::var_os("XBEAT_BINARY").map_or_else(|| built.join("xbeat"), PathBuf::from);
+    let programs = [("xbeat", agent), ("xbeat-vm-guest", built.join("xbeat-vm-guest"))];
+    for (name, from) in programs.into_iter().chain(tests.map(|tests| (TESTS, tests))) {
+        fs::copy(&from, directory.join(name)).with_context(|| format!("cannot copy {}", from.display()))?;
+    }
+    Ok(directory)
 }
 
 fn native(workspace: &Workspace) -> Result<Programs> {

@@ -26,7 +26,7 @@ const ALL: [Series; 3] = [
     Series { name: "6.12", suite: "bookworm", metapackage: "linux-image-6.12-" },
 ];
 /// The modules that a VM needs, with their dependencies.
-const MODULE_PATHS: [&str; 32] = [
+const MODULE_PATHS: &[&str] = &[
     "/kernel/drivers/virtio/",
     "/kernel/drivers/net/virtio_net.",
     "/kernel/drivers/net/veth.",
@@ -35,6 +35,7 @@ const MODULE_PATHS: [&str; 32] = [
     "/kernel/drivers/char/hw_random/",
     "/kernel/drivers/watchdog/watchdog.",
     "/kernel/drivers/watchdog/i6300esb.",
+    "/kernel/drivers/watchdog/softdog.",
     "/kernel/net/sched/sch_ingress.",
     "/kernel/net/sched/cls_bpf.",
     "/kernel/lib/dim/",
@@ -51,6 +52,11 @@ const MODULE_PATHS: [&str; 32] = [
     "/kernel/net/802/",
     "/kernel/net/llc/",
     "/kernel/net/tls/",
+    // IPVS.
+    "/kernel/net/netfilter/ipvs/ip_vs.",
+    "/kernel/net/netfilter/ipvs/ip_vs_rr.",
+    "/kernel/net/netfilter/nf_conntrack.",
+    "/netfilter/nf_defrag_ipv",
     // A disk with ext4, and its replication.
     "/kernel/drivers/block/virtio_blk.",
     "/kernel/drivers/block/drbd/",

@@ -5,6 +5,7 @@
 
 mod bond;
 mod debian;
+mod ipvs;
 mod setup;
 mod writer;
 pub use debian::ROOT;
@@ -14,7 +15,7 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::{Ipv4Addr, UdpSocket};
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
@@ -147,13 +148,14 @@ impl Guest {
                 self.stop_traffic();
                 Ok(Value::Null)
             }
-            GuestCommand::Watchdog => {
-                let state = fs::read_to_string("/sys/class/watchdog/watchdog0/state");
-                Ok(json!(state.context("no watchdog device")?.trim()))
-            }
+            GuestCommand::Watchdog => Ok(json!(watchdog_state()?)),
             GuestCommand::Classifier { egress } => Ok(json!(classifier_hook(egress))),
             GuestCommand::Run { script, limit_s } => Ok(json!(shell(&script, limit_s)?)),
             GuestCommand::Exec { line } => Ok(json!(exec(&line)?)),
+            GuestCommand::Output { line } => Ok(json!(combined_output(&line)?)),
+            GuestCommand::Director => ipvs::balance().map(|()| Value::Null),
+            GuestCommand::RealServer => ipvs::serve().map(|()| Value::Null),
+            GuestCommand::Connect => Ok(json!(ipvs::connect())),
             GuestCommand::Read { path } => Ok(json!(fs::read_to_string(&path).with_context(|| path)?)),
             GuestCommand::Install { path } => {
                 replace_binary(&xbeat_binary()?, &fs::read(path)?).map(|()| Value::Null)
@@ -170,11 +172,7 @@ impl Guest {
             GuestCommand::Commits { known } => {
                 Ok(serde_json::to_value(self.writer.as_ref().context("no writer runs")?.since(known))?)
             }
-            GuestCommand::Panic => {
-                fs::write("/proc/sys/kernel/sysrq", "1")?;
-                fs::write("/proc/sysrq-trigger", "c")?;
-                Ok(Value::Null)
-            }
+            GuestCommand::Panic => panic_kernel().map(|()| Value::Null),
         }
     }
 
@@ -252,9 +250,28 @@ fn classifier_hook(egress: bool) -> &'static str {
     if programs.iter().any(|program| program.name().starts_with(b"xbeat_")) { "tcx" } else { "clsact" }
 }
 
-fn exec(line: &str) -> Result<String> {
+fn watchdog_state() -> Result<String> {
+    let state = fs::read_to_string("/sys/class/watchdog/watchdog0/state").context("no watchdog device")?;
+    Ok(state.trim().to_owned())
+}
+
+fn panic_kernel() -> Result<()> {
+    fs::write("/proc/sys/kernel/sysrq", "1")?;
+    Ok(fs::write("/proc/sysrq-trigger", "c")?)
+}
+
+fn output(line: &str) -> Result<Output> {
     let mut words = line.split(' ');
-    let output = Command::new(words.next().unwrap_or_default()).args(words).env("PATH", "/bin:/").output()?;
+    Ok(Command::new(words.next().unwrap_or_default()).args(words).env("PATH", "/bin:/").output()?)
+}
+
+fn combined_output(line: &str) -> Result<String> {
+    let Output { stdout, stderr, .. } = output(line)?;
+    Ok(String::from_utf8([stdout, stderr].concat())?)
+}
+
+fn exec(line: &str) -> Result<String> {
+    let output = output(line)?;
     ensure!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr).trim());
     Ok(String::from_utf8(output.stdout)?)
 }

@@ -55,8 +55,9 @@ pub(super) fn run() -> Result<()> {
 fn load_modules() -> Result<()> {
     let listed = fs::read_dir(Path::new("/").join(MODULES_DIRECTORY)).context("no modules")?;
     let mut modules = listed.map(|entry| Ok(entry?.path())).collect::<Result<Vec<_>>>()?;
-    // Interfaces are numbered in the order of their drivers.
-    let last = DRIVERS.map(|driver| Path::new("/").join(MODULES_DIRECTORY).join(driver));
+    // Interfaces and watchdogs are numbered in the order of their drivers.
+    let last =
+        [DRIVERS[0], DRIVERS[1], "softdog"].map(|driver| Path::new("/").join(MODULES_DIRECTORY).join(driver));
     modules.retain(|module| !last.contains(module));
     while !modules.is_empty() {
         let mut failed = Vec::new();
