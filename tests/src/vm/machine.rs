@@ -218,6 +218,8 @@ fn command(inputs: Inputs<'_>, directory: &Path, node: Node) -> Command {
         "console={console} quiet panic=-1 tsc=reliable no_timer_check net.ifnames=0 {NAME}{name} {ADDRESS}{}",
         node.address()
     );
+    #[cfg(target_arch = "x86_64")]
+    line.push_str(&format!(" tsc_early_khz={}", *super::tsc::KHZ));
     if inputs.debian.is_some() {
         line += &format!(
             " {ROOT}/dev/vda systemd.unit=basic.target systemd.wants=xbeat-vm-guest.service \

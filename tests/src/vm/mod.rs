@@ -23,4 +23,6 @@ pub mod qmp;
 pub mod results;
 pub mod services;
 mod snapshots;
+#[cfg(target_arch = "x86_64")]
+mod tsc;
 pub mod verifier;
