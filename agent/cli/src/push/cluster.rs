@@ -1,5 +1,4 @@
-//! Connects to all nodes that this node's configuration lists, and determines the ssh host and account for
-//! each.
+//! Connects to all nodes that this node's configuration lists, and runs the steps that involve all of them.
 
 use std::net::{IpAddr, ToSocketAddrs as _};
 use std::path::{Path, PathBuf};
@@ -12,6 +11,7 @@ use agent_config::settings::{Cast, LinkSettings, Settings};
 use agent_config::shell::shell_word;
 use clap::Args;
 
+use crate::client::health::{self, Regression};
 use crate::print::{Exit, Failure};
 use crate::push::compare;
 use crate::push::machine::Machine;
@@ -184,4 +184,60 @@ fn address(link: &LinkSettings, id: NodeId) -> Option<IpAddr> {
         Cast::Unicast { addresses } => *addresses.get(id.index())?,
         Cast::Broadcast | Cast::Multicast { .. } => None,
     }
+}
+
+/// Connects to all nodes, and locks them against concurrent pushes.
+pub(super) fn lock_all(
+    config: &Path,
+    socket: Option<PathBuf>,
+    args: &SshArgs,
+) -> Result<(Source, Vec<Machine>), Failure> {
+    let (mut source, others) = connect(config, socket, args)?;
+    let (mut others, failures) = split(others);
+    if !failures.is_empty() {
+        for failure in &failures {
+            failure.report();
+        }
+        let text = "nothing was changed. `--without NODE` leaves out a node that is down: push again when it is back";
+        return Err(Failure::new(Exit::Failed, text));
+    }
+    source.here.lock()?;
+    others.iter_mut().try_for_each(Machine::lock)?;
+    Ok((source, others))
+}
+
+pub(super) fn split(machines: Vec<Result<Machine, Failure>>) -> (Vec<Machine>, Vec<Failure>) {
+    let mut reached = Vec::new();
+    let mut failures = Vec::new();
+    for machine in machines {
+        match machine {
+            Ok(machine) => reached.push(machine),
+            Err(failure) => failures.push(failure),
+        }
+    }
+    (reached, failures)
+}
+
+/// Waits until all `machines` report a cluster that is as healthy as before. With `allow_missing`, a standby
+/// may lose the ability to serve a group, as long as another node serves it.
+pub(super) fn wait_until_healthy(
+    machines: &mut [&mut Machine],
+    new: &Settings,
+    allow_missing: bool,
+) -> Result<(), Failure> {
+    health::wait(new, || {
+        for machine in &mut *machines {
+            let regression = match (machine.status()?, &machine.before) {
+                (_, None) => None,
+                (None, Some(_)) => Some(Regression::new(format!("no agent answers on {}", machine.name))),
+                (Some(now), Some(before)) => health::find_regression(before, &now, new),
+            };
+            if let Some(regression) =
+                regression.filter(|regression| !(regression.affects_standby && allow_missing))
+            {
+                return Ok(Some(regression));
+            }
+        }
+        Ok(None)
+    })
 }

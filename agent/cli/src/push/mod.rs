@@ -20,16 +20,14 @@ use std::path::{Path, PathBuf};
 use agent_api::sentence::Sentence;
 use agent_api::status::Status;
 use agent_config::encoding;
-use agent_config::settings::Settings;
 use agent_config::shell::shell_word;
 use clap::Args;
 
 use crate::change::{self, Request};
-use crate::client::health::{self, Regression};
 use crate::outage_warning;
 use crate::print::{self, Exit, Failure};
-use crate::push::cluster::Source;
 pub(super) use crate::push::cluster::SshArgs;
+use crate::push::cluster::{Source, lock_all, split, wait_until_healthy};
 use crate::push::machine::Machine;
 
 #[derive(Debug, Args)]
@@ -161,38 +159,6 @@ fn are_up_to_date(
         }
     }
     Ok(here.before.as_deref().is_none_or(is_loaded))
-}
-
-/// Connects to all nodes, and locks them against concurrent pushes.
-fn lock_all(
-    config: &Path,
-    socket: Option<PathBuf>,
-    args: &SshArgs,
-) -> Result<(Source, Vec<Machine>), Failure> {
-    let (mut source, others) = cluster::connect(config, socket, args)?;
-    let (mut others, failures) = split(others);
-    if !failures.is_empty() {
-        for failure in &failures {
-            failure.report();
-        }
-        let text = "nothing was changed. `--without NODE` leaves out a node that is down: push again when it is back";
-        return Err(Failure::new(Exit::Failed, text));
-    }
-    source.here.lock()?;
-    others.iter_mut().try_for_each(Machine::lock)?;
-    Ok((source, others))
-}
-
-fn split(machines: Vec<Result<Machine, Failure>>) -> (Vec<Machine>, Vec<Failure>) {
-    let mut reached = Vec::new();
-    let mut failures = Vec::new();
-    for machine in machines {
-        match machine {
-            Ok(machine) => reached.push(machine),
-            Err(failure) => failures.push(failure),
-        }
-    }
-    (reached, failures)
 }
 
 /// Returns the nodes whose key file differs from this node's.
@@ -343,30 +309,6 @@ fn running_config(Source { here, text, .. }: &Source, others: &[Machine]) -> Opt
     };
     let found = others.iter().filter(is_identical).find_map(|other| other.text.clone());
     found.filter(|before| before != text)
-}
-
-/// Waits until all `machines` report a cluster that is as healthy as before. With `allow_missing`, a standby
-/// may lose the ability to serve a group, as long as another node serves it.
-fn wait_until_healthy(
-    machines: &mut [&mut Machine],
-    new: &Settings,
-    allow_missing: bool,
-) -> Result<(), Failure> {
-    health::wait(new, || {
-        for machine in &mut *machines {
-            let regression = match (machine.status()?, &machine.before) {
-                (_, None) => None,
-                (None, Some(_)) => Some(Regression::new(format!("no agent answers on {}", machine.name))),
-                (Some(now), Some(before)) => health::find_regression(before, &now, new),
-            };
-            if let Some(regression) =
-                regression.filter(|regression| !(regression.affects_standby && allow_missing))
-            {
-                return Ok(Some(regression));
-            }
-        }
-        Ok(None)
-    })
 }
 
 /// Commits on all other nodes. If a connection is lost, the rest still commit, since otherwise most nodes
