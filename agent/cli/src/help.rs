@@ -15,7 +15,10 @@ const SECTIONS: [(&str, &[&str]); 6] = [
         "Operate",
         &["takeover", "standby", "maintenance", "reboot", "drill", "cleanup", "confirm-down", "resync"],
     ),
-    ("Configure and upgrade", &["check", "diff", "push", "reload", "restart", "config", "node"]),
+    (
+        "Configure and upgrade",
+        &["check", "diff", "push", "rotate-key", "reload", "restart", "config", "node"],
+    ),
     ("Troubleshoot", &["doctor", "explain", "report", "notice"]),
     ("Run by systemd or DRBD", &["run", "executor", "fence-peer"]),
 ];
@@ -102,6 +105,13 @@ const EXAMPLES: &[(&str, &[Example])] = &[
         ],
     ),
     ("push", &[PUSH, ("Skip a node that is down", "xbeat push --without gamma")]),
+    (
+        "rotate-key",
+        &[
+            ("Replace the key, or complete an interrupted rotation", "xbeat rotate-key"),
+            ("Revoke a leaked key while a node is down", "xbeat rotate-key --without gamma"),
+        ],
+    ),
     (
         "reload",
         &[

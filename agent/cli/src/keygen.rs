@@ -28,14 +28,18 @@ pub(super) fn keygen(args: &KeygenArgs) -> Result<Exit, Failure> {
         let id = generate::add(&args.out, id).map_err(|error| failure(&error))?.raw();
         format!(
             "Key {id} is in {file}. It verifies heartbeats, and does not sign them yet. Three steps are left:\n\
-             1. Copy {file} to every node, and run `systemctl reload xbeat` on each.\n\
-             2. When every node has it: set sign_with = {id}, copy the file and reload again.\n\
-             3. When every node signs with it: remove the old [[key]], copy the file and reload again.\n"
+             1. Run `xbeat push --keys`, or copy the file to every node and reload each.\n\
+             2. When every node has it: set sign_with = {id}, and repeat step 1.\n\
+             3. When every node signs with it: remove the old [[key]], and repeat step 1.\n"
         )
     } else {
         let id = id.or(KeyId::new(1)).ok_or_else(|| failure(&KeygenError::Full))?;
         generate::create(&args.out, id).map_err(|error| failure(&error))?;
-        format!("Key {} is in {file}. Copy the file to every node, with mode 0600.\n", id.raw())
+        format!(
+            "Key {} is in {file}. Copy the file to every node, with mode 0600.\n\
+             To replace the key of a running cluster, run `xbeat rotate-key` instead.\n",
+            id.raw()
+        )
     };
     print::out(&text)?;
     Ok(Exit::Done)

@@ -152,6 +152,8 @@ enum Command {
     Reload(reload::ReloadArgs),
     /// Copy this node's configuration to all nodes over ssh, and reload them one by one
     Push(push::PushArgs),
+    /// Replace the cluster key on all nodes over ssh, without downtime
+    RotateKey(push::SshArgs),
     /// Change this node's files with rollback and JSON output, for automation
     Config(change::ConfigArgs),
     /// Compare the configuration of the other nodes with this node's
@@ -263,6 +265,7 @@ fn run_command(Cli { config, socket, command }: Cli) -> Result<Exit, Failure> {
         Command::Resync(args) => return resync::resync(&config, socket, args),
         Command::FencePeer => return Ok(Exit::Done),
         Command::Push(args) => return push::push(&config, socket, &args),
+        Command::RotateKey(args) => return push::rotate_key(&config, socket, &args),
         Command::Config(args) => return change::config(&config, socket, &args),
         Command::Token => return join::token(&config),
         Command::Diff(args) => return push::diff(&config, socket, &args),

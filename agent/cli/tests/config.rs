@@ -186,3 +186,26 @@ fn bad_input_is_explained_without_its_secrets_and_changes_nothing() {
     assert!(node.change("apply", &format!("{CONFIG}{GROUP}")).unwrap_err().1.contains("under way"));
     assert_eq!(node.files(), before);
 }
+
+#[test]
+fn check_transition_refuses_a_new_key_and_bad_input_without_printing_secrets() {
+    let node = Node::new(CONFIG);
+    let links = json!([{ "link": "mcast:lo", "state": "up", "rtt_us": null, "loss": 0, "port": 16940 }]);
+    let peers = json!([{ "name": "alpha", "state": "up", "links": links }]);
+    let files = json!({ "config": CONFIG, "keys": KEYS });
+    let status = json!({ "node": "gamma", "cluster": "changed", "nodes": peers });
+    let valid = json!([{ "status": status, "old": files, "new": files }]);
+    assert_eq!(node.run("check-transition", &valid), Ok(json!({ "changed": false })));
+    for (pointer, value, expected, words) in [
+        ("/0/new/keys", json!(KEYS.replace("leSB", "AAAA")), 1, "separate gamma from alpha"),
+        ("/0/new/keys", json!(KEYS.replace("leSB", "?")), 6, "not base64"),
+        ("/0/new/config", json!(WEB_HOOK), 6, "--node gamma"),
+        ("/0/status", json!({}), 2, "xbeat status --json"),
+        ("/0/old", json!(KEYS), 2, "invalid input"),
+    ] {
+        let mut input = valid.clone();
+        *input.pointer_mut(pointer).unwrap() = value;
+        let (code, message) = node.run("check-transition", &input).unwrap_err();
+        assert!(code == expected && message.contains(words), "{pointer}: {code}, {message}");
+    }
+}

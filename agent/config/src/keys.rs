@@ -136,17 +136,27 @@ fn read_bytes(file: File, length: u64) -> io::Result<Zeroizing<Vec<u8>>> {
     Ok(bytes)
 }
 
-struct Keys {
+/// The content of a key file.
+pub struct Keys {
     sign_with: KeyId,
     list: Vec<Key>,
 }
 
+impl Keys {
+    /// Returns whether a node with these keys accepts what a node with those of `sender` signs.
+    pub fn accepts(&self, sender: &Self) -> bool {
+        sender.list.iter().any(|key| key.id == sender.sign_with && self.list.contains(key))
+    }
+}
+
+#[derive(PartialEq, Eq)]
 struct Key {
     id: KeyId,
     secret: Zeroizing<Vec<u8>>,
 }
 
-fn parse(path: &Path, text: &str) -> Result<Keys, KeyError> {
+/// Parses the text of a key file. `path` is only used in errors.
+pub fn parse(path: &Path, text: &str) -> Result<Keys, KeyError> {
     let findings = Findings::for_secret_file(text);
     let document = syntax::parse(text, &findings);
     let root = Section::new("the key file", document.get_ref(), 0..0, &["sign_with", "key"], &findings);

@@ -2,9 +2,9 @@
 //! role run these commands.
 //!
 //! ```text
-//! plan, on all nodes ──▶ apply, on one after the other ──▶ commit, on all
-//!                                  │ refused, or worse than before
-//!                                  └──▶ rollback, in the same order
+//! plan, on all nodes ──▶ check-transition ──▶ apply, on one after the other ──▶ commit, on all
+//!                                                       │ refused, or worse than before
+//!                                                       └──▶ rollback, in the same order
 //! ```
 //!
 //! Each command prints one JSON object, and its messages on standard error.
@@ -12,6 +12,7 @@
 mod apply;
 mod journal;
 mod plan;
+pub(crate) mod transition;
 
 use std::io::{self, Read as _};
 use std::os::unix::fs::MetadataExt as _;
@@ -21,6 +22,7 @@ use agent_config::{files, reader};
 use clap::{Args, Subcommand};
 use nix::fcntl::{Flock, FlockArg};
 use nix::unistd::geteuid;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use zeroize::{Zeroize as _, Zeroizing};
 
@@ -52,7 +54,9 @@ enum Verb {
         #[arg(long)]
         allow_missing: bool,
     },
-    /// Back up and replace the files, and reload the agent; reads the same input
+    /// Refuse a change that could separate connected nodes; reads [{"status", "old", "new"}, ...]
+    CheckTransition,
+    /// Back up and replace the files, and reload the agent; reads the input of `plan`
     Apply {
         /// Switch groups over if the change needs it, and fail if the cluster is less healthy afterwards
         #[arg(long = "move")]
@@ -77,28 +81,6 @@ pub(crate) struct Request {
     pub(crate) mode: Option<u32>,
     /// The configuration that a rollback restores, if the file was edited in place.
     pub(crate) previous: Option<String>,
-}
-
-impl Request {
-    fn from_stdin() -> Result<Self, Failure> {
-        let mut bytes = Zeroizing::new(Vec::new());
-        io::stdin()
-            .take(REQUEST_MAX + 1)
-            .read_to_end(&mut bytes)
-            .map_err(|error| Failure::from_error(&error))?;
-        if bytes.len() as u64 > REQUEST_MAX {
-            return Err(Failure::new(
-                Exit::Usage,
-                format!("standard input has more than {REQUEST_MAX} bytes"),
-            ));
-        }
-        // The error's own text may quote a secret.
-        serde_json::from_slice(&bytes).map_err(|error| {
-            let position = format!("line {}, column {}", error.line(), error.column());
-            let expected = r#"{"config": "TEXT", "keys": "TEXT"}"#;
-            Failure::new(Exit::Usage, format!("invalid input at {position}: write JSON, as in {expected}"))
-        })
-    }
 }
 
 impl Drop for Request {
@@ -151,11 +133,17 @@ impl Node {
 
 pub(super) fn config(config: &Path, socket: Option<PathBuf>, args: &ConfigArgs) -> Result<Exit, Failure> {
     let node = Node::new(config, socket)?;
-    let needs_lock = !args.locked && !matches!(args.verb, Verb::Plan { .. } | Verb::SetupUser);
+    let needs_lock =
+        !args.locked && !matches!(args.verb, Verb::Plan { .. } | Verb::CheckTransition | Verb::SetupUser);
     let _lock = needs_lock.then(|| node.lock()).transpose()?;
     let changed = match args.verb {
         Verb::Plan { allow_missing } => {
             return print_json(&with_change(&node, |change| change.plan(allow_missing))?);
+        }
+        Verb::CheckTransition => {
+            let expected = r#"[{"status": STATUS, "old": {"config": "TEXT", "keys": "TEXT"}, "new": ...}]"#;
+            transition::check(&read_input::<Vec<_>>(expected)?)?;
+            false
         }
         Verb::Apply { moves } => with_change(&node, |change| change.apply(moves))?,
         Verb::Commit => node.commit()?,
@@ -167,9 +155,23 @@ pub(super) fn config(config: &Path, socket: Option<PathBuf>, args: &ConfigArgs) 
 
 /// Runs `work` on the request from standard input. Errors end up in the logs of automation, so secrets are masked in them.
 fn with_change<T>(node: &Node, work: impl FnOnce(&Change<'_>) -> Result<T, Failure>) -> Result<T, Failure> {
-    let request = Request::from_stdin()?;
+    let request: Request = read_input(r#"{"config": "TEXT", "keys": "TEXT"}"#)?;
     let result = Change::new(node, &request).and_then(|change| work(&change));
     result.map_err(|failure| Failure::new(failure.exit, Secrets::new(&request.config).mask(&failure.text)))
+}
+
+/// Parses standard input. `expected` is an example for the error message.
+fn read_input<T: DeserializeOwned>(expected: &str) -> Result<T, Failure> {
+    let mut bytes = Zeroizing::new(Vec::new());
+    io::stdin().take(REQUEST_MAX + 1).read_to_end(&mut bytes).map_err(|error| Failure::from_error(&error))?;
+    if bytes.len() as u64 > REQUEST_MAX {
+        return Err(Failure::new(Exit::Usage, format!("standard input has more than {REQUEST_MAX} bytes")));
+    }
+    // The error's own text may quote a secret.
+    serde_json::from_slice(&bytes).map_err(|error| {
+        let position = format!("line {}, column {}", error.line(), error.column());
+        Failure::new(Exit::Usage, format!("invalid input at {position}: write JSON, as in {expected}"))
+    })
 }
 
 fn print_json(value: &impl Serialize) -> Result<Exit, Failure> {

@@ -11,6 +11,7 @@ use agent_config::settings::{Cast, LinkSettings, Settings};
 use agent_config::shell::shell_word;
 use clap::Args;
 
+use crate::change::transition;
 use crate::client::health::{self, Regression};
 use crate::print::{Exit, Failure};
 use crate::push::compare;
@@ -240,4 +241,10 @@ pub(super) fn wait_until_healthy(
         }
         Ok(None)
     })
+}
+
+/// Refuses the planned files if they could separate nodes that are connected now.
+pub(super) fn check_transition(machines: &mut [&mut Machine]) -> Result<(), Failure> {
+    let nodes = machines.iter_mut().filter_map(|machine| machine.transition().transpose());
+    transition::check(&nodes.collect::<Result<Vec<_>, _>>()?)
 }

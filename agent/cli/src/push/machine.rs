@@ -5,13 +5,14 @@ use std::path::{Path, PathBuf};
 
 use agent_api::sentence::{Command, Sentence};
 use agent_api::status::Status;
-use agent_config::encoding;
 use agent_config::keys::KEY_MODE;
 use agent_config::shell::shell_word;
+use agent_config::{encoding, reader};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use zeroize::Zeroizing;
 
+use crate::change::transition::{Files, Transition, is_config_edited, parse_for};
 use crate::change::{LOCK, Plan, Request};
 use crate::print::{self, Exit, Failure};
 use crate::push::shell::{CloseError, CommandOutput, Shell};
@@ -40,7 +41,7 @@ pub(super) struct Machine {
     /// Cleared for a node with 0.3.0.
     has_config_command: bool,
     /// The files that it has validated and is about to get.
-    request: Option<Request>,
+    pub(super) request: Option<Request>,
     /// Set if a rollback restores a configuration that the operator has overwritten.
     pub(super) can_roll_back: bool,
 }
@@ -118,6 +119,45 @@ impl Machine {
     pub(super) fn keys(&mut self) -> Result<Option<Zeroizing<String>>, Failure> {
         let bytes = self.read(&self.key_file.clone())?;
         Ok(bytes.map(|bytes| Zeroizing::new(encoding::decode(&bytes, encoding::INVALID_CHAR))))
+    }
+
+    /// Reads the configuration, and the key file that it names.
+    pub(super) fn files(&mut self) -> Result<Files, Failure> {
+        let config = self.read_text(&self.config.clone())?;
+        Ok(Files { keys: self.keys_named_in(&config)?, config })
+    }
+
+    fn keys_named_in(&mut self, config: &str) -> Result<String, Failure> {
+        let path = match parse_for(&self.name, &self.config, config) {
+            Some(settings) if self.is_unprivileged && settings.key_file == Path::new(reader::KEY_FILE) => {
+                self.directory().join("keys.toml")
+            }
+            Some(settings) => settings.key_file,
+            None => return Ok(String::new()),
+        };
+        self.read_text(&path.display().to_string())
+    }
+
+    /// Returns an empty text if the file does not exist.
+    fn read_text(&mut self, file: &str) -> Result<String, Failure> {
+        Ok(self.read(file)?.map(|bytes| encoding::decode(&bytes, encoding::INVALID_CHAR)).unwrap_or_default())
+    }
+
+    /// Returns the node's current state with the planned files, or `None` if no agent runs.
+    pub(super) fn transition(&mut self) -> Result<Option<Transition>, Failure> {
+        let (Some(status), Some(request)) = (self.status()?, &self.request) else { return Ok(None) };
+        let config = request.config.clone();
+        let keys = request.keys.clone().map_or_else(|| self.keys_named_in(&config), Ok)?;
+        Ok(Some(Transition { status, old: self.files()?, new: Files { config, keys } }))
+    }
+
+    /// Reloads the agent if its key file was edited, unless that would change its configuration too.
+    pub(super) fn load_edited_keys(&mut self) -> Result<(), Failure> {
+        let Some(status) = self.status()? else { return Ok(()) };
+        if self.files()?.loaded_keys(&status).is_none() && !is_config_edited(&status) {
+            self.run_checked(&format!("{} reload --config {}", self.program, shell_word(&self.config)))?;
+        }
+        Ok(())
     }
 
     /// Returns the configuration's modification time, in Unix seconds.
@@ -203,8 +243,13 @@ impl Machine {
     }
 
     /// Keeps the new files.
+    pub(super) fn drop_backups(&mut self) -> Result<(), Failure> {
+        self.run_checked(&format!("undo=; {}", self.command("commit"))).map(drop)
+    }
+
+    /// Keeps the new files, and enables the agent of a new node.
     pub(super) fn commit(&mut self) -> Result<(), Failure> {
-        self.run_checked(&format!("undo=; {}", self.command("commit")))?;
+        self.drop_backups()?;
         // The agent could not be queried earlier if the old file was invalid.
         if self.before.is_none() && self.status()?.is_none() {
             self.enable();

@@ -2,15 +2,16 @@
 //! use the operator's own ssh access, because the cluster key alone must not grant root on every node.
 //!
 //! ```text
-//! connect and lock ──▶ plan, on all nodes ──▶ confirm ──▶ node by node: apply, wait ──▶ commit
-//!                                                              │ refused, or a regression
-//!                                                              └──▶ roll all back, standbys first
+//! connect and lock ──▶ plan, check transition ──▶ confirm ──▶ node by node: apply, wait ──▶ commit
+//!                                                                  │ refused, or a regression
+//!                                                                  └──▶ roll all back, standbys first
 //! ```
 
 mod cluster;
 mod compare;
 mod machine;
 mod password;
+mod rotate;
 mod shell;
 
 use std::collections::BTreeSet;
@@ -29,6 +30,7 @@ use crate::print::{self, Exit, Failure};
 pub(super) use crate::push::cluster::SshArgs;
 use crate::push::cluster::{Source, lock_all, split, wait_until_healthy};
 use crate::push::machine::Machine;
+pub(super) use crate::push::rotate::rotate_key;
 
 #[derive(Debug, Args)]
 pub(super) struct PushArgs {
@@ -76,7 +78,12 @@ pub(super) fn push(config: &Path, socket: Option<PathBuf>, args: &PushArgs) -> R
     let allow_missing = args.allow_missing;
     let mut outcome = prepare(&mut source, &mut others, &other_keys, allow_missing);
     if outcome.is_ok() {
-        confirm_replace(!is_identical && !args.yes)?;
+        check_transition(&mut source, &mut others)?;
+        if !is_identical && !args.yes {
+            confirm_replace()?;
+            // A link may have failed, or a node may have returned, while the operator was at the prompt.
+            check_transition(&mut source, &mut others)?;
+        }
         outcome = apply(&mut source, &mut others, allow_missing);
     }
     if let Err(failure) = outcome {
@@ -241,10 +248,7 @@ fn warn_of_newer(Source { here, text, .. }: &mut Source, others: &mut [Machine])
 }
 
 /// Asks for confirmation before files are replaced.
-fn confirm_replace(replaces: bool) -> Result<(), Failure> {
-    if !replaces {
-        return Ok(());
-    }
+fn confirm_replace() -> Result<(), Failure> {
     if !io::stdin().is_terminal() {
         let text = "nothing was changed: standard input is not a terminal. Pass --yes to replace the files of the other nodes";
         return Err(Failure::new(Exit::Usage, text));
@@ -279,10 +283,19 @@ fn prepare(
     Ok(())
 }
 
+fn check_transition(source: &mut Source, others: &mut [Machine]) -> Result<(), Failure> {
+    let mut machines: Vec<&mut Machine> = std::iter::once(&mut source.here).chain(others).collect();
+    cluster::check_transition(&mut machines)
+        .map_err(|Failure { exit, text }| Failure::new(exit, text + "\nnothing was changed"))
+}
+
 /// Applies the new files on one node after the other.
 fn apply(source: &mut Source, others: &mut [Machine], allow_missing: bool) -> Result<(), Failure> {
     let before = running_config(source, others);
     let Source { here, settings, file, text } = source;
+    // The keys that this agent has loaded are unknown once its file is edited. The new ones are known to fit both
+    // the old and the new keys of its peers.
+    here.load_edited_keys()?;
     for index in 0..others.len() {
         // The status may have changed while the operator was at the prompt. This also keeps the shells from
         // timing out.

@@ -184,3 +184,15 @@ fn hmac_states_are_zeroized() {
         assert_eq!((state.inner, state.outer, state.screen, state.valid), ([0; 8], [0; 8], [0; 2], 0));
     }
 }
+
+#[test]
+fn a_rotation_takes_the_next_free_id() {
+    let all: Vec<u8> = (1..=255).collect();
+    for (ids, expected) in [(&[7][..], Some(8)), (&[7, 8], Some(9)), (&[255, 1], Some(2)), (&all, None)] {
+        let entries = ids.iter().map(|id| format!("[[key]]\nid = {id}\nsecret = \"{}\"\n", base64(32)));
+        let text = format!("sign_with = {}\n{}", ids[0], entries.collect::<String>());
+        let keys = super::parse("keys.toml".as_ref(), &text).unwrap();
+        let rotation = super::generate::Rotation::new(Some(&keys));
+        assert_eq!(rotation.ok().map(|rotation| rotation.id.raw()), expected);
+    }
+}

@@ -1,0 +1,110 @@
+//! Validates the transition from the nodes' current files to new ones. It needs only their files and status, so
+//! the nodes may run an earlier release.
+
+mod rule;
+
+use std::net::{Ipv4Addr, Ipv6Addr};
+use std::path::Path;
+
+use agent_api::status::Status;
+use agent_config::keys::{self, Keys};
+use agent_config::machine::{Interface, ThisMachine};
+use agent_config::settings::Settings;
+use agent_config::shell::shell_word;
+use agent_config::{encoding, reader};
+use serde::Deserialize;
+use zeroize::{ZeroizeOnDrop, Zeroizing};
+
+use self::rule::Member;
+pub(crate) use self::rule::connected_peers;
+use crate::CONFIG;
+use crate::print::{Exit, Failure};
+
+/// A running node's part in a change. A list of these is the input of `xbeat config check-transition`.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Transition {
+    pub(crate) status: Box<Status>,
+    pub(crate) old: Files,
+    pub(crate) new: Files,
+}
+
+/// The texts of a configuration and of the key file that it names. That of a missing file is empty.
+#[derive(Deserialize, ZeroizeOnDrop)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Files {
+    pub(crate) config: String,
+    pub(crate) keys: String,
+}
+
+impl Files {
+    fn settings(&self, node: &str) -> Option<Settings> {
+        parse_for(node, CONFIG, &normalize(&self.config))
+    }
+
+    fn parse_keys(&self) -> Result<Keys, Failure> {
+        keys::parse(Path::new("keys.toml"), &normalize(&self.keys))
+            .map_err(|error| Failure::from_error(&error))
+    }
+
+    /// Returns the keys, if the agent with this status has loaded them.
+    pub(crate) fn loaded_keys(&self, status: &Status) -> Option<Keys> {
+        // Only the node itself knows the directory.
+        let path = self.settings(&status.node)?.key_file;
+        let mut modified = status.process.modified_files.iter();
+        let is_edited = modified.any(|modified| Path::new(&modified.file).file_name() == path.file_name());
+        self.parse_keys().ok().filter(|_| !is_edited)
+    }
+}
+
+/// Parses the configuration of another machine. A link may take its interface from the subnet of a virtual IP, so
+/// the machine is given one interface in all subnets, with an address in place of the unknown name.
+pub(crate) fn parse_for(node: &str, file: &str, text: &str) -> Option<Settings> {
+    let addresses = vec![(Ipv4Addr::UNSPECIFIED.into(), 0), (Ipv6Addr::UNSPECIFIED.into(), 0)];
+    let interfaces = vec![Interface { name: Ipv4Addr::UNSPECIFIED.to_string(), addresses }];
+    let machine = ThisMachine { host_name: node.to_owned(), interfaces, ..ThisMachine::default() };
+    let parsed = reader::parse(file, text, node).or_else(|_| reader::parse_on(&machine, file, text));
+    parsed.ok().map(|(settings, _)| settings)
+}
+
+fn normalize(text: &str) -> Zeroizing<String> {
+    Zeroizing::new(encoding::decode(text.as_bytes(), encoding::INVALID_CHAR))
+}
+
+/// Returns whether a reload would change the agent's configuration.
+pub(crate) fn is_config_edited(status: &Status) -> bool {
+    status.process.modified_files.iter().any(|file| !file.parts.is_empty())
+}
+
+/// Refuses a change that could separate two nodes which are connected now.
+pub(crate) fn check(nodes: &[Transition]) -> Result<(), Failure> {
+    rule::check(&members(nodes)?).map_err(|separation| Failure::from_error(&separation))
+}
+
+fn members(nodes: &[Transition]) -> Result<Vec<Member<'_>>, Failure> {
+    if nodes.iter().any(|node| node.status.node.is_empty()) {
+        return Err(Failure::new(Exit::Usage, "each `status` must be the output of `xbeat status --json`"));
+    }
+    nodes.iter().filter(|node| connected_peers(&node.status).next().is_some()).map(member).collect()
+}
+
+fn member(Transition { status, old, new }: &Transition) -> Result<Member<'_>, Failure> {
+    // The errors themselves may quote a password.
+    let new_settings = new.settings(&status.node).ok_or_else(|| {
+        let name = shell_word(&status.node);
+        let text = format!(
+            "the new configuration is invalid for the running node {name}: run `xbeat check FILE --node {name}`"
+        );
+        Failure::new(Exit::Configuration, text)
+    })?;
+    Ok(Member {
+        status,
+        old_settings: old.settings(&status.node).filter(|_| !is_config_edited(status)),
+        old_keys: old.loaded_keys(status),
+        new_settings,
+        new_keys: new.parse_keys()?,
+    })
+}
+
+#[cfg(test)]
+mod tests;
