@@ -47,7 +47,7 @@ pub(super) enum Cause {
     )]
     Deadtime,
     #[error(
-        "no link that works between them keeps its position, port and addresses. Make three changes: add a [[link]] \
+        "no link that works between them stays as it is. Make three changes: add a [[link]] \
          with another port at the end, change the old one, and remove the added one"
     )]
     Links,
@@ -214,18 +214,22 @@ fn check_heartbeat(sender: Endpoint<'_>, receiver: Endpoint<'_>, links: &[LinkId
 fn arrives(link: LinkId, sender: Endpoint<'_>, receiver: Endpoint<'_>) -> bool {
     match [sender, receiver].map(|endpoint| endpoint.medium(link)) {
         [Some(Medium::Network(sent)), Some(Medium::Network(bound))] => {
-            let [to, at] = [sent, bound].map(|link| (link.port, destination(&link.cast, receiver.id)));
-            let are_on_link = sent.cast.reaches(sender.id) && bound.cast.reaches(receiver.id);
-            are_on_link && sent.cast.label() == bound.cast.label() && to == at
+            sent.port == bound.port && destinations_match([&sent.cast, &bound.cast], [sender.id, receiver.id])
         }
         [Some(Medium::Serial(sent)), Some(Medium::Serial(read))] => sent.baud == read.baud,
         [_, _] => false,
     }
 }
 
-fn destination(cast: &Cast, receiver: NodeId) -> Option<IpAddr> {
-    match cast {
-        Cast::Multicast { group, .. } => Some(*group),
-        Cast::Unicast { .. } | Cast::Broadcast => cast.address_of(receiver),
+fn destinations_match(casts: [&Cast; 2], nodes: [NodeId; 2]) -> bool {
+    match casts {
+        // Heartbeats also go to the address that a peer advertises, so one unchanged end suffices.
+        [Cast::Unicast { .. }, Cast::Unicast { .. }] => {
+            let ends = nodes.map(|node| casts.map(|cast| cast.address_of(node)));
+            ends.iter().flatten().all(Option::is_some) && ends.iter().any(|[one, other]| one == other)
+        }
+        [Cast::Multicast { group: one, .. }, Cast::Multicast { group: other, .. }] => one == other,
+        [Cast::Broadcast, Cast::Broadcast] => true,
+        [_, _] => false,
     }
 }
