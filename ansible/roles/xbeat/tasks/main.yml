@@ -31,6 +31,12 @@
       ansible.builtin.include_tasks: plan.yml
       when: xbeat__is_member and xbeat__is_sound
 
+    - name: Check that the nodes stay connected during the change
+      ansible.builtin.include_tasks: transition.yml
+      when:
+        - xbeat__is_member and xbeat__runs and xbeat__is_sound
+        - xbeat__hosts | map('extract', hostvars, 'xbeat__plan') | selectattr('changed') | list | length > 0
+
     - name: Change the files
       ansible.builtin.include_tasks: change.yml
       when: xbeat__is_sound and not ansible_check_mode
@@ -67,4 +73,6 @@
     xbeat__files: {}
     xbeat__old: {}
     xbeat__new: {}
+    xbeat__transition: {}
     xbeat__result: {}
+    xbeat__local_result: {}

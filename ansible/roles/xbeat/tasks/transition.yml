@@ -1,0 +1,79 @@
+---
+- name: Ask the agent for its current connections
+  ansible.builtin.command: "{{ xbeat__command }} status --json"
+  register: xbeat__status
+  changed_when: false
+  check_mode: false
+
+# The change may name another file. xbeat counts the keys of a missing one as unknown.
+- name: Read the key file of the old configuration
+  ansible.builtin.slurp:
+    src: "{{ [xbeat__directory, xbeat__old.config | regex_findall(pattern) | first | default('keys.toml')] | path_join }}"
+  vars:
+    pattern: (?m)^ *key_file *= *["']([^"']+)
+  register: xbeat__result
+  failed_when: false
+  no_log: true
+
+- name: Remember the node's old and new state
+  ansible.builtin.set_fact:
+    xbeat__transition:
+      status: "{{ xbeat__status.stdout | from_json }}"
+      old:
+        config: "{{ xbeat__old.config }}"
+        keys: "{{ xbeat__result.content | default('') | b64decode }}"
+      new: "{{ xbeat__new }}"
+  no_log: true
+
+# Releases before 0.5.0 lack the command. If all nodes run one, the control node may have it.
+- name: Have one xbeat check the states of all nodes
+  vars:
+    xbeat__running: >-
+      {{ xbeat__hosts | select('in', xbeat__members) | map('extract', hostvars) | selectattr('xbeat__runs') | map(attribute='inventory_hostname') | list }}
+    xbeat__checkers: >-
+      {{ xbeat__running | map('extract', hostvars) | rejectattr('xbeat__installed', 'match', 'xbeat 0[.][34][.]')
+      | map(attribute='inventory_hostname') | list }}
+    # The space keeps ansible-core 2.16 from parsing the JSON.
+    xbeat__input: " {{ xbeat__running | map('extract', hostvars, 'xbeat__transition') | list | to_json }}"
+  when: xbeat__is_sound and inventory_hostname == (xbeat__checkers + xbeat__running) | first
+  block:
+    - name: Run xbeat config check-transition on a node
+      ansible.builtin.command:
+        cmd: "{{ xbeat__command }} config check-transition"
+        stdin: "{{ xbeat__input }}"
+      register: xbeat__result
+      changed_when: false
+      failed_when: false
+      check_mode: false
+      no_log: true
+      when: xbeat__checkers | length > 0
+
+    - name: Run xbeat config check-transition on the control node
+      ansible.builtin.shell:
+        cmd: >-
+          PATH=$PATH:/usr/sbin;
+          if xbeat config check-transition --help >/dev/null 2>&1; then xbeat config check-transition; else cat >/dev/null; fi
+        stdin: "{{ xbeat__input }}"
+      delegate_to: localhost
+      vars:
+        ansible_become: false
+      register: xbeat__local_result
+      changed_when: false
+      failed_when: false
+      check_mode: false
+      no_log: true
+      when: xbeat__checkers | length == 0
+
+    - name: Remember a refusal
+      ansible.builtin.set_fact:
+        xbeat__error: "No configuration or key was changed. {{ result.stderr | default(result.msg, true) }}"
+      vars:
+        result: "{{ xbeat__result if xbeat__checkers else xbeat__local_result }}"
+      when: result.rc | default(1) != 0
+
+    - name: Warn of an unchecked change
+      ansible.builtin.debug:
+        msg: >-
+          WARNING: nothing checks whether this change separates the nodes half way, as a new key does.
+          Install xbeat 0.5.0 or later on one node or on the control node.
+      when: xbeat__checkers | length == 0 and xbeat__local_result.stdout | length == 0
