@@ -6,13 +6,16 @@ mod manual;
 
 use std::process::Command;
 
+use agent_tests::lab::agent::xbeat_binary;
 use agent_tests::lab::installation::{package, wait_for_group};
+use agent_tests::lab::upgrade::last_release;
 use agent_tests::lab::{TIMEOUT, clock};
 use agent_tests::privileged;
 use anyhow::{Context as _, Result, ensure};
 use serde_json::{Value, json};
 
 use self::lab::{Lab, NAMES, SECRET, SERVICE, key_file};
+use crate::push::transitions::expect_one_server;
 use crate::repository::{Publisher, URL, WEB_SERVER};
 
 /// Script that builds the next version of a package.
@@ -285,6 +288,40 @@ fn the_oldest_ansible_writes_values_as_given_and_refuses_a_play_that_would_split
     lab.play(2, None, &[])?.expect_error("not supported in the free strategy")?;
     ensure!(lab.files()? == before, "a node has other files: {:?}", lab.files()?);
     Ok(())
+}
+
+#[test]
+fn the_role_refuses_a_change_that_would_separate_the_nodes_half_way() -> Result<()> {
+    if privileged::skip() {
+        return Ok(());
+    }
+    let mut lab = Lab::with_ansible("ansible-oldest", 2)?;
+    lab.keep_in_vault(&[1])?;
+    lab.succeed(2, None)?;
+    let (_echoes, client) = lab.serve()?;
+    let observer = lab.network.observe(NAMES.len(), 2, SERVICE.parse()?)?;
+    let start_ns = clock::now_ns();
+    let before = lab.files()?;
+    lab.settings["xbeat_keys"] = json!(key_file(&[1]).replace("1AAA", "1BBB"));
+    let run = lab.play(2, None, &["--diff", "-vvv"])?;
+    expect_one_server(&observer, start_ns)?;
+    run.expect_error("xbeat rotate-key")?;
+
+    // With the last release on the nodes, the control node's xbeat checks the change.
+    for machine in &lab.machines {
+        machine.copy(&last_release()?, "/usr/sbin/xbeat.new")?;
+        machine.exec(&["sh", "-ec", "mv /usr/sbin/xbeat.new /usr/sbin/xbeat; xbeat restart"])?;
+    }
+    lab.shell(&format!("mkdir bin; ln -s '{}' bin/xbeat", xbeat_binary()?.display()))?.expect_success()?;
+    lab.shell("PATH=$PWD/bin:$PATH ansible-playbook -i inventory.json site.yml --check -vvv")?
+        .expect_error("xbeat rotate-key")?;
+    ensure!(lab.files()? == before, "a node has other files: {:?}", lab.files()?);
+
+    let keys = lab.keep_in_vault(&[1, 2])?;
+    lab.succeed(2, None)?;
+    ensure!(lab.machine("beta")?.exec(&["cat", "/etc/xbeat/keys.toml"])? == keys, "the key was not added");
+    expect_one_server(&observer, start_ns)?;
+    client.expect_no_loss(start_ns)
 }
 
 /// delta has lost its files, and `--limit` excludes beta. alpha has left, so the node ids differ from the

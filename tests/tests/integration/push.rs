@@ -1,5 +1,7 @@
 //! Tests `xbeat push` to machines with a real sshd, under continuous client requests.
 
+pub(crate) mod transitions;
+
 use agent_tests::lab::TIMEOUT;
 use agent_tests::lab::client::{Client, MEDIUM};
 use agent_tests::lab::clock;
