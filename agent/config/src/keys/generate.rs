@@ -81,7 +81,7 @@ impl Rotation {
     /// Generates a key to replace `in_use`. Without keys in use, all three files have only the new key.
     pub fn new(in_use: Option<&Keys>) -> Result<Self, KeygenError> {
         let old = in_use.map_or(&[][..], |keys| &keys.list);
-        // IDs count up and wrap, so that the ID tells an outdated file from the current one.
+        // IDs count up and wrap, so that a recently revoked one is not reused.
         let last = in_use.map_or(0, |keys| keys.sign_with.raw());
         let mut ids = (last..=u8::MAX).chain(1..last).filter_map(KeyId::new);
         let id = ids.find(|id| old.iter().all(|key| key.id != *id)).ok_or(KeygenError::Full)?;
