@@ -130,11 +130,11 @@ fn a_port_changes_only_while_a_second_link_works() -> Result<()> {
     let (machines, old) = boot_pair()?;
     let [alpha, beta, _] = machines.all()?;
     let clients = Clients::start(&machines)?;
-    // Wrong MAC addresses break the second link.
+    // The second link is broken: bridges never forward to the MAC address of pause frames.
     for (node, own, peer) in [(0, 11, 12), (1, 12, 11)] {
         machines.sh(node, &format!("ip address add 10.77.0.{own}/24 dev eth0"))?;
         machines
-            .sh(node, &format!("ip neighbour replace 10.77.0.{peer} lladdr 02:00:00:00:99:99 dev eth0"))?;
+            .sh(node, &format!("ip neighbour replace 10.77.0.{peer} lladdr 01:80:c2:00:00:01 dev eth0"))?;
     }
     let second =
         "[[link]]\ntype = \"ucast\"\nport = 695\npeers = { alpha = \"10.77.0.11\", beta = \"10.77.0.12\" }\n";
