@@ -245,7 +245,7 @@ impl GateLifecycle {
         self.pending.clear();
         let until = clock::now().after(ATTACH_SLICE);
         for link in links.values().filter(|link| link.is_exposed()) {
-            if self.guarded.contains_key(&link.index) || self.is_excluded(&link.name) {
+            if self.guarded.contains_key(&link.index) || self.is_excluded(link) {
                 continue;
             }
             let device = Device { name: link.name.clone(), index: link.index };
@@ -275,7 +275,7 @@ impl GateLifecycle {
     /// netlink requests, so a restart keeps these links until heartbeats flow.
     fn find_unwanted(&mut self, ebpf: &mut Ebpf) {
         for link in link::list().unwrap_or_default() {
-            if !self.is_excluded(&link.name) || self.guarded.contains_key(&link.index) {
+            if !self.is_excluded(&link) || self.guarded.contains_key(&link.index) {
                 continue;
             }
             let device = Device { name: link.name, index: link.index };
@@ -287,8 +287,10 @@ impl GateLifecycle {
         }
     }
 
-    fn is_excluded(&self, name: &str) -> bool {
-        agent_config::machine::matches_any(name, &self.excluded)
+    /// An `ifb` device only queues the packets of other interfaces, which have their own gates. Incoming
+    /// packets pass its egress hook, where the holder's replies would look like this node's.
+    fn is_excluded(&self, link: &link::Link) -> bool {
+        link.kind.as_deref() == Some("ifb") || agent_config::machine::matches_any(&link.name, &self.excluded)
     }
 
     /// Follows an interface rename, because pins and queries use the name.
