@@ -12,16 +12,19 @@ use aya::programs::tc::{
     NlOptions, SchedClassifierLink, TcAttachOptions, TcError, TcHandle, qdisc_add_clsact,
 };
 use aya::programs::{LinkOrder, SchedClassifier, TcAttachType};
+use aya::{Ebpf, EbpfLoader};
 use sha2::{Digest as _, Sha256};
 
 use crate::net::link::{self, Link};
 use crate::net::qdisc;
-use crate::xdp::object::Hook;
+use crate::xdp::object::{self, Hook};
 use crate::xdp::pins::Pins;
 use crate::xdp::{Device, chain};
 
 /// The highest filter priority, so that no other filter can accept a packet before ours has checked it.
 const PRIORITY: u16 = 1;
+/// The lower half of the handle of the filter that stands in for the gate during a repair.
+const STAND_IN_HANDLE: u16 = 0x696;
 
 /// An interface has an `ingress` qdisc where `clsact` is needed, and the kernel has no TCX.
 #[derive(Debug, thiserror::Error)]
@@ -36,6 +39,8 @@ pub struct Attachments {
     pub pins: Option<Pins>,
     /// The upper half of this agent's filter handles, so that two agents on one host do not replace each other's filters.
     instance: u16,
+    /// A second copy of the programs, on the same maps. The first repair that needs it loads it.
+    stand_ins: Option<Ebpf>,
 }
 
 impl Attachments {
@@ -44,7 +49,7 @@ impl Attachments {
     pub fn new(bpffs: &Path) -> Self {
         let [high, low, ..]: [u8; 32] = Sha256::digest(bpffs.as_os_str().as_encoded_bytes()).into();
         let instance = if bpffs == Path::new(BPFFS) { 0 } else { u16::from_be_bytes([high, low]).max(1) };
-        Self { pins: None, instance }
+        Self { pins: None, instance, stand_ins: None }
     }
 
     /// Returns whether a classifier still sees every packet of its hook. One that cannot be read back counts as intact.
@@ -53,7 +58,7 @@ impl Attachments {
         chain::is_in_effect(info.id(), device, attach_type(hook)).unwrap_or(true)
     }
 
-    /// Attaches a loaded classifier before all others.
+    /// Attaches a loaded classifier before all others, or in the place of its predecessor.
     pub fn attach(
         &mut self,
         program: &mut SchedClassifier,
@@ -61,7 +66,7 @@ impl Attachments {
         device: &Device,
     ) -> anyhow::Result<()> {
         let Err(tcx) = self.attach_tcx(program, hook, device) else { return Ok(()) };
-        attach_filter(program, self.instance, hook, device).map_err(|clsact| {
+        attach_filter(program, handle(self.instance, hook), hook, device).map_err(|clsact| {
             if clsact.is::<IngressQdisc>() {
                 return clsact;
             }
@@ -71,13 +76,80 @@ impl Attachments {
         Ok(())
     }
 
+    /// Like [`Self::attach`], and moves the classifier to the front if another one precedes it. Neither TCX
+    /// nor `clsact` can reorder, so a stand-in filters meanwhile. It stays if this process dies half way.
+    pub fn repair(
+        &mut self,
+        program: &mut SchedClassifier,
+        hook: Hook,
+        device: &Device,
+    ) -> anyhow::Result<()> {
+        self.attach(program, hook, device)?;
+        if Self::is_in_effect(program, hook, device) {
+            return Ok(());
+        }
+        if self.pins.as_ref().is_some_and(|pins| pins.is_pinned(hook, device)) {
+            self.move_link_to_front(program, hook, device)
+        } else {
+            self.move_filter_to_front(program, hook, device)
+        }
+    }
+
+    /// TCX refuses a program that is already on the hook (`bpf_mprog_attach`), so the old link gets a copy.
+    fn move_link_to_front(
+        &mut self,
+        program: &mut SchedClassifier,
+        hook: Hook,
+        device: &Device,
+    ) -> anyhow::Result<()> {
+        let pins = self.pins.as_mut().context("nothing is pinned")?;
+        let stand_ins = match &mut self.stand_ins {
+            Some(loaded) => loaded,
+            None => self.stand_ins.insert(load_stand_ins(pins)?),
+        };
+        let old_link = pins.link(hook, device)?.context("the pin of the link was removed")?;
+        let _old_link = replace(object::classifier(stand_ins, hook)?, old_link)?;
+        let options = TcAttachOptions::TcxOrder(LinkOrder::first());
+        let id = program.attach_with_options(&device.name, attach_type(hook), options)?;
+        pins.replace(hook, device, program.take_link(id)?.try_into()?)
+    }
+
+    /// Within one priority, the newest filter runs first (`cls_bpf_change`).
+    fn move_filter_to_front(
+        &self,
+        program: &mut SchedClassifier,
+        hook: Hook,
+        device: &Device,
+    ) -> anyhow::Result<()> {
+        let [regular, stand_in] = self.handles(hook);
+        for (new, old) in [(stand_in, regular), (regular, stand_in)] {
+            attach_filter(program, new, hook, device)?;
+            drop(filter(old, hook, device));
+        }
+        Ok(())
+    }
+
+    /// Returns the handles of a hook's filter and of its stand-in.
+    const fn handles(&self, hook: Hook) -> [TcHandle; 2] {
+        [handle(self.instance, hook), TcHandle::new(self.instance, STAND_IN_HANDLE)]
+    }
+
+    fn remove_filters(&self, hook: Hook, device: &Device) {
+        let [regular, stand_in] = self.handles(hook);
+        // Dropping a filter detaches it. A missing filter is not an error.
+        drop(filter(regular, hook, device));
+        if Hook::GATE.contains(&hook) {
+            drop(filter(stand_in, hook, device));
+        }
+    }
+
     /// Removes the filter of an earlier agent that used instance 0, as all agents up to 0.3.0 do.
     fn remove_legacy_filter(&self, hook: Hook, device: &Device) {
         let Some(pins) = self.pins.as_ref().filter(|_| self.instance != 0) else { return };
         let filters = qdisc::filters(device.index, hook == Hook::GateOut).unwrap_or_default();
         let legacy = filters.iter().find(|filter| filter.handle == u32::from(handle(0, hook)));
         if legacy.and_then(|filter| filter.program).is_some_and(|id| pins.is_earlier_program(id)) {
-            drop(filter(0, hook, device));
+            drop(filter(handle(0, hook), hook, device));
         }
     }
 
@@ -112,8 +184,7 @@ impl Attachments {
             pins.unpin(hook, device);
         }
         if hook != Hook::HeartbeatsXdp {
-            // Dropping a filter detaches it. A missing filter is not an error.
-            drop(filter(self.instance, hook, device));
+            self.remove_filters(hook, device);
         }
     }
 
@@ -129,7 +200,7 @@ impl Attachments {
         for Link { name, index, .. } in link::list().unwrap_or_default() {
             let device = Device { name, index };
             for hook in [Hook::HeartbeatsTc, Hook::GateIn, Hook::GateOut] {
-                drop(filter(self.instance, hook, &device));
+                self.remove_filters(hook, &device);
             }
         }
         if let Some(pins) = &mut self.pins {
@@ -152,19 +223,27 @@ const fn handle(instance: u16, hook: Hook) -> TcHandle {
     }
 }
 
+fn load_stand_ins(pins: &mut Pins) -> anyhow::Result<Ebpf> {
+    // The loader would replace a missing pin by an empty map.
+    pins.restore()?;
+    let mut loader = EbpfLoader::new();
+    pins.pin_maps(&mut loader)?;
+    Ok(object::load(&mut loader)?)
+}
+
 fn replace(program: &mut SchedClassifier, link: FdLink) -> anyhow::Result<FdLink> {
     let id = program.attach_to_link(SchedClassifierLink::try_from(link)?)?;
     Ok(program.take_link(id)?.try_into()?)
 }
 
 /// Returns a handle to the existing filter of a hook. Dropping it detaches the filter.
-fn filter(instance: u16, hook: Hook, device: &Device) -> std::io::Result<SchedClassifierLink> {
-    SchedClassifierLink::attached(&device.name, attach_type(hook), PRIORITY, handle(instance, hook), None)
+fn filter(handle: TcHandle, hook: Hook, device: &Device) -> std::io::Result<SchedClassifierLink> {
+    SchedClassifierLink::attached(&device.name, attach_type(hook), PRIORITY, handle, None)
 }
 
 fn attach_filter(
     program: &mut SchedClassifier,
-    instance: u16,
+    handle: TcHandle,
     hook: Hook,
     device: &Device,
 ) -> anyhow::Result<()> {
@@ -176,10 +255,10 @@ fn attach_filter(
     if is_ingress_only && hook == Hook::GateOut {
         return Err(IngressQdisc(device.name.clone()).into());
     }
-    let options = NlOptions { priority: PRIORITY, handle: handle(instance, hook), classid: None };
+    let options = NlOptions { priority: PRIORITY, handle, classid: None };
     let attached = program
         .attach_with_options(&device.name, attach_type(hook), TcAttachOptions::Netlink(options))
-        .or_else(|_| program.attach_to_link(filter(instance, hook, device).map_err(TcError::IoError)?));
+        .or_else(|_| program.attach_to_link(filter(handle, hook, device).map_err(TcError::IoError)?));
     let id = match attached {
         // One of its filters has our priority.
         Err(_) if is_ingress_only => return Err(IngressQdisc(device.name.clone()).into()),
@@ -216,7 +295,8 @@ mod tests {
             for round in 0..2 {
                 let mut ebpf = EbpfLoader::new().load(OBJECT).expect("the object loads");
                 let program = classifier(&mut ebpf, hook).expect("the kernel takes it");
-                attach_filter(program, 0, hook, &device).unwrap_or_else(|error| panic!("{round}: {error}"));
+                attach_filter(program, super::handle(0, hook), hook, &device)
+                    .unwrap_or_else(|error| panic!("{round}: {error}"));
                 assert!(Attachments::is_in_effect(program, hook, &device));
                 drop(ebpf);
                 let filters = filters(side);

@@ -38,7 +38,7 @@ pub struct GateLifecycle {
     devices: BTreeMap<String, Device>,
     /// The interfaces to which the gate is attached, by index.
     guarded: BTreeMap<u32, Device>,
-    /// The indexes of the interfaces to which attaching failed.
+    /// The indexes of the interfaces to which attaching failed, or whose gate is broken.
     refused: BTreeSet<u32>,
     /// The indexes of the interfaces that are queued for attaching.
     pending: Vec<u32>,
@@ -198,7 +198,12 @@ impl GateLifecycle {
         let was_obstructed = self.obstructed.remove(&device.index);
         for hook in Hook::GATE {
             let program = classifier(ebpf, hook).context("the kernel refused the gate's programs")?;
-            let Err(error) = self.attachments.attach(program, hook, device) else { continue };
+            let attached = if self.refused.contains(&device.index) {
+                self.attachments.repair(program, hook, device)
+            } else {
+                self.attachments.attach(program, hook, device)
+            };
+            let Err(error) = attached else { continue };
             if !error.is::<IngressQdisc>() {
                 return Err(error);
             }
@@ -327,10 +332,11 @@ impl GateLifecycle {
         })
     }
 
-    /// Attaches the gate again, before all other classifiers.
+    /// Attaches the gate again, before all other classifiers. What is left of it keeps filtering meanwhile.
     pub fn repair(&mut self, ebpf: &mut Ebpf, device: &Device) -> anyhow::Result<()> {
-        self.release(device);
-        self.guard(ebpf, device).inspect_err(|_| _ = self.refused.insert(device.index))
+        self.guarded.remove(&device.index);
+        self.refused.insert(device.index);
+        self.guard(ebpf, device)
     }
 
     pub const fn has_pending(&self) -> bool {

@@ -246,6 +246,15 @@ impl Pins {
         Ok(())
     }
 
+    /// Pins a link in the place of another. One of the two is pinned at any instant.
+    pub fn replace(&mut self, hook: Hook, device: &Device, link: FdLink) -> anyhow::Result<()> {
+        let temporary = self.directory.join(format!("{}-new", label(hook)));
+        let link = link.pin(&temporary)?;
+        fs::rename(&temporary, self.path(hook, device)).inspect_err(|_| remove(&temporary))?;
+        self.hold_link(hook, device, link.into());
+        Ok(())
+    }
+
     /// Removes the pin of a link. This detaches the program unless another process holds the link.
     pub fn unpin(&mut self, hook: Hook, device: &Device) {
         let path = self.path(hook, device);
