@@ -32,6 +32,11 @@ pub fn raise_limit() -> io::Result<()> {
     Ok(all.or_else(|_| setrlimit(Resource::RLIMIT_NOFILE, hard, hard))?)
 }
 
+/// Returns how many files this process may have open.
+pub fn current() -> rlim_t {
+    getrlimit(Resource::RLIMIT_NOFILE).map_or(0, |(soft, _)| soft)
+}
+
 /// Makes `command` start with this process's original limits.
 pub fn restore_limit(command: &mut Command) {
     let Some(&(soft, hard)) = ORIGINAL_LIMITS.get() else { return };

@@ -232,12 +232,9 @@ impl GateLifecycle {
             Err(error) => return vec![format!("the gate may be missing on some interfaces: {error}")],
         };
         let mut diagnostics = Vec::new();
-        if links.len() > MANY_INTERFACES
-            && let Err(error) = file_limit::raise_limit()
-        {
-            diagnostics.push(format!(
-                "the gate needs four open files for each interface, and the limit cannot be raised: {error}"
-            ));
+        if links.len() > MANY_INTERFACES {
+            // Under a low limit, `Pins` holds fewer links open.
+            let _ = file_limit::raise_limit();
         }
         for known in self.guarded.clone().values() {
             match links.get(&known.index) {

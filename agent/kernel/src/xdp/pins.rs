@@ -41,6 +41,7 @@ use nix::poll::poll;
 use sha2::Digest as _;
 use tracing::{debug, warn};
 
+use crate::file_limit;
 use crate::xdp::object::{Hook, OBJECT};
 use crate::xdp::{Device, bpffs};
 
@@ -79,12 +80,16 @@ const LOCK_RETRY_MS: u8 = 20;
 /// Number of links up to which a stopping agent waits until they are detached.
 const SYNCHRONOUS_DETACH_MAX: usize = 64;
 
+/// Links may take half of the limit of open files, and each takes two.
+const FILE_LIMIT_PER_LINK: u64 = 4;
+
 /// The pin directory, locked by this process. It also holds the pinned objects open, so that programs stay
 /// attached if the pins are removed, and can be pinned again.
 pub struct Pins {
     directory: PathBuf,
-    /// By the path of the pin, which may have been removed meanwhile.
-    links: BTreeMap<PathBuf, HeldLink>,
+    /// By the path of the pin, which may have been removed meanwhile. `None` if only the pin keeps the link
+    /// attached, to save open files.
+    links: BTreeMap<PathBuf, Option<HeldLink>>,
     /// The links that [`Pins::remove_all`] leaves.
     until_reboot: Vec<PathBuf>,
     /// Set if the programs that are attached write the heartbeat maps that this process reads.
@@ -189,9 +194,11 @@ impl Pins {
         for (path, map) in self.held_maps.iter().filter(|(path, _)| !path.exists()) {
             map.pin(path)?;
         }
+        // A link that was not held has ended with its pin. The verification of the gate attaches a new one.
+        self.links.retain(|path, link| link.is_some() || path.exists());
         let mut restored = Ok(true);
         for (path, link) in self.links.iter().filter(|(path, _)| !path.exists()) {
-            if let Err(error) = link.pin_again(path) {
+            if let Some(Err(error)) = link.as_ref().map(|link| link.pin_again(path)) {
                 // Continue with the other links.
                 restored = Err(error).with_context(|| format!("{} is missing", path.display()));
             }
@@ -206,11 +213,13 @@ impl Pins {
     }
 
     /// Holds a link that is already pinned. From now on [`Pins::remove_stale`] keeps its pin, and
-    /// [`Pins::restore`] recreates it.
+    /// [`Pins::restore`] recreates it unless open files are short.
     pub fn hold_link(&mut self, hook: Hook, device: &Device, link: FdLink) {
         let path = self.path(hook, device);
-        let descriptor = bpffs::open(&path).ok();
-        self.links.insert(path, HeldLink { _link: link, descriptor });
+        let has_room = (self.links.len() as u64) < file_limit::current() / FILE_LIMIT_PER_LINK;
+        let is_held = has_room || self.links.get(&path).is_some_and(Option::is_some);
+        let held = is_held.then(|| HeldLink { _link: link, descriptor: bpffs::open(&path).ok() });
+        self.links.insert(path, held);
     }
 
     /// Moves the pin of a link whose interface was renamed.
