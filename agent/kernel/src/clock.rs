@@ -11,6 +11,15 @@ pub fn now() -> Instant {
     Instant(read(ClockId::CLOCK_MONOTONIC))
 }
 
+/// Returns whether a time namespace shifts [`now`] against the clock of the eBPF programs, which is always the
+/// host's (time_namespaces(7)).
+pub fn is_shifted() -> bool {
+    // A kernel without time namespaces lacks the file.
+    let offsets = std::fs::read_to_string("/proc/self/timens_offsets").unwrap_or_default();
+    let monotonic = offsets.lines().filter_map(|line| line.strip_prefix("monotonic"));
+    monotonic.flat_map(str::split_whitespace).any(|part| part != "0")
+}
+
 /// Returns the Unix time in nanoseconds.
 pub fn wall_ns() -> u64 {
     read(ClockId::CLOCK_REALTIME)

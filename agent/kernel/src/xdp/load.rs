@@ -218,6 +218,10 @@ fn load(
         !OBJECT.is_empty(),
         "this binary was built without the eBPF object (build it with `cargo xtask build`)"
     );
+    anyhow::ensure!(
+        !clock::is_shifted(),
+        "a time namespace shifts this process's clock against the kernel's (run the agent in the host's time namespace)"
+    );
     let mut loader = EbpfLoader::new();
     gate.prepare(&mut loader);
     let log_refused = settings.runtime.log_refused;
