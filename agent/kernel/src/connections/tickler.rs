@@ -7,7 +7,7 @@ use std::os::fd::{AsRawFd as _, OwnedFd};
 
 use agent_common::maps::connections::Connection;
 use nix::errno::Errno;
-use nix::sys::socket::sockopt::{Ipv4RecvErr, Ipv6RecvErr, SndBufForce};
+use nix::sys::socket::sockopt::{Ipv4RecvErr, Ipv6RecvErr, SndBuf, SndBufForce};
 use nix::sys::socket::{
     AddressFamily, ControlMessage, MsgFlags, SockFlag, SockProtocol, SockType, SockaddrStorage, sendmsg,
     setsockopt, socket,
@@ -80,7 +80,8 @@ impl Tickler {
 fn raw(family: AddressFamily) -> Result<OwnedFd, Errno> {
     let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
     let socket = socket(family, SockType::Raw, flags, SockProtocol::Raw)?;
-    setsockopt(&socket, SndBufForce, &SEND_BUFFER)?;
+    // Exceeding `wmem_max` needs CAP_NET_ADMIN on the host, which the root of a user namespace lacks.
+    setsockopt(&socket, SndBufForce, &SEND_BUFFER).or_else(|_| setsockopt(&socket, SndBuf, &SEND_BUFFER))?;
     Ok(socket)
 }
 
