@@ -175,6 +175,13 @@ problems! {
     IngressQdisc = "ingress_qdisc" { interface: String } =>
         warning("An ingress qdisc on {interface} of {node} prevents the gate from attaching completely.")
         .remedy("Move its filters to a clsact qdisc, then run $(systemctl restart xbeat) on {node}.")
+        .shared().explains(&[&[Code::GateUnavailable]]);
+
+    /// The agent could not load, pin or attach its eBPF programs, as in an unprivileged container. Its startup
+    /// log has the cause. The node still serves, and removes its virtual IPs itself when a lease ends.
+    GateUnavailable = "gate_unavailable" {} =>
+        warning("{node} runs without the gate: if its agent hangs or is killed while it serves, it keeps answering beside the next holder.")
+        .remedy("Accept that with `xdp = \"off\"` in `[runtime]`, or find the cause with $(xbeat doctor) on {node}.")
         .shared();
 
     /// Another machine answers ARP or neighbor solicitations for a virtual IP, or for the address of a node.

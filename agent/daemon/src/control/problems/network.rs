@@ -11,8 +11,9 @@ use agent_api::states::Word::{Known, Other};
 use agent_api::states::{InterfaceState, LineState};
 use agent_api::status::{InterfaceStatus, Status};
 use agent_config::ports;
-use agent_config::settings::Settings;
+use agent_config::settings::{Settings, XdpSetting};
 use agent_core::Instant;
+use agent_core::config::GateKind;
 use nix::errno::Errno;
 use nix::net::if_::if_indextoname;
 
@@ -71,6 +72,14 @@ pub(in crate::control) fn from_stats(stats: &Stats, settings: &Settings, now: In
         }
     }
     found
+}
+
+/// Returns a problem if this node lacks a gate that the configuration asks for. A node with nothing to guard
+/// reports its gate as in the kernel.
+pub(in crate::control) fn gate(settings: &Settings, status: &Status) -> Option<Problem> {
+    let is_wanted = settings.runtime.xdp != XdpSetting::Off;
+    (is_wanted && status.gate != Known(GateKind::Kernel))
+        .then(|| Details::GateUnavailable {}.on(&status.node))
 }
 
 /// Returns a problem for each probe port that this node cannot open.

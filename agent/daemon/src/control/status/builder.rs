@@ -60,6 +60,7 @@ impl StatusInputs<'_> {
         found.extend(bgp::problems(self));
         let duplicated = NodeId::all().zip(&self.snapshot.nodes).filter(|(_, view)| view.is_duplicated);
         found.extend(duplicated.map(|(id, _)| Details::DuplicateNode {}.on(settings.node_name(id))));
+        found.extend(problems::network::gate(settings, status));
         found.extend(problems::network::probe_ports(&self.agent.stats, settings, status));
         let network_problems = problems::network::from_stats(&self.agent.stats, settings, self.now);
         found.extend(network_problems.into_iter().map(|details| details.on(me)));
