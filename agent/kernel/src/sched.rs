@@ -256,12 +256,8 @@ pub fn limit_arenas() {
 /// everything is allocated and before the threads start. Locks nothing under a finite `RLIMIT_MEMLOCK`, where
 /// a later allocation could fail.
 pub fn lock_memory() -> Result<(), Errno> {
-    let lifted = setrlimit(Resource::RLIMIT_MEMLOCK, RLIM_INFINITY, RLIM_INFINITY).is_ok();
-    if !lifted {
-        let limit = getrlimit(Resource::RLIMIT_MEMLOCK)?.0;
-        if limit != RLIM_INFINITY && !can_lock_more_than(limit) {
-            return Err(Errno::EPERM);
-        }
+    if lift_memlock_limit().is_some() {
+        return Err(Errno::EPERM);
     }
     // Fault everything in now, so that a failover never waits for code to be read from disk. This takes a
     // while, so `MCL_FUTURE` covers what other threads map meanwhile.
@@ -279,6 +275,13 @@ pub fn lock_memory() -> Result<(), Errno> {
     // SAFETY: as above.
     Errno::result(unsafe { libc::mlockall(libc::MCL_FUTURE | libc::MCL_ONFAULT) })?;
     cold::release()
+}
+
+/// Tries to lift `RLIMIT_MEMLOCK`. Returns the limit in bytes if it still binds this process.
+pub fn lift_memlock_limit() -> Option<rlim_t> {
+    let _ = setrlimit(Resource::RLIMIT_MEMLOCK, RLIM_INFINITY, RLIM_INFINITY);
+    let limit = getrlimit(Resource::RLIMIT_MEMLOCK).map_or(0, |(soft, _)| soft);
+    (limit != RLIM_INFINITY && !can_lock_more_than(limit)).then_some(limit)
 }
 
 /// Returns how much of the executable mappings of files is not resident, according to `/proc/PID/smaps`.

@@ -10,8 +10,9 @@ use agent_services::util::nftables::{self, BaseChain, Protocol};
 use agent_services::util::program;
 use nix::errno::Errno;
 
-use crate::doctor::Report;
+use crate::doctor::kernel::Programs;
 use crate::doctor::system::read_trimmed;
+use crate::doctor::{Facts, Report};
 
 /// The lowest source port that clients use.
 const MIN_CLIENT_PORT: u16 = 1024;
@@ -159,8 +160,14 @@ impl Firewall {
 }
 
 /// Checks that the client connections of a failed node can be reset.
-pub(super) fn evaluate_connections(firewall: &Firewall, lacks_cgroup2: bool, report: &mut Report) {
+pub(super) fn evaluate_connections(facts: &Facts, report: &mut Report) {
     let findings_before = report.findings.len();
+    let firewall = &facts.firewall;
+    if let Some(error) = &facts.tickler_error {
+        let what =
+            format!("client connections cannot be reset, because no raw socket can be opened: {error}");
+        report.warn("connections", what, "give the agent CAP_NET_RAW");
+    }
     if !firewall.output_filters.is_empty() {
         let filters = firewall.output_filters.join(", ");
         report.warn("connections",
@@ -177,7 +184,7 @@ pub(super) fn evaluate_connections(firewall: &Firewall, lacks_cgroup2: bool, rep
             "sysctl -w net.netfilter.nf_conntrack_tcp_loose=1",
         );
     }
-    if lacks_cgroup2 {
+    if facts.lacks_cgroup2 {
         report.warn(
             "connections",
             "there is no cgroup2: client connections are polled every 2 s, and newer ones are missed"
@@ -186,7 +193,13 @@ pub(super) fn evaluate_connections(firewall: &Firewall, lacks_cgroup2: bool, rep
         );
     }
     if report.findings.len() == findings_before {
-        report.ok("connections", "client connections can be reset after a failover");
+        let limit = match facts.kernel.programs {
+            Programs::Loaded | Programs::ClockShifted => "",
+            Programs::NotBuiltIn | Programs::Denied | Programs::Refused(_) => {
+                "; without eBPF, those of the last 2 s are missed"
+            }
+        };
+        report.ok("connections", format!("client connections can be reset after a failover{limit}"));
     }
 }
 

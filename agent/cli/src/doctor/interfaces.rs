@@ -14,6 +14,7 @@ use agent_kernel::net::{configured_interface, foreign_xdp, interface};
 use aya::programs::{SchedClassifier, TcAttachType};
 
 use crate::doctor::agent::Agent;
+use crate::doctor::kernel::{FIX_PROGRAMS, Programs};
 use crate::doctor::system::{last_value, read_number, read_setting, read_trimmed};
 use crate::doctor::{Facts, Report};
 
@@ -266,8 +267,9 @@ impl Interface {
         } else {
             ""
         };
+        let is_witness = facts.configuration.witness_deadtime.is_some();
         match running {
-            Some((mode, Some(reason @ (ModeReason::Refused | ModeReason::NoBpf)))) if facts.configuration.witness_deadtime.is_none() => report.warn(
+            Some((mode, Some(reason @ (ModeReason::Refused | ModeReason::NoBpf)))) if !is_witness => report.warn(
                 "xdp",
                 format!("{name}: the agent receives by {mode} ({})", reason.text()),
                 "see its startup log for why it could not attach a program",
@@ -275,6 +277,10 @@ impl Interface {
             Some((mode, reason)) => {
                 let why = reason.map_or_else(String::new, |reason| format!(" ({})", reason.text()));
                 report.ok("xdp", format!("{name}: the agent receives by {mode}{why}{suggestion}"));
+            }
+            None if expected != ReceiveMode::Socket && facts.kernel.programs != Programs::Loaded => {
+                let what = format!("{name}: the agent will receive by socket ({})", ModeReason::NoBpf.text());
+                if is_witness { report.ok("xdp", what) } else { report.warn("xdp", what, FIX_PROGRAMS) }
             }
             None if expected == ReceiveMode::Native && !runs_xdp => report.ok(
                 "xdp",

@@ -1,14 +1,17 @@
-//! Checks the kernel version, eBPF support, this process's capabilities, and the bpffs.
+//! Checks the kernel version, eBPF support, and the bpffs.
 
 use std::error::Error;
 use std::path::{Path, PathBuf};
 
 use agent_config::settings::XdpSetting;
-use agent_kernel::xdp::bpffs::mounts_are_private;
+use agent_kernel::clock;
+use agent_kernel::xdp::bpffs::{mounts_are_private, try_mount};
 use agent_kernel::xdp::object::{self, OBJECT};
 use aya::EbpfLoader;
 use aya::programs::{SchedClassifier, Xdp};
+use nix::errno::Errno;
 use nix::sys::statfs::{BPF_FS_MAGIC, statfs};
+use nix::unistd::{AccessFlags, eaccess};
 
 use crate::doctor::Report;
 use crate::doctor::agent::{Agent, Configuration};
@@ -19,16 +22,8 @@ const MIN_VERSION: (u32, u32) = (5, 10);
 /// The first kernel with TCX, which attaches classifiers without a qdisc.
 const TCX: (u32, u32) = (6, 6);
 
-/// The capabilities that the agent needs, each with its purpose.
-const CAPABILITIES: [(&str, &str); 7] = [
-    ("CAP_NET_ADMIN", "adding virtual IPs, and attaching programs"),
-    ("CAP_NET_RAW", "gratuitous ARP, binding sockets to interfaces, and resetting client connections"),
-    ("CAP_NET_BIND_SERVICE", "the port of the heartbeats, which is below 1024"),
-    ("CAP_BPF", "loading the eBPF programs for heartbeats and the gate (the virtual IP filter)"),
-    ("CAP_PERFMON", "loading programs that use pointers freely"),
-    ("CAP_SYS_NICE", "realtime scheduling"),
-    ("CAP_IPC_LOCK", "locked memory"),
-];
+/// The remedy for the effects of programs that cannot be used.
+pub(super) const FIX_PROGRAMS: &str = "see the finding about `programs`";
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Kernel {
@@ -46,6 +41,8 @@ pub(super) enum Programs {
     #[default]
     NotBuiltIn,
     Denied,
+    /// They load, but see another clock than this process.
+    ClockShifted,
     Refused(String),
 }
 
@@ -55,6 +52,8 @@ pub(super) struct Bpffs {
     pub(super) mounted: bool,
     /// Set if this process has its own mount namespace.
     pub(super) private: bool,
+    /// The error from mounting it, or from asking for write access if it is mounted.
+    pub(super) error: Option<Errno>,
 }
 
 pub(super) fn read() -> Kernel {
@@ -78,7 +77,11 @@ fn load_programs() -> Programs {
     if OBJECT.is_empty() {
         return Programs::NotBuiltIn;
     }
-    try_load_programs().map_or_else(|error| classify_load_error(&*error), |()| Programs::Loaded)
+    match try_load_programs() {
+        Ok(()) if clock::is_shifted() => Programs::ClockShifted,
+        Ok(()) => Programs::Loaded,
+        Err(error) => classify_load_error(&*error),
+    }
 }
 
 fn try_load_programs() -> Result<(), Box<dyn Error>> {
@@ -111,15 +114,11 @@ fn classify_load_error(error: &(dyn Error + 'static)) -> Programs {
     Programs::Refused(causes.join(": "))
 }
 
-pub(super) fn capabilities() -> Vec<String> {
-    let held = caps::read(None, caps::CapSet::Effective).unwrap_or_default();
-    held.iter().map(ToString::to_string).collect()
-}
-
 pub(super) fn bpffs(directory: &Path) -> Bpffs {
     let existing = directory.ancestors().find(|path| path.exists()).unwrap_or(Path::new("/"));
     let mounted = statfs(existing).is_ok_and(|found| found.filesystem_type() == BPF_FS_MAGIC);
-    Bpffs { path: directory.to_owned(), mounted, private: mounts_are_private() }
+    let trial = if mounted { eaccess(existing, AccessFlags::W_OK) } else { try_mount(existing) };
+    Bpffs { path: directory.to_owned(), mounted, private: mounts_are_private(), error: trial.err() }
 }
 
 impl Kernel {
@@ -185,8 +184,13 @@ impl Kernel {
             ),
             Programs::Denied => report.warn(
                 "programs",
-                "not tested: this user is not permitted to load eBPF programs",
-                "run `xbeat doctor` as root",
+                "this process is not permitted to load eBPF programs: an agent with its privileges has no gate",
+                "run `xbeat doctor` as root of the host; in an unprivileged container, accept it with xdp = \"off\" in [runtime]",
+            ),
+            Programs::ClockShifted => report.warn(
+                "programs",
+                "a time namespace shifts this process's clock against the kernel's: an agent in it uses no eBPF, and has no gate",
+                "run the agent in the host's time namespace",
             ),
             Programs::Refused(why) => report.fail(
                 "programs",
@@ -197,42 +201,19 @@ impl Kernel {
     }
 }
 
-pub(super) fn evaluate_capabilities(held: &[String], report: &mut Report) {
-    let has = |name: &str| held.iter().any(|held| held == name);
-    // CAP_BPF and CAP_PERFMON were split from CAP_SYS_ADMIN in Linux 5.8, which still implies them.
-    let implied = |name: &str| has("CAP_SYS_ADMIN") && ["CAP_BPF", "CAP_PERFMON"].contains(&name);
-    let lacks = |name: &str| !has(name) && !implied(name);
-    let missing = CAPABILITIES.iter().filter(|(name, _)| lacks(name));
-    let missing: Vec<String> = missing.map(|(name, purpose)| format!("{name} ({purpose})")).collect();
-    let what = format!("this process lacks {}", missing.join(", "));
-    let advice =
-        "run `xbeat doctor` with the agent's privileges: as root, or in a unit with AmbientCapabilities";
-    if missing.is_empty() {
-        report.ok("privileges", "this process may do all that the agent does");
-    } else if lacks("CAP_NET_ADMIN") || lacks("CAP_NET_RAW") {
-        report.fail("privileges", what, advice);
-    } else {
-        report.warn("privileges", what, advice);
-    }
-}
-
-/// Checks the privileges of a witness, which adds no VIP and loads no eBPF program. `refused_port` is a port
-/// that this user may not bind.
-pub(super) fn evaluate_witness(refused_port: Option<u16>, report: &mut Report) {
-    match refused_port {
-        None => report.ok("privileges", "a witness needs none, and this user may open its port"),
-        Some(port) => report.fail(
-            "privileges",
-            format!("this user may not open UDP port {port}"),
-            "give the agent CAP_NET_BIND_SERVICE, or write a `port` above 1023 into each [[link]], on all nodes",
-        ),
-    }
-}
-
 impl Bpffs {
-    pub(super) fn evaluate(&self, agent: &Agent, report: &mut Report) {
+    pub(super) fn evaluate(&self, agent: &Agent, programs: &Programs, report: &mut Report) {
         let path = self.path.display();
-        if self.mounted {
+        if let Some(errno) = self.error {
+            let operation = if self.mounted { "write to the" } else { "mount a" };
+            report.warn(
+                "bpffs",
+                format!("this process cannot {operation} bpffs at {path} ({errno}): an agent with its privileges has no gate"),
+                "run `xbeat doctor` as root of the host, or provide a writable one: mount -t bpf bpf /sys/fs/bpf",
+            );
+        } else if *programs != Programs::Loaded {
+            report.warn("bpffs", format!("no gate can be pinned in {path} without eBPF"), FIX_PROGRAMS);
+        } else if self.mounted {
             report.ok("bpffs", format!("{path} is in a bpffs: gate and programs outlive the agent"));
         } else if self.private {
             report.warn(

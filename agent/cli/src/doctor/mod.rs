@@ -12,6 +12,7 @@ mod executor;
 mod firewall;
 mod interfaces;
 mod kernel;
+mod privileges;
 mod probe_ports;
 mod return_routes;
 mod system;
@@ -27,6 +28,8 @@ use agent_api::sentence::Sentence;
 use agent_config::reader;
 use agent_daemon::run::preflight;
 use agent_kernel::cgroup::Cgroup;
+use agent_kernel::connections::Tickler;
+use agent_kernel::sched;
 use serde::Serialize;
 
 use crate::check::machine;
@@ -85,11 +88,10 @@ struct Facts {
     configuration: agent::Configuration,
     agent: agent::Agent,
     kernel: kernel::Kernel,
-    /// Effective capabilities, such as `CAP_NET_ADMIN`.
-    capabilities: Vec<String>,
+    privileges: privileges::Privileges,
     clock: timing::Clock,
     processors: timing::Processors,
-    /// RLIMIT_MEMLOCK in bytes, `None` for no limit.
+    /// RLIMIT_MEMLOCK in bytes, `None` if it does not bind this process.
     memlock: Option<u64>,
     scheduling: timing::Scheduling,
     bpffs: kernel::Bpffs,
@@ -101,6 +103,8 @@ struct Facts {
     refused_port: Option<u16>,
     /// Set if there is no cgroup v2, which the eBPF program that tracks client connections needs.
     lacks_cgroup2: bool,
+    /// The error from opening the sockets that reset client connections.
+    tickler_error: Option<String>,
     probe_ports: Vec<probe_ports::ProbePort>,
     pings: firewall::PingSockets,
     bgp: bgp::Bgp,
@@ -126,10 +130,10 @@ impl Facts {
     fn collect(path: &Path, socket: Option<&Path>) -> Self {
         let mut facts = Self {
             kernel: kernel::read(),
-            capabilities: kernel::capabilities(),
+            privileges: privileges::try_out(),
             clock: timing::clock(),
             processors: timing::processors(),
-            memlock: timing::memlock(),
+            memlock: sched::lift_memlock_limit(),
             ..Self::default()
         };
         let settings = match agent_config::load(path) {
@@ -150,6 +154,7 @@ impl Facts {
         let ports = facts.configuration.ports.iter().copied();
         facts.refused_port = preflight::refused_port(&settings);
         facts.taken_ports = ports.filter(|port| !facts.agent.is_running() && is_port_in_use(*port)).collect();
+        facts.tickler_error = Tickler::open().err().map(|error| error.to_string());
         facts.lacks_cgroup2 = Cgroup::from_name("/").is_err();
         let socket = socket.unwrap_or(&settings.control_socket);
         let status = facts.agent.is_running().then(|| agent::status(socket).ok()).flatten();
@@ -177,9 +182,9 @@ impl Facts {
         self.kernel.evaluate(&self.configuration, &mut report);
         let is_witness = self.configuration.witness_deadtime.is_some();
         if is_witness {
-            kernel::evaluate_witness(self.refused_port, &mut report);
+            privileges::evaluate_witness(self.refused_port, &mut report);
         } else {
-            kernel::evaluate_capabilities(&self.capabilities, &mut report);
+            privileges::evaluate(self, &mut report);
         }
         self.clock.evaluate(&mut report);
         self.processors.evaluate(&mut report);
@@ -189,10 +194,10 @@ impl Facts {
         }
         self.scheduling.evaluate(&self.configuration, &mut report);
         if self.configuration.realtime && !is_witness {
-            timing::evaluate_memlock(self.memlock, &self.capabilities, &mut report);
+            timing::evaluate_memlock(self.memlock, &mut report);
         }
         if !is_witness {
-            self.bpffs.evaluate(&self.agent, &mut report);
+            self.bpffs.evaluate(&self.agent, &self.kernel.programs, &mut report);
         }
         self.agent.evaluate(self.configuration.has_vips, &mut report);
         for interface in &self.interfaces {
@@ -209,7 +214,7 @@ impl Facts {
         }
         self.firewall.evaluate(&self.configuration.ports, &mut report);
         if self.configuration.resets_connections {
-            firewall::evaluate_connections(&self.firewall, self.lacks_cgroup2, &mut report);
+            firewall::evaluate_connections(self, &mut report);
         }
         self.probe_ports.iter().for_each(|port| port.evaluate(&self.agent, &mut report));
         firewall::evaluate_pings(&self.pings, &mut report);

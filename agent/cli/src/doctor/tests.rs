@@ -23,6 +23,7 @@ use crate::doctor::executor::{Answer, Executor, Manager};
 use crate::doctor::firewall::Firewall;
 use crate::doctor::interfaces::{Device, Interface};
 use crate::doctor::kernel::{Bpffs, Kernel, Programs};
+use crate::doctor::privileges::Privileges;
 use crate::doctor::timing::{Clock, Processors, Scheduling};
 
 const GRANTED: Grant =
@@ -56,9 +57,7 @@ fn healthy() -> Facts {
             btf: true,
             programs: Programs::Loaded,
         },
-        capabilities: ["NET_ADMIN", "NET_RAW", "NET_BIND_SERVICE", "BPF", "PERFMON", "SYS_NICE", "IPC_LOCK"]
-            .map(|name| format!("CAP_{name}"))
-            .to_vec(),
+        privileges: Privileges { changes_addresses: true, opens_raw_sockets: true },
         clock: Clock {
             source: text("tsc"),
             slew_ppm: Some(20),
@@ -76,7 +75,7 @@ fn healthy() -> Facts {
             rt_period_us: Some(1_000_000),
             ..Scheduling::default()
         },
-        bpffs: Bpffs { path: "/sys/fs/bpf/xbeat".into(), mounted: true, private: false },
+        bpffs: Bpffs { path: "/sys/fs/bpf/xbeat".into(), mounted: true, private: false, error: None },
         interfaces: vec![Interface {
             name: "eth0".to_owned(),
             device: Some(device),
@@ -102,6 +101,18 @@ fn healthy() -> Facts {
 /// other checks pass, and that every problem has advice.
 #[track_caller]
 fn assert_finding(change: impl FnOnce(&mut Facts), check: &str, expected: Verdict, words: &str) {
+    assert_with_effects(change, check, expected, words, &[]);
+}
+
+/// Like [`assert_finding`], for a change after which the checks in `effects` do not pass either.
+#[track_caller]
+fn assert_with_effects(
+    change: impl FnOnce(&mut Facts),
+    check: &str,
+    expected: Verdict,
+    words: &str,
+    effects: &[&str],
+) {
     let mut facts = healthy();
     change(&mut facts);
     let findings = facts.evaluate().findings;
@@ -113,7 +124,7 @@ fn assert_finding(change: impl FnOnce(&mut Facts), check: &str, expected: Verdic
     assert_eq!(found.map(|finding| finding.status), Some(expected), "{check}: {matching:#?}");
     let others: Vec<_> =
         findings.iter().filter(|finding| finding.check != check && finding.status != Ok).collect();
-    assert!(others.is_empty(), "{others:#?}");
+    assert_eq!(others.iter().map(|finding| finding.check).collect::<Vec<_>>(), effects, "{others:#?}");
 }
 
 fn interface(facts: &mut Facts) -> &mut Interface {
@@ -192,19 +203,14 @@ fn kernels() {
     assert_finding(|facts| facts.kernel.jit = Some(0), "jit", Warn, "interpreted");
     assert_finding(|facts| facts.kernel.jit = None, "jit", Ok, "not readable");
     assert_finding(|facts| facts.kernel.btf = false, "btf", Warn, "no /sys/kernel/btf");
-    assert_finding(
-        |facts| facts.kernel.programs = Programs::NotBuiltIn,
-        "programs",
-        Warn,
-        "no eBPF programs",
-    );
-    assert_finding(|facts| facts.kernel.programs = Programs::Denied, "programs", Warn, "not permitted");
-    assert_finding(
-        |facts| facts.kernel.programs = Programs::Refused("E".to_owned()),
-        "programs",
-        Fail,
-        "refuses the agent's programs: E",
-    );
+    for (programs, expected, words, effects) in [
+        (Programs::NotBuiltIn, Warn, "no eBPF programs", &["bpffs", "xdp"][..]),
+        (Programs::ClockShifted, Warn, "time namespace", &["bpffs", "xdp"]),
+        (Programs::Denied, Warn, "not permitted", &["privileges", "bpffs", "xdp"]),
+        (Programs::Refused("E".to_owned()), Fail, "refuses the agent's programs: E", &["bpffs", "xdp"]),
+    ] {
+        assert_with_effects(|facts| facts.kernel.programs = programs, "programs", expected, words, effects);
+    }
     assert_finding(
         |facts| facts.configuration.xdp = Some(XdpSetting::Off),
         "programs",
@@ -215,14 +221,10 @@ fn kernels() {
 
 #[test]
 fn privileges_and_pins() {
-    let lose = |name: &'static str| move |facts: &mut Facts| facts.capabilities.retain(|held| held != name);
-    assert_finding(lose("CAP_NET_ADMIN"), "privileges", Fail, "CAP_NET_ADMIN (adding");
-    assert_finding(lose("CAP_SYS_NICE"), "privileges", Warn, "CAP_SYS_NICE (realtime");
-    let older = |facts: &mut Facts| {
-        facts.capabilities.retain(|held| held != "CAP_BPF" && held != "CAP_PERFMON");
-        facts.capabilities.push("CAP_SYS_ADMIN".to_owned());
-    };
-    assert_finding(older, "privileges", Ok, "may do all");
+    assert_finding(|facts| facts.privileges.changes_addresses = false, "privileges", Fail, "CAP_NET_ADMIN");
+    assert_finding(|facts| facts.privileges.opens_raw_sockets = false, "privileges", Fail, "CAP_NET_RAW");
+    assert_finding(|facts| facts.refused_port = Some(694), "privileges", Warn, "CAP_NET_BIND_SERVICE");
+    assert_finding(|facts| facts.bpffs.error = Some(Errno::EROFS), "bpffs", Warn, "cannot write");
     assert_finding(|facts| facts.bpffs.mounted = false, "bpffs", Ok, "mounts one");
     let private = |facts: &mut Facts| {
         facts.bpffs.mounted = false;
@@ -246,6 +248,7 @@ fn clients_of_a_dead_node() {
         "outgoing",
     );
     assert_finding(|facts| facts.firewall.is_strict = true, "connections", Warn, "drops the answers");
+    assert_finding(|facts| facts.tickler_error = text("EPERM"), "connections", Warn, "no raw socket");
     assert_finding(|facts| facts.lacks_cgroup2 = true, "connections", Warn, "no cgroup2");
 }
 
@@ -395,18 +398,25 @@ fn threads_and_memory() {
     };
     let denied = Some(Errno::EPERM);
     assert_finding(outcome(SchedulingClass::Fifo, denied), "scheduling", Ok, "SCHED_FIFO is granted");
-    assert_finding(outcome(SchedulingClass::Plain, denied), "scheduling", Warn, "no realtime scheduling");
+    assert_with_effects(
+        outcome(SchedulingClass::Plain, denied),
+        "scheduling",
+        Warn,
+        "no realtime scheduling",
+        &["privileges"],
+    );
     assert_finding(
         outcome(SchedulingClass::Fifo, Some(Errno::EBUSY)),
         "scheduling",
         Warn,
         "requests it again every 10 s",
     );
-    assert_finding(
+    assert_with_effects(
         outcome(SchedulingClass::Plain, Some(Errno::EBUSY)),
         "scheduling",
         Warn,
         "requests it again every 10 s",
+        &["privileges"],
     );
     assert_finding(|facts| facts.configuration.realtime = false, "scheduling", Ok, "realtime = false");
     assert_finding(|facts| facts.scheduling.rt_runtime_us = Some(0), "rt_runtime", Fail, "is 0");
@@ -424,15 +434,7 @@ fn threads_and_memory() {
         Warn,
         "50000 100000",
     );
-    assert_finding(|facts| facts.memlock = Some(8 << 20), "memlock", Ok, "can be locked");
-    let mut facts = healthy();
-    facts.capabilities.clear();
-    for (bytes, expected) in [(Some(8 << 20), Warn), (Some(256 << 20), Ok), (None, Ok)] {
-        facts.memlock = bytes;
-        let findings = facts.evaluate().findings;
-        let memlock = findings.iter().find(|finding| finding.check == "memlock").unwrap();
-        assert_eq!(memlock.status, expected, "{memlock:?}");
-    }
+    assert_with_effects(|facts| facts.memlock = Some(8 << 20), "memlock", Warn, "8192 KiB", &["privileges"]);
 }
 
 #[test]
@@ -519,7 +521,7 @@ fn a_witness_only_needs_to_bind_its_port() {
     let witness = |facts: &mut Facts| {
         facts.configuration.witness_deadtime = Some(Duration::from_millis(500));
         facts.configuration.has_vips = false;
-        facts.capabilities.clear();
+        facts.privileges = Privileges::default();
         facts.memlock = Some(64 << 10);
         facts.kernel.programs = Programs::Denied;
         facts.bpffs = Bpffs { private: true, ..Bpffs::default() };

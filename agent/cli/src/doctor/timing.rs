@@ -8,7 +8,6 @@ use agent_daemon::control::deadline_admission::ADMISSION_RETRY_INTERVAL;
 use agent_kernel::sched::{self, Grant, SchedulingClass};
 use agent_kernel::slew;
 use nix::errno::Errno;
-use nix::sys::resource::{RLIM_INFINITY, Resource, getrlimit};
 
 use crate::check::witness::MIN_DEADTIME;
 use crate::doctor::Report;
@@ -23,8 +22,6 @@ const FAST_CLOCK_SOURCES: [&str; 5] =
 const SLEW_SAFE_PPM: u32 = 500;
 /// Longer wake-up latencies matter with short deadtimes.
 const IDLE_LATENCY_US: u64 = 500;
-/// Upper bound of the memory that the agent locks.
-const MEMLOCK_ENOUGH: u64 = 128 << 20;
 const CPUS_MAX: usize = 1024;
 /// Paths of chrony's configuration in different distributions.
 const CHRONY: [&str; 2] = ["/etc/chrony.conf", "/etc/chrony/chrony.conf"];
@@ -93,11 +90,6 @@ pub(super) fn processors() -> Processors {
         idle_latency_us: enabled.filter_map(|state| read_number(state.path().join("latency"))).max(),
         isolated: read_trimmed(cpus.join("isolated")).unwrap_or_default(),
     }
-}
-
-pub(super) fn memlock() -> Option<u64> {
-    let limit = getrlimit(Resource::RLIMIT_MEMLOCK).ok().map(|(soft, hard)| soft.max(hard));
-    limit.filter(|limit| *limit != RLIM_INFINITY)
 }
 
 /// Requests the realtime thread's scheduling policy in a temporary thread, and reads the related limits.
@@ -248,15 +240,12 @@ impl Scheduling {
     }
 }
 
-pub(super) fn evaluate_memlock(limit: Option<u64>, capabilities: &[String], report: &mut Report) {
-    match limit.filter(|_| !capabilities.iter().any(|held| held == "CAP_IPC_LOCK")) {
+pub(super) fn evaluate_memlock(limit: Option<u64>, report: &mut Report) {
+    match limit {
         None => report.ok("memlock", "memory can be locked"),
-        Some(limit) if limit >= MEMLOCK_ENOUGH => {
-            report.ok("memlock", format!("memory can be locked, up to {} MiB", limit >> 20));
-        }
         Some(limit) => report.warn(
             "memlock",
-            format!("only {} KiB of memory can be locked: a failover may wait for the disk", limit >> 10),
+            format!("only {} KiB of memory can be locked, so the agent locks none: a failover may wait for the disk", limit >> 10),
             "LimitMEMLOCK=infinity in the unit, or CAP_IPC_LOCK",
         ),
     }

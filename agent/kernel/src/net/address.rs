@@ -1,7 +1,7 @@
 //! Builds the netlink requests that add, renew and delete virtual IPs, and lists the configured addresses.
 
 use std::collections::BTreeSet;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
 use netlink_packet_core::{NLM_F_ACK, NLM_F_APPEND, NLM_F_CREATE, NLM_F_DUMP, NLM_F_REPLACE};
@@ -11,6 +11,7 @@ use netlink_packet_route::address::{
 use netlink_packet_route::link::{AfSpecInet, AfSpecUnspec, InetDevConf, LinkAttribute, LinkMessage};
 use netlink_packet_route::route::{RouteAttribute, RouteProtocol, RouteScope};
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
+use nix::errno::Errno;
 use rtnetlink::RouteMessageBuilder;
 
 use crate::netlink::{Netlink, Request, RequestError, request};
@@ -88,6 +89,14 @@ pub fn delete_all(found: &[AssignedAddress], netlink: &mut Netlink) -> Vec<Resul
     netlink.execute_all(indexes.into_iter().map(promote_secondaries).collect());
     let deletions = found.iter().map(|found| delete(found.address, found.prefix, found.index));
     netlink.execute_all(deletions.collect()).into_iter().map(|result| result.map(drop)).collect()
+}
+
+/// Returns whether this process may change addresses. It deletes one from index 0, which no interface has:
+/// the kernel checks the permission first (`rtnetlink_rcv_msg`).
+pub fn may_change() -> bool {
+    let request = delete(Ipv4Addr::UNSPECIFIED.into(), 32, 0);
+    Netlink::open()
+        .is_ok_and(|mut netlink| netlink.execute(request) == Err(RequestError::Refused(Errno::ENODEV)))
 }
 
 /// Builds a request that deletes an address. The prefix length must match the kernel's.

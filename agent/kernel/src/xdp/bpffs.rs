@@ -9,6 +9,7 @@ use std::{fs, io};
 
 use nix::errno::Errno;
 use nix::mount::{MsFlags, mount};
+use nix::sched::{CloneFlags, unshare};
 use nix::sys::statfs::{BPF_FS_MAGIC, statfs};
 
 /// The standard mount point. Its parent is sysfs, in which no directory can be created.
@@ -36,8 +37,7 @@ pub fn ensure(directory: &Path) -> io::Result<bool> {
         if point == directory {
             create_directory(directory)?;
         }
-        let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
-        mount(Some("bpf"), point, Some("bpf"), flags, Some("mode=0700")).map_err(|errno| {
+        mount_on(point).map_err(|errno| {
             let point = point.display();
             io::Error::other(format!(
                 "bpffs cannot be mounted on {point}: {errno} (it needs CAP_SYS_ADMIN, or mount it beforehand)"
@@ -46,6 +46,22 @@ pub fn ensure(directory: &Path) -> io::Result<bool> {
     }
     create_directory(directory)?;
     Ok(!is_mounted)
+}
+
+fn mount_on(point: &Path) -> Result<(), Errno> {
+    let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
+    mount(Some("bpf"), point, Some("bpf"), flags, Some("mode=0700"))
+}
+
+/// Tries to mount a bpffs, in the mount namespace of a temporary thread, so that nothing else sees it.
+pub fn try_mount(point: &Path) -> Result<(), Errno> {
+    let point = point.to_owned();
+    let trial = std::thread::spawn(move || {
+        unshare(CloneFlags::CLONE_NEWNS)?;
+        mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_PRIVATE, None::<&str>)?;
+        mount_on(&point)
+    });
+    trial.join().unwrap_or(Err(Errno::UnknownErrno))
 }
 
 /// Returns whether this process has a private mount namespace. A bpffs mounted there, and with it the gate,
