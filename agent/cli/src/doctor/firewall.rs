@@ -36,9 +36,9 @@ pub(super) struct Firewall {
 /// The kind of ping socket for each address family, or the error from opening it.
 pub(super) type PingSockets = BTreeMap<&'static str, Result<Kind, Errno>>;
 
-pub(super) fn read(ports: &[u16]) -> Firewall {
-    let mut firewall = match nft_rules() {
-        Ok(rules) => read_rules(&rules, ports),
+pub(super) fn read(ruleset: &io::Result<String>, ports: &[u16]) -> Firewall {
+    let mut firewall = match ruleset {
+        Ok(rules) => read_rules(rules, ports),
         Err(error) => Firewall { read_error: Some(error.to_string()), ..Firewall::default() },
     };
     firewall.is_strict = read_trimmed("/proc/sys/net/netfilter/nf_conntrack_tcp_loose")

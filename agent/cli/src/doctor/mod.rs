@@ -12,6 +12,7 @@ mod executor;
 mod firewall;
 mod interfaces;
 mod kernel;
+mod multicast;
 mod privileges;
 mod probe_ports;
 mod return_routes;
@@ -20,6 +21,7 @@ mod system;
 mod tests;
 mod timing;
 
+use std::collections::BTreeSet;
 use std::io;
 use std::net::{Ipv4Addr, UdpSocket};
 use std::path::Path;
@@ -97,6 +99,7 @@ struct Facts {
     bpffs: kernel::Bpffs,
     interfaces: Vec<interfaces::Interface>,
     firewall: firewall::Firewall,
+    blocked_multicast: BTreeSet<multicast::Blocked>,
     /// Link ports that another process has bound.
     taken_ports: Vec<u16>,
     /// A link port that this user may not bind.
@@ -150,7 +153,10 @@ impl Facts {
         facts.bpffs = kernel::bpffs(&settings.runtime.bpffs);
         facts.agent = agent::query(socket.unwrap_or(&settings.control_socket));
         facts.interfaces = interfaces::read(&settings);
-        facts.firewall = firewall::read(&facts.configuration.ports);
+        let ruleset = firewall::nft_rules();
+        facts.firewall = firewall::read(&ruleset, &facts.configuration.ports);
+        let ruleset = ruleset.unwrap_or_default();
+        facts.blocked_multicast = multicast::find_blocked(&ruleset, &settings);
         let ports = facts.configuration.ports.iter().copied();
         facts.refused_port = preflight::refused_port(&settings);
         facts.taken_ports = ports.filter(|port| !facts.agent.is_running() && is_port_in_use(*port)).collect();
@@ -213,6 +219,7 @@ impl Facts {
             report.fail("port", what, format!("see which one: ss -ulnp sport = {port}"));
         }
         self.firewall.evaluate(&self.configuration.ports, &mut report);
+        self.blocked_multicast.iter().for_each(|blocked| blocked.evaluate(&mut report));
         if self.configuration.resets_connections {
             firewall::evaluate_connections(self, &mut report);
         }

@@ -46,10 +46,27 @@ pub fn base_chains(ruleset: &str) -> Vec<BaseChain<'_>> {
     chains
 }
 
+/// Returns the rules of a regular chain, which is the target of a `jump` or `goto`.
+pub fn chain_rules<'a>(ruleset: &'a str, table: &str, chain: &str) -> Vec<&'a str> {
+    let table = format!("table {table} {{");
+    let chain = format!("chain {chain} {{");
+    let lines = ruleset.lines().map(str::trim).skip_while(|line| !line.starts_with(&table));
+    lines.skip_while(|line| !line.starts_with(&chain)).skip(1).take_while(|line| *line != "}").collect()
+}
+
+/// Returns the operand of a rule's first match on `field`, such as `ip daddr`: one value, the elements of a
+/// set, or just `!=`.
+pub fn operand<'a>(rule: &'a str, field: &str) -> Option<Vec<&'a str>> {
+    let (_, rest) = rule.split_once(field)?;
+    Some(values(&rest.split([' ', ',']).filter(|word| !word.is_empty()).collect::<Vec<_>>()))
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Protocol {
     Tcp,
     Udp,
+    Igmp,
+    Icmpv6,
 }
 
 /// Protocols, by their names and numbers in nft.
@@ -57,10 +74,10 @@ const PROTOCOLS: [(&str, &str, Option<Protocol>); 7] = [
     ("tcp", "6", Some(Protocol::Tcp)),
     ("udp", "17", Some(Protocol::Udp)),
     ("icmp", "1", None),
-    ("icmpv6", "58", None),
-    ("ipv6-icmp", "58", None),
+    ("icmpv6", "58", Some(Protocol::Icmpv6)),
+    ("ipv6-icmp", "58", Some(Protocol::Icmpv6)),
     ("sctp", "132", None),
-    ("igmp", "2", None),
+    ("igmp", "2", Some(Protocol::Igmp)),
 ];
 
 /// Returns whether the rule may match a packet of this protocol to a wanted port. `is_wanted` gets the first
