@@ -8,6 +8,7 @@ mod agent;
 mod bgp;
 mod boot;
 mod devices;
+mod dnat;
 mod executor;
 mod firewall;
 mod interfaces;
@@ -23,7 +24,7 @@ mod timing;
 
 use std::collections::BTreeSet;
 use std::io;
-use std::net::{Ipv4Addr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 use std::path::Path;
 
 use agent_api::sentence::Sentence;
@@ -100,6 +101,8 @@ struct Facts {
     interfaces: Vec<interfaces::Interface>,
     firewall: firewall::Firewall,
     blocked_multicast: BTreeSet<multicast::Blocked>,
+    /// The virtual IPs to which a DNAT rule may apply.
+    translated: BTreeSet<IpAddr>,
     /// Link ports that another process has bound.
     taken_ports: Vec<u16>,
     /// A link port that this user may not bind.
@@ -157,6 +160,7 @@ impl Facts {
         facts.firewall = firewall::read(&ruleset, &facts.configuration.ports);
         let ruleset = ruleset.unwrap_or_default();
         facts.blocked_multicast = multicast::find_blocked(&ruleset, &settings);
+        facts.translated = dnat::find_translated(&ruleset, &settings);
         let ports = facts.configuration.ports.iter().copied();
         facts.refused_port = preflight::refused_port(&settings);
         facts.taken_ports = ports.filter(|port| !facts.agent.is_running() && is_port_in_use(*port)).collect();
@@ -220,6 +224,7 @@ impl Facts {
         }
         self.firewall.evaluate(&self.configuration.ports, &mut report);
         self.blocked_multicast.iter().for_each(|blocked| blocked.evaluate(&mut report));
+        dnat::evaluate(&self.translated, &mut report);
         if self.configuration.resets_connections {
             firewall::evaluate_connections(self, &mut report);
         }
