@@ -27,7 +27,9 @@ use crate::check::machine::Findings;
 use crate::print::{self, Exit, Failure};
 
 pub(crate) mod bgp;
-mod diagnostic;
+pub(crate) mod diagnostic;
+mod dnsmasq;
+mod ipvs;
 mod loss_estimate;
 pub(super) mod machine;
 mod mariadb;
@@ -277,7 +279,7 @@ impl StartCheck {
 
 /// Returns the findings about the file and this machine, in file order.
 fn findings(text: &str, settings: &Settings, warnings: Vec<Finding>) -> Findings {
-    let found = machine::check(text, settings);
+    let found = machine::check_with_conflicts(text, settings);
     let mut warnings = [warnings, found.warnings].concat();
     warnings.sort_by_key(|warning| warning.span.start);
     Findings { warnings, ..found }

@@ -4,7 +4,7 @@ use agent_api::problem::Problem;
 use agent_api::sentence::Sentence;
 
 /// A problem with the value of a configuration key.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Diagnostic {
     pub(super) key: String,
     pub(crate) message: String,

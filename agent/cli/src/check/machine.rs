@@ -29,7 +29,7 @@ use nix::unistd::{AccessFlags, Group, User, access};
 
 use super::diagnostic::{Diagnostic, Kind, config_error, missing, warning};
 use super::units::{check_unit, last_line, unit_state};
-use super::{bgp, mariadb, network, permissions, postgresql, redis, shell, witness};
+use super::{bgp, dnsmasq, ipvs, mariadb, network, permissions, postgresql, redis, shell, witness};
 
 /// Parameters that every OCF agent accepts, but that its metadata does not list.
 const TRACE_PARAMETERS: [&str; 2] = ["trace_ra", "trace_file"];
@@ -63,6 +63,19 @@ impl Findings {
             }
         }
     }
+}
+
+/// Returns the conflicts of the virtual IPs with other software on this machine, each with that software's name.
+pub(crate) fn conflicts(settings: &Settings) -> Vec<(&'static str, Diagnostic)> {
+    let ipvs = ipvs::check(settings).into_iter().map(|found| ("ipvs", found));
+    ipvs.chain(dnsmasq::check(settings).into_iter().map(|found| ("dnsmasq", found))).collect()
+}
+
+/// Returns the findings of [`check`] and the [`conflicts`].
+pub(super) fn check_with_conflicts(text: &str, settings: &Settings) -> Findings {
+    let mut findings = check(text, settings);
+    findings.add(text, settings, &[], conflicts(settings).into_iter().map(|(_, found)| found).collect());
+    findings
 }
 
 /// Checks everything that this node may run: the services and health checks of the groups for which it is

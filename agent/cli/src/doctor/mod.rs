@@ -35,6 +35,7 @@ use agent_kernel::connections::Tickler;
 use agent_kernel::sched;
 use serde::Serialize;
 
+use crate::check::diagnostic::Diagnostic;
 use crate::check::machine;
 use crate::print::{self, Exit, Failure};
 
@@ -103,6 +104,8 @@ struct Facts {
     blocked_multicast: BTreeSet<multicast::Blocked>,
     /// The virtual IPs to which a DNAT rule may apply.
     translated: BTreeSet<IpAddr>,
+    /// See [`machine::conflicts`].
+    conflicts: Vec<(&'static str, Diagnostic)>,
     /// Link ports that another process has bound.
     taken_ports: Vec<u16>,
     /// A link port that this user may not bind.
@@ -161,6 +164,7 @@ impl Facts {
         let ruleset = ruleset.unwrap_or_default();
         facts.blocked_multicast = multicast::find_blocked(&ruleset, &settings);
         facts.translated = dnat::find_translated(&ruleset, &settings);
+        facts.conflicts = machine::conflicts(&settings);
         let ports = facts.configuration.ports.iter().copied();
         facts.refused_port = preflight::refused_port(&settings);
         facts.taken_ports = ports.filter(|port| !facts.agent.is_running() && is_port_in_use(*port)).collect();
@@ -225,6 +229,7 @@ impl Facts {
         self.firewall.evaluate(&self.configuration.ports, &mut report);
         self.blocked_multicast.iter().for_each(|blocked| blocked.evaluate(&mut report));
         dnat::evaluate(&self.translated, &mut report);
+        self.conflicts.iter().for_each(|(check, found)| report.warn(check, &found.message, &found.remedy));
         if self.configuration.resets_connections {
             firewall::evaluate_connections(self, &mut report);
         }

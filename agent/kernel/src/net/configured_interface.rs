@@ -25,7 +25,10 @@ pub fn look_up(name: &str, settings: &Settings) -> io::Result<Option<Interface>>
         Some(address) => {
             let machine = ThisMachine { interfaces: machine::interfaces()?, ..ThisMachine::default() };
             let near = || machine.interface_for_subnet(*address).map(|(name, _)| name);
-            let present = machine.interface_of(*address).or_else(near);
+            // A real server for IPVS has a copy of the virtual IP on `lo`, which is not ours.
+            let is_virtual = virtual_ips.contains(address);
+            let present =
+                machine.interface_of(*address).filter(|found| !is_virtual || *found == name).or_else(near);
             interface::look_up_ignoring(present.unwrap_or(name), &virtual_ips)?
         }
         None => interface::look_up_ignoring(name, &virtual_ips)?,
