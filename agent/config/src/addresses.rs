@@ -11,13 +11,26 @@ pub struct IndexedAddress<'a> {
     pub index: u32,
     pub group: GroupId,
     pub address: &'a AddressSettings,
+    /// See [`crate::settings::GroupSettings::is_repeat`].
+    pub is_repeat: bool,
 }
 
 /// Returns all virtual IPs of the cluster, in the order of the configuration.
 pub fn all(settings: &Settings) -> impl Iterator<Item = IndexedAddress<'_>> {
     let groups = GroupId::all().zip(&settings.groups);
-    let addresses = groups.flat_map(|(id, group)| group.addresses.iter().map(move |address| (id, address)));
-    (0u32..).zip(addresses).map(|(index, (group, address))| IndexedAddress { index, group, address })
+    let addresses = groups.flat_map(|(id, group)| {
+        group
+            .addresses
+            .iter()
+            .enumerate()
+            .map(move |(position, address)| (id, address, group.is_repeat(position)))
+    });
+    (0u32..).zip(addresses).map(|(index, (group, address, is_repeat))| IndexedAddress {
+        index,
+        group,
+        address,
+        is_repeat,
+    })
 }
 
 /// Returns the virtual IPs that this node may serve.

@@ -139,6 +139,9 @@ fn group_text(group: &GroupSettings, settings: &Settings) -> String {
     let checks = checks.map(|check| json(&(check.mode, &check.probe)) + &only_on(check.nodes, settings));
     let sources = group.addresses.iter().filter(|address| address.source);
     let sources = sources.map(|address| format!("source {}", address.address));
+    // The items of a repeated address are equal, so they do not show how often it is listed.
+    let repeats = group.addresses.iter().enumerate().filter(|(position, _)| group.is_repeat(*position));
+    let repeats = repeats.map(|(_, address)| format!("repeat {}", address.address));
     let keeps = (!group.end_connections).then(|| "keeps connections".to_owned());
     let probe = group.probe_port.map(|port| format!("probe port {port}"));
     let services: String = services
@@ -147,6 +150,7 @@ fn group_text(group: &GroupSettings, settings: &Settings) -> String {
         .chain(keeps)
         .chain(routes_text(group, settings))
         .chain(probe)
+        .chain(repeats)
         .collect();
     format!("{}{}{services}", eligible.collect::<String>(), group.auto_failback)
 }

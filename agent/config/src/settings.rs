@@ -442,6 +442,13 @@ pub struct Removed {
 }
 
 impl GroupSettings {
+    /// Returns whether the group has its address at `position` on an earlier interface too, as routers have
+    /// `fe80::1`. What is kept for each address, such as the gate's counters, belongs to the first.
+    pub fn is_repeat(&self, position: usize) -> bool {
+        let Some(vip) = self.addresses.get(position) else { return false };
+        self.addresses.iter().take(position).any(|earlier| earlier.address == vip.address)
+    }
+
     /// Returns whether two nodes must never run its services at once.
     pub fn is_exclusive(&self) -> bool {
         self.removed.map_or_else(|| self.services.are_exclusive(), |removed| removed.exclusive)

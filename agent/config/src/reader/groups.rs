@@ -37,6 +37,8 @@ pub(super) struct LocalNode<'m> {
 struct Earlier<'l> {
     names: Vec<String>,
     addresses: Vec<IpAddr>,
+    /// The addresses of the current group that name their interface.
+    scoped: Vec<(IpAddr, String)>,
     /// The source addresses, each with its eligible nodes.
     sources: Vec<(AddressSettings, Vec<NodeId>)>,
     /// The claimed units, devices and directories, each with the nodes that use it.
@@ -75,6 +77,7 @@ pub(super) fn groups(
     let mut earlier = Earlier {
         names: Vec::new(),
         addresses: Vec::new(),
+        scoped: Vec::new(),
         sources: Vec::new(),
         claims: Vec::new(),
         services: Vec::new(),
@@ -216,6 +219,7 @@ fn resources(
 ) -> Resources {
     let keys = all_keys(services::TYPES, services::COMMON);
     let mut resources = Resources::default();
+    earlier.scoped.clear();
     for section in group.tables("resource", "[[group.resource]]", &keys, GROUP_ADDRESSES_MAX) {
         match section.kind(services::TYPES) {
             None => {}
@@ -265,6 +269,14 @@ impl Resources {
 }
 
 impl Earlier<'_> {
+    /// Returns whether a listed address may be listed again. A link-local address is unique only on its link,
+    /// but the gate knows one group for each address.
+    fn may_repeat(&self, address: IpAddr, interface: Option<&str>) -> bool {
+        let is_in_group = self.scoped.iter().any(|(listed, _)| *listed == address);
+        let is_new_link = interface.is_some_and(|name| !self.scoped.contains(&(address, name.to_owned())));
+        is_link_local(address) && is_in_group && is_new_link
+    }
+
     /// Records the resources that a service uses on these nodes, and reports those that another service has
     /// claimed.
     fn claim(&mut self, claims: Vec<String>, nodes: OnNodes, section: &Section<'_>) {
@@ -336,8 +348,10 @@ fn address(
             return None;
         }
     };
-    validate_vip((address, prefix), written.span.clone(), earlier, section.findings);
+    let named = interface.filter(|name| !name.is_empty());
+    validate_vip((address, prefix), named, written.span.clone(), earlier, section.findings);
     earlier.addresses.push(address);
+    earlier.scoped.extend(named.map(|name| (address, name.to_owned())));
     let routed = section.boolean("routed").is_some_and(|at| at.value);
     if routed {
         validate_routed(section, (address, prefix), earlier.has_bgp);
@@ -357,7 +371,7 @@ fn validate_routed(section: &Section<'_>, (address, prefix): (IpAddr, u8), has_b
     if !has_bgp {
         let help = "add a [bgp] section with `as` and `routers`";
         section.error(span, format!("{address} is routed, but there is no [bgp]"), help);
-    } else if matches!(address, IpAddr::V6(address) if address.is_unicast_link_local()) {
+    } else if is_link_local(address) {
         section.error(
             span,
             format!("{address} is link-local, and cannot be routed"),
@@ -396,6 +410,7 @@ fn warn_of_competing_source(
 
 fn validate_vip(
     (address, prefix): (IpAddr, u8),
+    interface: Option<&str>,
     span: Range<usize>,
     earlier: &Earlier<'_>,
     findings: &Findings<'_>,
@@ -403,13 +418,22 @@ fn validate_vip(
     if !is_unicast(address) || !is_host(address, prefix) {
         let message = format!("{address} cannot be a virtual IP");
         findings.error(span, message, "write a unicast address of the clients' network");
-    } else if earlier.addresses.contains(&address) {
+    } else if earlier.addresses.contains(&address) && !earlier.may_repeat(address, interface) {
         let message = format!("address {address} is listed twice");
-        findings.error(span, message, "an address belongs to one group only");
+        let help = if is_link_local(address) {
+            "a link-local address may repeat only within one group, each time with another `interface`"
+        } else {
+            "an address belongs to one group only"
+        };
+        findings.error(span, message, help);
     } else if earlier.links.iter().any(|link| has_peer(&link.value, address)) {
         let message = format!("{address} is a node's own address in `peers`, so it cannot be a virtual IP");
         findings.error(span, message, "write an address that no node has for itself");
     }
+}
+
+fn is_link_local(address: IpAddr) -> bool {
+    matches!(address, IpAddr::V6(address) if address.is_unicast_link_local())
 }
 
 /// Returns whether the address is a usable unicast address.

@@ -598,3 +598,28 @@ fn a_node_needs_no_interface_for_a_link_that_it_is_not_on() {
         assert_eq!(crate::addresses::monitored_interfaces(&settings), expected, "{name}");
     }
 }
+
+#[test]
+fn only_a_link_local_address_may_repeat_in_its_group_on_another_interface() {
+    let vip = |address: &str, rest: &str| format!("[[group.resource]]\naddress = \"{address}/64\"\n{rest}\n");
+    let file = |vips: &str| appended(&format!("[[group]]\nname = \"router\"\n{vips}"));
+    let [on_a, on_b] = ["interface = \"a\"", "interface = \"b\""];
+    let first = vip("fe80::1", on_a);
+    let second = vip("fe80::1", on_b);
+    let twice = consistency::items(&good(&file(&format!("{first}{second}"))));
+    let once = consistency::items(&good(&file(&first)));
+    assert!(
+        twice.iter().any(|ours| once.iter().all(|theirs| theirs.item != ours.item)),
+        "peers see no difference"
+    );
+    for vips in [
+        format!("{first}{second}{first}"),
+        format!("{first}[[group]]\nname = \"other\"\n{second}"),
+        vip("fe80::1", "") + &first,
+        first + &vip("fe80::1", ""),
+        vip("fd00::1", on_a) + &vip("fd00::1", on_b),
+    ] {
+        let errors = read(&file(&vips)).unwrap_err();
+        assert!(matches!(&errors[..], [error] if error.message.contains("listed twice")), "{errors:#?}");
+    }
+}

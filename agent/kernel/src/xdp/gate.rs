@@ -407,7 +407,8 @@ fn write_addresses(ebpf: &mut Ebpf, settings: &Settings, guarded: bool) -> anyho
         let gate = GateAddress { group: u32::from(indexed.group.raw()), index: indexed.index };
         (Address::from(indexed.address.address), gate)
     };
-    let wanted: Vec<_> = addresses::own(settings).filter(|_| guarded).map(entry).collect();
+    let wanted: Vec<_> =
+        addresses::own(settings).filter(|vip| guarded && !vip.is_repeat).map(entry).collect();
     let failed = || format!("map {} of the eBPF object", name::GATE_FILTER);
     let filter = ebpf.map_mut(name::GATE_FILTER).with_context(failed)?;
     let mut filter: Array<_, GateFilter> = Array::try_from(filter).with_context(failed)?;

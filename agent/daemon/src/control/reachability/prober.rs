@@ -106,26 +106,29 @@ pub(super) fn probe_all(targets: &[ProbeTarget], settings: &Settings) -> io::Res
     let deadline = clock::now().after(ROUND_TIMEOUT);
     let own = own_macs()?;
     let machine = ThisMachine { interfaces: machine::interfaces()?, ..ThisMachine::default() };
-    let mut networks: BTreeMap<(String, bool), (Interface, Vec<IpAddr>)> = BTreeMap::new();
+    let mut networks: BTreeMap<(String, bool), (Interface, Vec<&ProbeTarget>)> = BTreeMap::new();
     for target in targets {
         if let Some(found) = target.interface(&machine, settings) {
             let key = (found.name.clone(), target.address.is_ipv4());
             let (_, probed) = networks.entry(key).or_insert((found, Vec::new()));
-            probed.push(target.address);
+            probed.push(target);
         }
     }
     let mut results = Vec::new();
     for (device, probed) in networks.values() {
+        let addresses: Vec<IpAddr> = probed.iter().map(|target| target.address).collect();
         // Without a carrier, every address would appear to be down. The interface may also lack a source
         // address.
         let Some(answers) = device
             .is_running
-            .then(|| who_has(probed, device, |target| arp_sender(target, &device.name, &machine, settings)))
+            .then(|| {
+                who_has(&addresses, device, |target| arp_sender(target, &device.name, &machine, settings))
+            })
             .and_then(Result::ok)
         else {
             continue;
         };
-        for target in targets.iter().filter(|target| probed.contains(&target.address)) {
+        for target in probed {
             results.extend(target.evaluate(&answers, &own, device, &machine, settings));
         }
     }

@@ -99,7 +99,10 @@ impl Record {
 
 impl ProbeResults {
     /// Records the results of one round of probes.
-    pub fn record(&mut self, results: Vec<ProbeResult>) {
+    pub fn record(&mut self, mut results: Vec<ProbeResult>) {
+        // A link-local address has a result for each of its interfaces. A failure on any of them counts.
+        results.sort_by_key(|result| (result.kind, result.failure.is_none()));
+        results.dedup_by_key(|result| result.kind);
         let seen: BTreeSet<ProbeKind> = results.iter().map(|result| result.kind).collect();
         // A probe that was skipped belongs to a group that is, or just was, in transition.
         let others = self.records.iter_mut().filter(|(kind, _)| !seen.contains(kind));

@@ -40,6 +40,7 @@ pub(in crate::control) fn unlisted(
     let on_eligible_nodes =
         in_group.filter(|(node, _)| inputs.is_reachable(*node) && settings.prefer.contains(node));
     on_eligible_nodes
+        .filter(|(_, address)| !settings.is_repeat(usize::from(address.index)))
         .filter_map(|(node, address)| {
             let address = settings.addresses.get(usize::from(address.index))?.address.to_string();
             Some(UnlistedAddress { node: inputs.agent.settings.node_name(*node).to_owned(), address })

@@ -253,7 +253,7 @@ impl StatusInputs<'_> {
 
     pub(in crate::control) fn gate_drops(&self) -> impl Iterator<Item = GateDrops> {
         let drops = |index, direction| self.agent.kernel.gate_drops(index, direction);
-        all(&self.agent.settings).map(move |vip| GateDrops {
+        all(&self.agent.settings).filter(|vip| !vip.is_repeat).map(move |vip| GateDrops {
             address: vip.address.address.to_string(),
             ingress: drops(vip.index, Direction::Ingress),
             egress: drops(vip.index, Direction::Egress),

@@ -357,7 +357,7 @@ fn groups(status: &Status, scrape: &mut Scrape) {
 
 fn virtual_ips(inputs: &StatusInputs<'_>, status: &Status, scrape: &mut Scrape) {
     let settings = &inputs.agent.settings;
-    for vip in addresses::own(settings) {
+    for vip in addresses::own(settings).filter(|vip| !vip.is_repeat) {
         let name = settings.group_name(vip.group);
         let address = vip.address.address.to_string();
         let Some(group) = status.groups.iter().find(|group| group.name == name) else { continue };
