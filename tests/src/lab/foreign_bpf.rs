@@ -21,6 +21,7 @@ const PROG_TYPE_XDP: u32 = 6;
 const ATTACH_TYPE_XDP: u32 = 37;
 const ATTACH_TYPE_TCX_INGRESS: u32 = 46;
 const XDP_FLAGS_DRV_MODE: u32 = 1 << 2;
+const BPF_F_BEFORE: u32 = 1 << 3;
 /// `r0 = 2 (XDP_PASS); exit`
 const XDP_PASS: [u64; 2] = [0x0000_0002_0000_00b7, 0x0000_0000_0000_0095];
 /// `r0 = -1 (TCX_NEXT); exit`
@@ -91,6 +92,13 @@ impl ForeignProgram {
     pub fn classifier(netns: &Netns, interface: &str, name: &str) -> Result<Self> {
         let program = load(PROG_TYPE_SCHED_CLS, TCX_NEXT, name)?;
         let link = link(netns, interface, &program, ATTACH_TYPE_TCX_INGRESS, 0)?;
+        Self::new(program, Some(link))
+    }
+
+    /// Like [`Self::classifier`], before all others.
+    pub fn first_classifier(netns: &Netns, interface: &str, name: &str) -> Result<Self> {
+        let program = load(PROG_TYPE_SCHED_CLS, TCX_NEXT, name)?;
+        let link = link(netns, interface, &program, ATTACH_TYPE_TCX_INGRESS, BPF_F_BEFORE)?;
         Self::new(program, Some(link))
     }
 

@@ -7,17 +7,22 @@ use agent_tests::lab::foreign_bpf::ForeignProgram;
 use agent_tests::lab::{Cluster, Spec, scenario};
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
+use std::path::Path;
 use std::time::Duration;
 
 /// The findings for a node, and whether the command succeeded.
-struct Report {
+pub(crate) struct Report {
     succeeded: bool,
     findings: Vec<Value>,
 }
 
 impl Report {
-    fn collect(cluster: &Cluster, node: usize) -> Result<Self> {
-        let mut command = cluster.host(node)?.command(xbeat_binary()?);
+    pub(crate) fn collect(cluster: &Cluster, node: usize) -> Result<Self> {
+        Self::from_binary(&xbeat_binary()?, cluster, node)
+    }
+
+    pub(crate) fn from_binary(binary: &Path, cluster: &Cluster, node: usize) -> Result<Self> {
+        let mut command = cluster.host(node)?.command(binary);
         let command = command.args(["doctor", "--json", "--config"]);
         let output = command.arg(cluster.agent(node)?.config_path()).output()?;
         let text = String::from_utf8(output.stdout)?;
@@ -28,8 +33,17 @@ impl Report {
         Ok(Self { succeeded: output.status.success(), findings })
     }
 
+    pub(crate) fn expect(&self, check: &str, status: &str, words: &str) -> Result<()> {
+        ensure!(
+            self.has(check, status, words),
+            "no {status} for {check} with {words:?}: {}",
+            Value::from(&self.findings[..])
+        );
+        Ok(())
+    }
+
     /// Returns whether such a finding exists.
-    fn has(&self, check: &str, status: &str, words: &str) -> bool {
+    pub(crate) fn has(&self, check: &str, status: &str, words: &str) -> bool {
         self.findings.iter().any(|finding| {
             finding["check"] == check
                 && finding["status"] == status

@@ -316,7 +316,7 @@ fn an_existing_priority_1_ingress_filter_is_preserved() -> Result<()> {
     })
 }
 
-fn tc(host: &Netns, line: &str) -> Result<String> {
+pub(crate) fn tc(host: &Netns, line: &str) -> Result<String> {
     let output = host.command("tc").args(line.split(' ')).output()?;
     ensure!(output.status.success(), "tc {line}: {}", String::from_utf8_lossy(&output.stderr));
     Ok(String::from_utf8(output.stdout)?)

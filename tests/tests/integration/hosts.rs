@@ -1,9 +1,14 @@
 //! Tests hosts as they are in production: other NIC drivers, routed links, bridges, hardened sysctls and many
 //! interfaces.
 
+mod containers;
+mod gate_scope;
+mod routers;
+
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
+use agent_tests::lab::agent::xbeat_binary;
 use agent_tests::lab::connections::{Service, connect_from};
 use agent_tests::lab::foreign_bpf::classifiers;
 use agent_tests::lab::netns::Netns;
@@ -47,6 +52,14 @@ fn problem(cluster: &Cluster, node: usize, code: &str) -> Result<Option<Value>> 
     let mut status = cluster.agent(node)?.status()?;
     let problems = status["problem_details"].as_array_mut().context("no problems are listed")?;
     Ok(problems.iter_mut().find(|problem| problem["code"] == code).map(Value::take))
+}
+
+/// Returns the output of `xbeat check` on a node's host.
+fn check(cluster: &Cluster, node: usize) -> Result<String> {
+    let mut command = cluster.host(node)?.command(xbeat_binary()?);
+    let output = command.arg("check").arg(cluster.agent(node)?.config_path()).output()?;
+    ensure!(output.status.success(), "{output:?}");
+    Ok(String::from_utf8(output.stdout)?)
 }
 
 /// Replaces `eth0` of a host by a macvlan, to test a driver other than veth.
