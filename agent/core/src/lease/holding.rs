@@ -135,6 +135,7 @@ impl Lease {
     /// Its existing promises stay valid.
     fn keep_holding(&mut self, until: Instant, context: &GroupContext<'_>, out: &mut ActionQueue) {
         let cluster = context.cluster;
+        self.candidacy.observe_epoch(self.highest_epoch, cluster);
         if cluster.now >= self.candidacy.raises_epoch_at(self.highest_epoch, cluster) {
             self.highest_epoch = epoch_above(self.highest_epoch, cluster.wall_ms(), cluster.settings.me);
             self.candidacy.raise_epoch(self.highest_epoch, cluster.now);

@@ -137,13 +137,21 @@ fn unreachable_peers_get_the_table_after_a_change_and_periodically() {
             Claim {
                 epoch,
                 candidate: 0,
-                flags: Claim::HELD,
                 ..Claim::NONE
             },
         );
         assert_eq!(lab.tables(TABLE_EVERY), TABLE_EVERY as usize);
     }
     assert_eq!(lab.tables(10 * TABLE_EVERY), 10);
+    lab.outgoing.set_claim(
+        GROUP,
+        Claim {
+            epoch: 4,
+            flags: Claim::HELD,
+            ..Claim::NONE
+        },
+    );
+    assert_eq!(lab.tables(100), 100, "a holder always sends it");
 }
 
 #[test]

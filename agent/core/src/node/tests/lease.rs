@@ -140,8 +140,9 @@ fn node_without_recent_acks_does_not_campaign() {
         lab.receive(1);
         lab.receive(2);
         // The peers have received only this node's first heartbeat.
-        lab.beat(1).acks[0].seq = 1;
-        lab.beat(2).acks[0].seq = 1;
+        let first = lab.node.outgoing().seq.min(1);
+        lab.beat(1).acks[0].seq = first;
+        lab.beat(2).acks[0].seq = first;
         lab.round(5 * ms, &[]);
         if ms > 15 {
             assert_eq!(
@@ -184,14 +185,20 @@ fn competing_campaign_only_raises_the_holders_epoch_once_per_deadtime() {
     let theirs = epoch + (5 << 8) + 1;
     lab.claim(1, theirs, 1, 0);
     lab.actions.clear();
-    lab.run(105, &[1, 2]);
+    lab.run_for(45, &[1, 2]);
+    assert_eq!(
+        lab.own_claim().epoch,
+        epoch,
+        "it may have been paused, and replaced"
+    );
+    lab.run_for(15, &[1, 2]);
     let raised = lab.own_claim();
     assert!(raised.held() && raised.epoch > theirs && raised.epoch & 255 == 0);
     assert!(lab.lost().is_empty(), "node 2 still votes for it");
     lab.claim(1, raised.epoch + 257, 1, 0);
-    lab.run(145, &[1, 2]);
+    lab.run_for(40, &[1, 2]);
     assert_eq!(lab.own_claim().epoch, raised.epoch, "not twice in a deadtime");
-    lab.run(200, &[1, 2]);
+    lab.run_for(55, &[1, 2]);
     assert!(lab.own_claim().epoch > raised.epoch && lab.own_claim().held() && lab.lost().is_empty());
 }
 
@@ -498,7 +505,9 @@ fn vote_for_an_old_incarnation_is_dropped_before_the_new_one_is_acked() {
     assert_eq!(lab.node.outgoing().acks[1].incarnation, 8);
     assert_eq!(lab.own_claim(), Claim::default(), "in the frame that acks it");
     lab.claim(1, 4 << 8 | 1, 1, 0);
-    lab.run(60, &[1, 2]);
+    lab.run(75, &[1, 2]);
+    assert_eq!(lab.own_claim().epoch, 0, "the old incarnation has a promise");
+    lab.run(95, &[1, 2]);
     assert_eq!(
         lab.own_claim().epoch,
         4 << 8 | 1,
