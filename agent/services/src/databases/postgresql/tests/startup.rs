@@ -19,7 +19,9 @@ async fn interrupted_start_is_not_a_failure() {
         alpha.database.set_command(ServicesCommand::Stop);
         assert_eq!(alpha.database.execute(Action::Stop).await, Outcome::Done);
         let status = alpha.wait_for(|status| status.service == Service::Standby).await;
-        assert_eq!(problem(&status), "");
+        // This server has never had the role, which is reported as soon as it has been checked.
+        let problem = problem(&status);
+        assert!(problem.is_empty() || problem.starts_with("PostgreSQL has no role"), "{problem}");
     };
     LocalSet::new().run_until(work).await;
 }
