@@ -68,7 +68,7 @@ problems! {
     /// Two running hosts have the same node ID, as after a clone or a restore test. The cluster accepts only
     /// one of them, which serves only what no other node can. The problem ends about 30 s after one has stopped.
     DuplicateNode = "duplicate_node" {} =>
-        critical("Two hosts run as {node}, so it serves a group only if no other node can.")
+        critical("Two hosts run as {node}, so the cluster cannot rely on it.")
         .remedy("Power off the copy, or disconnect it from the cluster's networks.")
         .notifies().explains(&[ISOLATED, &[Code::GroupOnStandby, Code::StandbyServes, Code::NoRedundancy]]);
 

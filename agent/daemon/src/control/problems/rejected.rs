@@ -8,6 +8,7 @@ use agent_api::states::Word::Known;
 use agent_api::status::{NodeStatus, RefusedStatus, Status};
 use agent_common::Reject;
 use agent_core::PeerState::{Dead, Unknown};
+use agent_core::Reason;
 
 /// Maximum age of a rejection that can explain why a node is down.
 const RECENT: Duration = Duration::from_secs(10);
@@ -39,10 +40,14 @@ fn incompatible_senders(status: &Status) -> BTreeMap<String, bool> {
     let rejected = rejected.filter(|last| !is_old(last));
     let rejected =
         rejected.map(|last| (last.node.as_ref().unwrap_or(&last.sender).clone(), last.node.is_some()));
-    // Such a node's heartbeats are authentic, but neither acknowledge this node's nor carry a release.
+    // Such a node's heartbeats are authentic, but neither acknowledge this node's nor carry a release. No node
+    // acknowledges a superseded host.
+    let is_superseded =
+        status.groups.iter().any(|group| group.reason_code == Some(Known(Reason::Superseded)));
     let unreadable = status
         .nodes
         .iter()
+        .filter(|_| !is_superseded)
         .filter(|node| node.last_seen.is_none() && node.heartbeats > 0 && node.version.is_none());
     let senders = rejected.chain(unreadable.map(|node| (node.name.clone(), true)));
     senders.filter(|(name, _)| status.find_node(name).is_none_or(is_down)).collect()
