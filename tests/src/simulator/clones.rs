@@ -4,6 +4,7 @@
 use agent_core::{OperatorCommand, Snapshot};
 
 use super::machine::Machine;
+use super::net::Twins;
 use super::packet::Packet;
 use super::plan::{MS, nanos};
 use super::report::Invariant;
@@ -15,25 +16,6 @@ const REPORT_LIFETIME: u64 = 30_000 * MS;
 const WATCHED_DEADTIMES: u64 = 60;
 /// Number of deadtimes for which a copy of a holder's memory may serve beside another host (docs/safety.md).
 const OVERLAP_DEADTIMES: u64 = 10;
-
-/// Two hosts with one node ID.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Twins {
-    original: u8,
-    clone: u8,
-    /// If the hosts share a unicast address: a bitmask of the peers whose ARP entry points to the clone.
-    diverted: Option<u8>,
-    /// Whether the clone's agent keeps crashing.
-    restarts: bool,
-}
-
-impl Twins {
-    /// Returns whether the heartbeats of one machine are addressed to another.
-    pub(super) fn delivers(self, from: u8, to: u8) -> bool {
-        let is_twin = to == self.original || to == self.clone;
-        self.diverted.is_none_or(|diverted| !is_twin || (diverted >> from & 1 == 1) == (to == self.clone))
-    }
-}
 
 impl World {
     /// Checks that a heartbeat reports no duplicate that never existed, whatever was replayed or delayed. The

@@ -25,10 +25,9 @@ impl World {
         let learns = self.plan.is_joined(node) || (self.plan.joined != 0 && self.rng.chance(400));
         self.machines[index].knows_joined |= learns;
         let left_open = self.machines[index].kernel.left_open();
-        let keeps_gates = is_broken(GATE_INHERITED);
         let next = std::mem::replace(&mut self.machines[index].next_start, NextStart::Fresh);
         let is_handover = matches!(next, NextStart::Handover(_));
-        if !is_handover && !keeps_gates {
+        if !is_handover && !is_broken(GATE_INHERITED) {
             for group in 0..usize::from(self.plan.groups) {
                 self.write_gate(node, group, 0, Instant::ZERO);
             }

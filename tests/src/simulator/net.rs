@@ -47,6 +47,25 @@ impl Path {
     }
 }
 
+/// Two hosts with one node ID.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Twins {
+    pub(super) original: u8,
+    pub(super) clone: u8,
+    /// If the hosts share a unicast address: a bitmask of the peers whose ARP entry points to the clone.
+    pub(super) diverted: Option<u8>,
+    /// Whether the clone's agent keeps crashing.
+    pub(super) restarts: bool,
+}
+
+impl Twins {
+    /// Returns whether the heartbeats of one machine are addressed to another.
+    pub(super) fn delivers(self, from: u8, to: u8) -> bool {
+        let is_twin = to == self.original || to == self.clone;
+        self.diverted.is_none_or(|diverted| !is_twin || (diverted >> from & 1 == 1) == (to == self.clone))
+    }
+}
+
 #[derive(Debug)]
 pub(super) struct Network {
     paths: [[[Path; LINKS]; NODES]; NODES],

@@ -10,11 +10,10 @@ use agent_core::{Config, ORDER_PER_LINK, break_rule, is_broken};
 use crate::rng::Rng;
 
 use super::clock::Clock;
-use super::clones::Twins;
 use super::event_queue::{Queue, SimEvent};
 use super::kernel::{Kernel, Reception};
 use super::machine::{Agent, Machine, Message};
-use super::net::Network;
+use super::net::{Network, Twins};
 use super::oracle::Oracle;
 use super::packet::{NODES, Packet};
 use super::ping_scores::PingScores;

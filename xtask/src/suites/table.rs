@@ -280,8 +280,10 @@ pub(crate) static SUITES: &[Suite] = &[
             "agent/kernel/src/net/",
             "agent/daemon/src/addresses/",
             "agent/daemon/src/heartbeat/",
+            "agent/cli/src/check/",
+            "agent/cli/src/doctor/",
         ],
-        seconds: 45,
+        seconds: 70,
     },
     Suite {
         name: "routed",
@@ -603,6 +605,7 @@ pub(crate) static SUITES: &[Suite] = &[
             Installed(AnsibleOldest),
             Installed(Repositories),
             Installed(Services),
+            Release(LAST),
             Package,
         ],
         guards: &[
@@ -612,7 +615,7 @@ pub(crate) static SUITES: &[Suite] = &[
             "tests/tests/integration/push.rs",
             "tests/tests/integration/repository.rs",
         ],
-        seconds: 440,
+        seconds: 480,
     },
     Suite {
         name: "ansible-manual",
@@ -749,6 +752,20 @@ pub(crate) static SUITES: &[Suite] = &[
         needs: &[Root, Installed(NetTools), Agent, Release(LAST)],
         guards: &["agent/core/src/node/", "agent/core/src/peers/", "agent/daemon/src/heartbeat/rt/"],
         seconds: 90,
+    },
+    Suite {
+        name: "transitions",
+        about: "Changes that `push` refuses, and `rotate-key`",
+        tier: Tier::All,
+        work: Tests(Percent(50), &["integration::push::transitions"]),
+        needs: &[Root, Installed(NetTools), Installed(Services), Agent, Release(LAST)],
+        guards: &[
+            "agent/cli/src/push",
+            "agent/cli/src/change/",
+            "agent/config/src/keys",
+            "tests/tests/integration/push.rs",
+        ],
+        seconds: 110,
     },
     Suite {
         name: "mixed-push",

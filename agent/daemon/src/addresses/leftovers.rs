@@ -52,7 +52,9 @@ fn remove_one(
 ) {
     let (AssignedAddress { address, prefix, index }, name) = (found, &settings.interface);
     if interface.map(|interface| interface.index) != Some(index) {
-        warn!("virtual IP {address} is on another interface than {name} (index {index}): remove it there");
+        warn!(
+            "virtual IP {address} is on another interface than {name} (index {index}): remove it there, unless this node is a real server for IPVS"
+        );
         return;
     }
     source_routes::clear_preferred_source(std::iter::once(address), netlink);
