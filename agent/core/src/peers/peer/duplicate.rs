@@ -51,9 +51,19 @@ impl Peer {
         if self.is_duplicated(now) && self.duplicate.other_host.is_some_and(is_running) {
             return;
         }
+        // On a slow path, heartbeats from before the restart keep arriving for up to a round trip.
+        let round_trip = self
+            .known
+            .valid_at
+            .zip(self.valid_sent_after)
+            .map(|(at, sent)| at.since(sent));
         self.duplicate = DuplicateDetector {
-            other_host: self.sighting().filter(|_| self.is_reachable()),
-            overlaps_from: now.after(self.lateness_max()),
+            other_host: self
+                .sighting()
+                .filter(|_| self.is_reachable() && round_trip.is_some()),
+            overlaps_from: now
+                .after(self.lateness_max())
+                .after(round_trip.unwrap_or_default()),
             proven_until: self.duplicate.proven_until,
             ..DuplicateDetector::default()
         };

@@ -98,6 +98,7 @@ impl Peer {
             }
             HeartbeatClass::Valid { at } => {
                 self.acknowledge(sample);
+                self.valid_sent_after = acked_sent_at;
                 self.record_valid(at, &sample.beat, settings, &mut outcome);
                 self.update_liveness(at, settings, now, &mut outcome, out);
                 outcome.is_valid = true;
