@@ -375,7 +375,7 @@ mod mysql {
 
     /// The binary logs are outside the data directory, where the clone does not replace them.
     #[test]
-    fn an_old_primary_of_mysql_with_an_errant_commit_is_cloned() -> Result<()> {
+    fn an_old_primary_of_mysql_with_an_errant_commit_is_cloned_on_request() -> Result<()> {
         let server = Server::Mysql("8.4");
         if privileged::skip() {
             return Ok(());
@@ -390,6 +390,9 @@ mod mysql {
         cluster.sh(1, &format!("xbeat takeover {GROUP}"))?;
         cluster.wait_healthy(Some(1))?;
         cluster.query(0, "SET GLOBAL super_read_only = 0; INSERT INTO shop.written VALUES (-1)")?;
+        cluster.wait_status_text(0, "`xbeat resync db --from beta`")?;
+        cluster.wait_answer(0, "SELECT COUNT(*) FROM shop.written WHERE number = -1", "1")?;
+        cluster.sh(0, "xbeat resync db --from beta --yes")?;
         cluster.wait_answer(0, "SELECT COUNT(*) FROM shop.written WHERE number = -1", "0")?;
         cluster.expect_logged(0, CLONE)?;
         cluster.expect_nothing_lost(&writers)
