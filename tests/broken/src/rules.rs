@@ -369,7 +369,7 @@ pub const RULES: &[Rule] = &[
     ),
     rule(
         "a database is promoted before the group is reserved for it",
-        500,
+        3000,
         &[("replication/promotion.rs", "self.has_emptied_sync_set && has_majority", "!BROKEN && OLD")],
     ),
     rule(
@@ -453,7 +453,7 @@ pub const RULES: &[Rule] = &[
     ),
     rule(
         "a vote that is reserved goes to another node",
-        1000,
+        4000,
         &[(
             "lease/idle.rs",
             "reserved_for.is_none_or(|only| only == *node) && sync_set.allows(*node)",
