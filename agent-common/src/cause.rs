@@ -40,10 +40,12 @@ pub enum Cause {
     Configuration = 16,
     /// Another host uses its node ID.
     Duplicate = 17,
+    /// Its synchronous commits waited for a replica that had failed.
+    Replica = 18,
 }
 
 impl Cause {
-    pub const ALL: [Self; 18] = [
+    pub const ALL: [Self; 19] = [
         Self::Unknown,
         Self::Silent,
         Self::Standby,
@@ -62,11 +64,37 @@ impl Cause {
         Self::Connectivity,
         Self::Configuration,
         Self::Duplicate,
+        Self::Replica,
     ];
 
     /// Converts a wire value. One that a later release added becomes `Unknown`.
     pub fn from_raw(raw: u8) -> Self {
         Self::ALL.get(usize::from(raw)).copied().unwrap_or_default()
+    }
+
+    /// Returns whether this cause is unplanned.
+    pub const fn is_failure(self) -> bool {
+        match self {
+            Self::Silent
+            | Self::Crashed
+            | Self::Reset
+            | Self::Stalled
+            | Self::Link
+            | Self::OneWayLink
+            | Self::Interface
+            | Self::Failed
+            | Self::Fenced
+            | Self::Duplicate
+            | Self::Replica
+            | Self::Connectivity => true,
+            Self::Unknown
+            | Self::Standby
+            | Self::Takeover
+            | Self::Stopped
+            | Self::Rebooted
+            | Self::Failback
+            | Self::Configuration => false,
+        }
     }
 
     /// Returns whether the new holder reports this cause, rather than the old one.

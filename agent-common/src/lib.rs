@@ -15,6 +15,7 @@ extern crate std;
 pub mod auth;
 pub mod beat;
 pub mod cause;
+pub mod datagram;
 pub mod format;
 pub mod frame;
 pub mod ids;
@@ -31,6 +32,7 @@ pub use beat::{
     NodeState, Progress, Release, ReportFragment, Topic, VersionedSyncSet, VoterChange, VoterConfig,
 };
 pub use cause::Cause;
+pub use datagram::Datagram;
 pub use ids::{GroupId, GroupSet, KeyId, LinkId, LinkSet, NodeId, NodeSet};
 pub use maps::{layout, loss, slot};
 #[cfg(not(target_arch = "bpf"))]

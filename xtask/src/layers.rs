@@ -72,9 +72,12 @@ const LAYERS: &[(&str, &[&str])] = &[
     ),
     (
         "agent/core/src",
-        &["replication", "node", "operator", "groups", "lease resources", "votes", "peers", "base"],
+        &["replication reports", "node", "operator", "groups", "lease resources", "votes", "peers", "base"],
     ),
-    ("agent-common/src", &["receive", "wire", "auth", "maps", "beat frame", "cause format ids reject"]),
+    (
+        "agent-common/src",
+        &["receive", "wire", "auth", "maps", "beat frame", "cause datagram format ids reject"],
+    ),
     ("agent-ebpf/src", &[]),
     ("tests/src", &[]),
     ("bench/src", &[]),

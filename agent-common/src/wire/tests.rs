@@ -411,6 +411,16 @@ fn peer_report_is_sent_in_fragments() {
 }
 
 #[test]
+fn datagram_is_sent_if_it_fits() {
+    let datagram = crate::Datagram::new(&[7; crate::datagram::DATAGRAM_MAX]);
+    let beat = Beat { datagram, ..steady() };
+    let more_at = HEADER_LEN + 4 + 2 * ACK_LEN + 4 + CONFIG_LEN;
+    assert_eq!(body(&beat)[more_at..=more_at + MORE_HEAD_LEN], [MORE_DATAGRAM, 0, 80, 7]);
+    assert_eq!(read(&body(&beat)), Ok(beat));
+    assert_eq!(read(&body(&Beat { datagram, ..largest() })), Ok(largest()));
+}
+
+#[test]
 fn causes_round_trip() {
     assert!(Cause::ALL.iter().all(|cause| Cause::from_raw(*cause as u8) == *cause));
     assert_eq!(

@@ -7,6 +7,7 @@
 use crate::executor::protocol::Commits;
 use crate::executor::service::Phase;
 use agent_common::NodeId;
+use agent_core::reports::Accuracy;
 use agent_core::{GateActor, GroupState, Instant, LinkState, PeerState, ServicesState};
 use agent_kernel::clock;
 use jiff::Timestamp;
@@ -86,6 +87,9 @@ pub enum EventKind {
         from: String,
         to: String,
         lasted_ms: u64,
+        /// Whether that was measured, or is a bound. Absent before 0.5.0.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        accuracy: Option<Word<Accuracy>>,
     },
     Address {
         address: String,

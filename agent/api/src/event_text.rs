@@ -15,6 +15,7 @@ use crate::states::{
     LeaseChange, LineState, MaintenanceChange, NodeChange, PingState, ProgramState,
 };
 use crate::time::{outage, span};
+use crate::transitions::accuracy_suffix;
 
 impl Event {
     /// Formats the event as one line, without a newline and without the time.
@@ -33,7 +34,10 @@ impl Event {
             EventKind::Late(gap) => format!("node {}", gap.to_text()),
             EventKind::Moved(transition) => transition.to_text(),
             EventKind::SplitBrain { group, node, lasted_ms } => split_brain_text(group, node, *lasted_ms),
-            EventKind::Outage { group, from, to, lasted_ms } => outage_text(group, from, to, *lasted_ms),
+            EventKind::Outage { group, from, to, lasted_ms, accuracy } => {
+                let lasted = outage(Duration::from_millis(*lasted_ms)) + accuracy_suffix(accuracy.as_ref());
+                outage_text(group, from, to, &lasted)
+            }
             EventKind::Address { address, to, group, reason, attempts } => {
                 format!("address {address} of {group} {}", address_change_text(to, reason, *attempts))
             }
@@ -133,8 +137,7 @@ fn interface_details_text(index: u32, receive_mode: Option<&str>, gate: Option<&
     format!(" (index {index}{receive_mode}{gate})")
 }
 
-fn outage_text(group: &str, from: &str, to: &str, lasted_ms: u64) -> String {
-    let lasted = outage(Duration::from_millis(lasted_ms));
+fn outage_text(group: &str, from: &str, to: &str, lasted: &str) -> String {
     let nodes = if from == to { format!("on {to}") } else { format!("between {from} and {to}") };
     format!("group {group} was not served for {lasted}, {nodes}")
 }

@@ -9,6 +9,7 @@ use crate::executor::service::Phase;
 use crate::problem::{Code, Severity};
 use agent_common::{Cause, Progress};
 use agent_core::config::GateKind;
+use agent_core::reports::Accuracy;
 use agent_core::{GateActor, GroupState, LinkState, PeerState, Reason, ServicesState};
 use agent_kernel::sched::SchedulingClass;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -107,8 +108,9 @@ words! {
         Unknown = "unknown", Silent = "silent", Standby = "standby", Takeover = "takeover", Stopped = "stopped",
         Crashed = "crashed", Rebooted = "rebooted", Reset = "reset", Stalled = "stalled", Link = "link",
         OneWayLink = "unheard", Interface = "interface", Failed = "failed", Fenced = "off", Failback = "failback",
-        Connectivity = "connectivity", Configuration = "configuration", Duplicate = "duplicate"
+        Connectivity = "connectivity", Configuration = "configuration", Duplicate = "duplicate", Replica = "replica"
     }
+    Accuracy { Measured = "measured", AtMost = "at_most", AtLeast = "at_least", Estimated = "estimated" }
     MaintenanceChange { On = "on", Off = "off", Reserved = "reserved", Unreserved = "free", RebootLocked = "reboots", RebootUnlocked = "back" }
     ConnectionsChange { Full = "full", Forbidden = "forbidden" }
     GapCause { Sender = "sender", Link = "link", Receiver = "receiver", Delay = "delay" }

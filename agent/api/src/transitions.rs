@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use agent_common::beat::NAME_MAX;
-use agent_common::{Cause, Explanation, GroupId, Name};
+use agent_common::Cause;
+use agent_core::reports::{Accuracy, CauseDetails, Downtime, Fact, LeaseId, WallTime, Why};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use crate::states::Word::{self, Known};
-use crate::time::{millis, span};
+use crate::time::{millis, outage, span};
 
 /// An outage longer than this affects clients, even if it was planned.
 const NOTICEABLE_OUTAGE: Duration = Duration::from_secs(1);
@@ -32,6 +32,9 @@ pub struct GroupTransition {
     /// The downtime; `null` while unknown.
     #[serde(rename = "outage_ms", with = "millis")]
     pub outage: Option<Duration>,
+    /// Whether the downtime was measured, or is a bound; `null` while unknown. Absent before 0.5.0.
+    #[serde(rename = "outage_accuracy")]
+    pub accuracy: Option<Word<Accuracy>>,
 }
 
 /// Value of [`CauseDetails::number`] for a node that a drill fenced. Older releases report a manual
@@ -42,129 +45,83 @@ pub const FENCED_BY_DRILL: u32 = 1;
 /// lost carrier instead.
 pub const ADMIN_DOWN: u32 = 1;
 
-/// The cause of a transition, with its details.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct CauseDetails {
-    pub cause: Cause,
-    /// A numeric detail, as heartbeats carry it. Its meaning depends on the cause:
-    ///
-    /// - heartbeat loss: the length of the gap in milliseconds, or 0 if heartbeats have not resumed;
-    /// - fencing: [`FENCED_BY_DRILL`] or 0;
-    /// - an interface: [`ADMIN_DOWN`] or 0.
-    pub number: u32,
-    /// A text detail, as heartbeats carry it. Its meaning depends on the cause:
-    ///
-    /// - heartbeat loss: when it began;
-    /// - one-way heartbeat loss: the user who ran the drill, if it was one;
-    /// - quorum loss: the order in which the peers became unreachable, unless they did so together.
-    pub detail: String,
-}
-
-impl CauseDetails {
-    pub const fn new(cause: Cause) -> Self {
-        Self { cause, number: 0, detail: String::new() }
-    }
-
-    /// Returns the form that heartbeats carry to the peers.
-    pub fn to_explanation(&self, group: GroupId, epoch: u64) -> Explanation {
-        let detail = Name::truncated(&truncate_for_heartbeat(&self.detail));
-        Explanation { group, epoch, cause: self.cause, number: self.number, detail, until_ns: 0 }
-    }
-
-    /// Returns one sentence, without a full stop. `is_pair` is set in a two-node cluster.
-    ///
-    /// When nodes report the same cause, the longer sentence wins. Mind the relative lengths within a cause.
-    fn sentence(&self, from: &str, to: Option<&str>, is_pair: bool) -> String {
-        let next = to.filter(|to| *to != from);
-        let detail = &self.detail;
-        let time = Duration::from_millis(self.number.into());
-        let user: &str = if detail.is_empty() { "a user" } else { detail };
-        match (self.cause, next) {
-            (Cause::Unknown, None) if to == Some(from) => format!("it was restarted on {from}"),
-            (Cause::Unknown, _) => format!("{from} released it, and has not reported why"),
-            (Cause::Silent, _) if self.number > 0 => {
-                format!(
-                    "heartbeats from {from} stopped on all links at {detail}, and resumed after {}",
-                    span(time)
-                )
-            }
-            (Cause::Silent, _) => {
-                format!(
-                    "heartbeats from {from} stopped on all links at {detail}, and have not resumed since then"
-                )
-            }
-            (Cause::Standby, _) => format!("{user} ran `xbeat standby` on {from}"),
-            (Cause::Takeover, next) => format!("{user} ran `xbeat takeover` on {}", next.unwrap_or(from)),
-            (Cause::Stopped, _) => format!("{from}'s agent was stopped"),
-            (Cause::Crashed, _) => format!("{from}'s agent was killed, or crashed"),
-            (Cause::Rebooted, _) => format!("{from} was rebooted"),
-            (Cause::Reset, _) => {
-                format!("{from} restarted unexpectedly: it lost power, was reset, or its kernel crashed")
-            }
-            (Cause::Stalled, _) if self.number > 0 => {
-                format!("{from}'s agent was not scheduled for {} ms", self.number)
-            }
-            (Cause::Stalled, _) => {
-                format!("{from} was paused with its clock stopped, as happens to virtual machines")
-            }
-            (Cause::Link, Some(next)) if is_pair => {
-                format!("the link between {from} and {next} failed: both nodes were up")
-            }
-            (Cause::Link, _) if !detail.is_empty() => format!("{from} lost quorum: {detail}"),
-            (Cause::Link, _) => {
-                format!("{from} lost quorum: it was cut off, or the other nodes went down together")
-            }
-            // Older releases show the next sentence instead, which is also true of a drill.
-            (Cause::OneWayLink, _) if !detail.is_empty() => format!("{user} ran `xbeat drill` on {from}"),
-            (Cause::OneWayLink, _) => {
-                let others = next.filter(|_| is_pair).unwrap_or("the others");
-                format!(
-                    "{from} was up and received heartbeats from {others}, but its own were lost in transit"
-                )
-            }
-            (Cause::Interface, _) if self.number == ADMIN_DOWN => {
-                format!("{detail} of {from} was set administratively down")
-            }
-            (Cause::Interface, _) => format!("{detail} of {from} had no carrier"),
-            (Cause::Failed, _) => self.failure_text(from),
-            (Cause::Fenced, _) if self.number == FENCED_BY_DRILL => {
-                format!("{user} fenced {from} with `xbeat drill --power`")
-            }
-            (Cause::Fenced, _) if detail.is_empty() => {
-                format!("{from} became unreachable, and its fence device reports that it is off")
-            }
-            (Cause::Fenced, _) => {
-                format!("{from} became unreachable, and {detail} confirmed that it was off")
-            }
-            (Cause::Failback, Some(next)) => format!("it failed back to its preferred node, {next}"),
-            (Cause::Failback, None) => "it is failing back to its preferred node".to_owned(),
-            (Cause::Connectivity, next) => {
-                format!("{} reaches more ping groups than {from}", next.unwrap_or("another node"))
-            }
-            (Cause::Duplicate, _) => format!("two hosts ran as {from}"),
-            (Cause::Configuration, _) => format!("the configuration no longer allows {from} to serve it"),
+/// Returns one sentence, without a full stop. `is_pair` is set in a two-node cluster.
+///
+/// The detail of [`Cause::OneWayLink`] is the user who ran the drill, if it was one. That of [`Cause::Link`] is
+/// the order in which the peers became unreachable, unless they did so together.
+fn sentence(details: &CauseDetails, from: &str, to: Option<&str>, is_pair: bool) -> String {
+    let next = to.filter(|to| *to != from);
+    let detail = &details.detail;
+    let user: &str = if detail.is_empty() { "a user" } else { detail };
+    match (details.cause, next) {
+        (Cause::Unknown, None) if to == Some(from) => format!("it was restarted on {from}"),
+        (Cause::Unknown, _) => format!("{from} released it, and has not reported why"),
+        (Cause::Silent, _) => format!("heartbeats from {from} stopped on all links"),
+        (Cause::Standby, _) => format!("{user} ran `xbeat standby` on {from}"),
+        (Cause::Takeover, next) => format!("{user} ran `xbeat takeover` on {}", next.unwrap_or(from)),
+        (Cause::Stopped, _) => format!("{from}'s agent was stopped"),
+        (Cause::Crashed, _) => format!("{from}'s agent was killed, or crashed"),
+        (Cause::Rebooted, _) => format!("{from} was rebooted"),
+        (Cause::Reset, _) => {
+            format!("{from} restarted unexpectedly: it lost power, was reset, or its kernel crashed")
         }
-    }
-
-    /// Describes a service failure. `detail` has the form `NAME: REASON`.
-    fn failure_text(&self, from: &str) -> String {
-        let times = match self.number {
-            0 | 1 => String::new(),
-            2 => " twice".to_owned(),
-            times => format!(" {times} times"),
-        };
-        match self.detail.split_once(": ") {
-            Some((name, why)) => format!("{name} failed{times} on {from}: {why}"),
-            None if self.detail.is_empty() => format!("it failed{times} on {from}"),
-            None => format!("{} failed{times} on {from}", self.detail),
+        (Cause::Stalled, _) if details.number > 0 => {
+            format!("{from}'s agent was not scheduled for {} ms", details.number)
         }
+        (Cause::Stalled, _) => {
+            format!("{from} was paused with its clock stopped, as happens to virtual machines")
+        }
+        (Cause::Link, Some(next)) if is_pair => {
+            format!("the link between {from} and {next} failed: both nodes were up")
+        }
+        (Cause::Link, _) if !detail.is_empty() => format!("{from} lost quorum: {detail}"),
+        (Cause::Link, _) => {
+            format!("{from} lost quorum: it was cut off, or the other nodes went down together")
+        }
+        // Older releases show the next sentence instead, which is also true of a drill.
+        (Cause::OneWayLink, _) if !detail.is_empty() => format!("{user} ran `xbeat drill` on {from}"),
+        (Cause::OneWayLink, _) => {
+            let others = next.filter(|_| is_pair).unwrap_or("the others");
+            format!("{from} was up and received heartbeats from {others}, but its own were lost in transit")
+        }
+        (Cause::Interface, _) if details.number == ADMIN_DOWN => {
+            format!("{detail} of {from} was set administratively down")
+        }
+        (Cause::Interface, _) => format!("{detail} of {from} had no carrier"),
+        (Cause::Failed, _) => failure_text(details, from),
+        (Cause::Fenced, _) if details.number == FENCED_BY_DRILL => {
+            format!("{user} fenced {from} with `xbeat drill --power`")
+        }
+        (Cause::Fenced, _) if detail.is_empty() => {
+            format!("{from} became unreachable, and its fence device reports that it is off")
+        }
+        (Cause::Fenced, _) => {
+            format!("{from} became unreachable, and {detail} confirmed that it was off")
+        }
+        (Cause::Failback, Some(next)) => format!("it failed back to its preferred node, {next}"),
+        (Cause::Failback, None) => "it is failing back to its preferred node".to_owned(),
+        (Cause::Connectivity, next) => {
+            format!("{} reaches more ping groups than {from}", next.unwrap_or("another node"))
+        }
+        (Cause::Duplicate, _) => format!("two hosts ran as {from}"),
+        (Cause::Replica, _) => {
+            format!("commits on {from} waited for {detail}, its synchronous replica, which had failed")
+        }
+        (Cause::Configuration, _) => format!("the configuration no longer allows {from} to serve it"),
     }
 }
 
-impl From<&Explanation> for CauseDetails {
-    fn from(explanation: &Explanation) -> Self {
-        let detail = one_line(explanation.detail.as_str().unwrap_or_default());
-        Self { cause: explanation.cause, number: explanation.number, detail }
+/// Describes a service failure. `detail` has the form `NAME: REASON`.
+fn failure_text(details: &CauseDetails, from: &str) -> String {
+    let times = match details.number {
+        0 | 1 => String::new(),
+        2 => " twice".to_owned(),
+        times => format!(" {times} times"),
+    };
+    match details.detail.split_once(": ") {
+        Some((name, why)) => format!("{name} failed{times} on {from}: {why}"),
+        None if details.detail.is_empty() => format!("it failed{times} on {from}"),
+        None => format!("{} failed{times} on {from}", details.detail),
     }
 }
 
@@ -173,9 +130,23 @@ pub fn one_line(text: &str) -> String {
     text.split(char::is_control).collect::<Vec<_>>().join(" ")
 }
 
-/// Truncates a text to the size that fits in a heartbeat.
-fn truncate_for_heartbeat(text: &str) -> String {
-    truncate(text, NAME_MAX)
+/// Converts the time of a fact.
+pub fn from_wall_time(time: WallTime) -> Timestamp {
+    Timestamp::from_nanosecond(time.into()).unwrap_or_default()
+}
+
+pub fn to_wall_time(time: Timestamp) -> WallTime {
+    WallTime::try_from(time.as_nanosecond()).unwrap_or_default()
+}
+
+/// Returns the words that follow a downtime unless it was measured, such as " or less".
+pub const fn accuracy_suffix(accuracy: Option<&Word<Accuracy>>) -> &'static str {
+    match accuracy {
+        None | Some(Known(Accuracy::Measured)) => "",
+        Some(Known(Accuracy::AtMost)) => " or less",
+        Some(Known(Accuracy::AtLeast)) => " or more",
+        Some(Known(Accuracy::Estimated) | Word::Other(_)) => " (estimate)",
+    }
 }
 
 /// Truncates a text to at most `max_len` bytes. It cuts at a word boundary, and appends an ellipsis.
@@ -190,9 +161,44 @@ pub fn truncate(text: &str, max_len: usize) -> String {
 }
 
 impl GroupTransition {
-    pub fn explain(&mut self, cause: &CauseDetails, is_pair: bool) {
-        self.cause = Known(cause.cause);
-        self.why = cause.sentence(&self.from, self.to.as_deref(), is_pair);
+    /// Sets the cause and its sentence. Their texts may come from a peer.
+    pub fn explain(&mut self, why: &Why, is_pair: bool) {
+        let from = &self.from;
+        let text = match why {
+            Why::Details(details) => sentence(details, from, self.to.as_deref(), is_pair),
+            Why::Sentence(_, text) => text.clone(),
+            Why::Silence { last_heartbeat, resumed_after } => {
+                let at = from_wall_time(*last_heartbeat).strftime("%T%.3f UTC");
+                let end = resumed_after.map_or_else(
+                    || "have not resumed since then".to_owned(),
+                    |gap| format!("resumed after {}", span(gap)),
+                );
+                format!("heartbeats from {from} stopped on all links at {at}, and {end}")
+            }
+        };
+        self.cause = Known(why.cause());
+        self.why = one_line(&text);
+    }
+
+    /// Converts a finished entry, of which this version became known at `learned_at`.
+    pub fn to_fact(&self, learned_at: Timestamp) -> Fact {
+        let lease = LeaseId { epoch: self.epoch, node: one_line(&self.from) };
+        let cause = if let Known(cause) = self.cause { cause } else { Cause::Unknown };
+        let accuracy = if let Some(Known(accuracy)) = self.accuracy { accuracy } else { Accuracy::Estimated };
+        let downtime = self.outage.map(|duration| Downtime { duration, accuracy });
+        let why = Why::Sentence(cause, self.why.clone());
+        let times = [self.at, learned_at].map(to_wall_time);
+        Fact::from_entry(lease, self.to.as_deref().map(one_line), times, why, downtime)
+    }
+
+    /// Returns the downtime with its accuracy, such as "510 ms or less".
+    pub fn outage_text(&self) -> Option<String> {
+        Some(outage(self.outage?) + accuracy_suffix(self.accuracy.as_ref()))
+    }
+
+    /// Returns whether the group stayed on its holder.
+    pub fn is_interruption(&self) -> bool {
+        self.to.as_ref() == Some(&self.from)
     }
 
     /// Returns whether the cause is known.
@@ -202,27 +208,7 @@ impl GroupTransition {
 
     /// Returns whether the transition was unplanned.
     pub const fn is_failure(&self) -> bool {
-        let Known(cause) = self.cause else { return false };
-        match cause {
-            Cause::Silent
-            | Cause::Crashed
-            | Cause::Reset
-            | Cause::Stalled
-            | Cause::Link
-            | Cause::OneWayLink
-            | Cause::Interface
-            | Cause::Failed
-            | Cause::Fenced
-            | Cause::Duplicate
-            | Cause::Connectivity => true,
-            Cause::Unknown
-            | Cause::Standby
-            | Cause::Takeover
-            | Cause::Stopped
-            | Cause::Rebooted
-            | Cause::Failback
-            | Cause::Configuration => false,
-        }
+        matches!(self.cause, Known(cause) if cause.is_failure())
     }
 
     /// Returns whether operators should be notified: the transition was unplanned, or caused noticeable
@@ -244,7 +230,7 @@ impl GroupTransition {
 
 #[cfg(test)]
 mod tests {
-    use super::{ADMIN_DOWN, Cause, CauseDetails, FENCED_BY_DRILL, GroupTransition};
+    use super::{ADMIN_DOWN, Cause, CauseDetails, FENCED_BY_DRILL, GroupTransition, Why};
 
     #[test]
     fn each_cause_has_a_sentence_that_names_a_node() {
@@ -254,7 +240,7 @@ mod tests {
                 let to = Some("beta".to_owned());
                 let mut transition = GroupTransition { from, to, ..GroupTransition::default() };
                 transition.explain(
-                    &CauseDetails { cause, number: 3, detail: "nginx: exit code 1".to_owned() },
+                    &Why::Details(CauseDetails { cause, number: 3, detail: "nginx: exit code 1".to_owned() }),
                     is_pair,
                 );
                 assert!(
@@ -274,7 +260,8 @@ mod tests {
                 to: Some("beta".to_owned()),
                 ..GroupTransition::default()
             };
-            transition.explain(&CauseDetails { cause, number, detail: detail.to_owned() }, true);
+            transition
+                .explain(&Why::Details(CauseDetails { cause, number, detail: detail.to_owned() }), true);
             transition.why
         };
         for (cause, number, detail, expected) in [

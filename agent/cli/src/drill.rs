@@ -16,10 +16,11 @@ use std::time::Duration;
 use agent_api::drill::Drill;
 use agent_api::event::wall_time;
 use agent_api::request::{RebootStep, Request};
+use agent_api::states::Word::Known;
 use agent_api::status::{GroupStatus, Status};
-use agent_api::time::outage;
 use agent_api::transitions::GroupTransition;
 use agent_api::verdict::Served;
+use agent_core::reports::Accuracy;
 use agent_core::{Instant, RELEASE};
 use agent_kernel::clock;
 use clap::Args;
@@ -38,6 +39,8 @@ const RECOVERY_TIMEOUT: Duration = Duration::from_secs(3600);
 const FENCE_REQUEST_DELAY: Duration = Duration::from_secs(2);
 /// Time for which the new holder's report of the downtime is awaited, once it serves the group.
 const OUTAGE_REPORT_TIMEOUT: Duration = Duration::from_secs(15);
+/// A peer reports that it is waiting for a route once it has waited this long.
+const ROUTE_PROGRESS_MIN: Duration = Duration::from_secs(1);
 /// Interval between progress messages.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -324,9 +327,14 @@ impl ActiveDrill<'_> {
     ) -> Result<Option<GroupTransition>, Failure> {
         let limit = clock::now().after(FAILOVER_TIMEOUT);
         let mut deadline = clock::now().after(OUTAGE_REPORT_TIMEOUT);
+        let mut last_seen = None;
         loop {
             let found = self.transitions(group)?.into_iter().rfind(&is_wanted);
-            let is_pending = found.as_ref().is_some_and(|transition| transition.outage.is_none());
+            let so_far = found.as_ref().and_then(|transition| transition.outage);
+            let is_pending = found.as_ref().is_some_and(may_grow);
+            if std::mem::replace(&mut last_seen, so_far) != so_far {
+                deadline = limit.min(clock::now().after(OUTAGE_REPORT_TIMEOUT));
+            }
             if !is_pending || clock::now() >= deadline {
                 return Ok(found);
             }
@@ -344,11 +352,17 @@ impl ActiveDrill<'_> {
         for GroupStatus { name, .. } in self.groups() {
             let Some(transition) = self.wait_for_outage(name, &is_wanted)? else { continue };
             let new_holder = transition.to.as_deref().unwrap_or("nobody");
-            let waited = transition.outage.map_or_else(|| "an unknown time".to_owned(), outage);
+            let waited = transition.outage_text().unwrap_or_else(|| "an unknown time".to_owned());
             print::out(&format!("{name}: {new_holder} served it after {waited}\n"))?;
         }
         Ok(())
     }
+}
+
+/// Returns whether a downtime is still unknown, or a peer may still be waiting for a route.
+fn may_grow(transition: &GroupTransition) -> bool {
+    let is_lower_bound = matches!(transition.accuracy, Some(Known(Accuracy::AtLeast | Accuracy::Estimated)));
+    transition.outage.is_none_or(|outage| is_lower_bound && outage >= ROUTE_PROGRESS_MIN)
 }
 
 /// Returns the command that restores a group, if its holder or its `takeover` preference has changed.

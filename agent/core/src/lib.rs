@@ -23,6 +23,7 @@
 //! | module | contents |
 //! |---|---|
 //! | `replication` | the database controller: promotion, demotion, resync. The realtime thread never calls it |
+//! | `reports` | the reports that nodes exchange, and the history that follows from them. Nor does it call this one |
 //! | `node` | event handling, sending and receiving heartbeats, and passing the state to the next process at a restart |
 //! | `operator` | operator commands and their completion |
 //! | `groups` | connects each group's lease to its resources |
@@ -46,6 +47,7 @@ mod node;
 mod operator;
 mod peers;
 pub mod replication;
+pub mod reports;
 mod resources;
 mod votes;
 

@@ -208,6 +208,7 @@ fn config(nodes: u8) -> Option<Config> {
         reachtime: Duration::from_secs(5),
         persistent: PersistentNodeState::default(),
         left_open: GroupSet::EMPTY,
+        serial_links: agent_common::LinkSet::EMPTY,
         start: Start::Fresh,
         gate: GateKind::Kernel,
     })

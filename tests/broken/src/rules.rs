@@ -23,6 +23,10 @@ impl Rule {
     }
 }
 
+/// What a peer's previous process acknowledged is not sent to the next one.
+pub const SESSION_IGNORED: &str = "a restarted peer is not sent the facts again";
+/// A report is not sent again to a peer that has discarded it.
+pub const LACK_IGNORED: &str = "a request for a report is ignored";
 /// A gate does not close by itself once the agent was killed.
 pub const GATE_LEFT_OPEN: &str = "gate left open after an agent crash";
 /// A starting agent leaves inherited gates open.
@@ -525,6 +529,8 @@ pub const RULES: &[Rule] = &[
             "OLD || BROKEN && self.is_granted",
         )],
     ),
+    rule(SESSION_IGNORED, 0, &[("reports/exchange.rs", "peer.session != session", "OLD && !BROKEN")]),
+    rule(LACK_IGNORED, 0, &[("reports/exchange.rs", "NodeSet(lacks).contains(self.me)", "OLD && !BROKEN")]),
     rule_in("snapshots", LATER_INCARNATION, &[]),
     rule_in("snapshots", RESTARTED_HOLDER, &[]),
     rule_in(

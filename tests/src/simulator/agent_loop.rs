@@ -91,7 +91,9 @@ impl World {
                 let sample = machine.kernel.read(peer as u8, local);
                 agent.record_sample(peer, &truth, sample);
                 agent.node.handle(agent_core::Event::Sample(sample), local);
+                let Beat { node: sender, sent_ns, datagram, .. } = sample.beat;
                 self.drain_actions(node, local);
+                self.receive_datagram(node, sender, sent_ns, datagram);
             }
         }
         let machine = &mut self.machines[index];
@@ -103,6 +105,7 @@ impl World {
         }
         agent.node.handle_timeout(local);
         self.drain_actions(node, local);
+        self.run_reports(node, local);
         let verdict = self.oracle.check_timeouts(&self.machines[index], local, self.now);
         self.record_verdict(verdict);
         self.end_iteration(node);
@@ -122,10 +125,14 @@ impl World {
             } else {
                 Step::Other(action)
             };
+            if matches!(step, Step::Send { .. }) && agent.node.outgoing().datagram.is_some() {
+                self.reporting.iter_mut().for_each(|reporting| reporting.record_sent(node, self.now));
+            }
             if let Step::Other(Action::Transition(transition)) = step {
                 if let Change::Voters { membership } = transition.change {
                     self.record_voters(node, membership);
                 }
+                self.record_change(node, &transition);
                 self.on_change(node, &transition.change, local);
             } else if self.is_interrupted || !agent.steps.is_empty() {
                 agent.steps.push_back(step);

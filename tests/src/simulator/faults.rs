@@ -16,6 +16,7 @@ const WALL_BACK_MS: u64 = 100_000;
 impl World {
     /// Injects a fault, and schedules the next one.
     pub(super) fn inject_fault(&mut self) {
+        self.change_problems((self.now % u64::from(self.plan.total())) as u8);
         if self.faults_ended {
             return;
         }

@@ -83,6 +83,7 @@ impl World {
         self.oracle.coverage.state_handovers += u64::from(is_handover);
         let how = if is_handover { "with handover state" } else { "from scratch" };
         self.log(|| format!("node {node} starts {how}, incarnation {disk}"));
+        self.start_reports(node, is_handover, local);
         self.wake(node);
         self.ping(node);
         self.poll_etcd(node);
@@ -102,6 +103,7 @@ impl World {
 
     /// Kills the agent of `node`. Its gates stay as they are.
     pub(super) fn kill(&mut self, node: u8) {
+        self.stop_reports(node);
         let now = self.now;
         let machine = &mut self.machines[usize::from(node)];
         if machine.agent.take().is_none() {

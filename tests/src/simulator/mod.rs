@@ -16,10 +16,11 @@
 //! | `services`, `fencing`, `watchdogs`, `etcd` | exclusive services, fence devices, watchdogs, and the etcd tie-break |
 //! | `database_engine`, `database_server`, `replication`, `write_history` | replicated databases and their clients; the seed chooses PostgreSQL, MariaDB or Redis |
 //! | `data_faults`, `volatile_server` | watermarks, reverted volumes, restores and the operator; Redis's snapshots |
+//! | `reports` | the exchange of reports and facts, and the history, in a quarter of the seeds with random faults |
 //! | `kernel`, `machine`, `clock`, `net`, `packet`, `event_queue`, `ping_scores` | models of the components |
 //! | `oracle`, `records` | the invariants, checked in true time at each gate update and each heartbeat |
 //! | `batch`, `report` | parallel runs of many seeds, mutation testing (`tests/broken`), and results |
-//! | `directed`, `carrier_tests`, `defense_tests`, `reboot_lock_tests` | tests with scripted faults, under the same invariants |
+//! | `directed`, `carrier_tests`, `defense_tests`, `reboot_lock_tests`, `report_tests` | tests with scripted faults, under the same invariants |
 //!
 //! Other tests must cover what the simulator does not:
 //!
@@ -67,6 +68,9 @@ mod reboot_lock_tests;
 mod records;
 mod replication;
 mod report;
+#[cfg(test)]
+mod report_tests;
+mod reports;
 mod rolling_restart;
 mod run;
 mod scenario;

@@ -1,6 +1,6 @@
 //! Simulated heartbeats in flight. Each is stored once, and shared by all links, receivers and replay attacks.
 
-use agent_common::{Ack, Beat, Claim, Maintenance, NodeId, NodeSet, NodeState, VoterConfig};
+use agent_common::{Ack, Beat, Claim, Datagram, Maintenance, NodeId, NodeSet, NodeState, VoterConfig};
 
 /// Maximum number of nodes in a simulated cluster.
 pub(super) const NODES: usize = 8;
@@ -35,6 +35,7 @@ pub(super) struct Packet {
     pub(super) claims: [Claim; GROUPS],
     pub(super) maintenance: Maintenance,
     pub(super) reboot_lock: Option<NodeId>,
+    pub(super) datagram: Option<Datagram>,
 }
 
 impl Packet {
@@ -62,6 +63,7 @@ impl Packet {
             claims: [Claim::default(); GROUPS],
             maintenance: beat.maintenance,
             reboot_lock: beat.reboot_lock,
+            datagram: beat.datagram,
         };
         packet.acks.copy_from_slice(&beat.acks[..NODES]);
         packet.claims.copy_from_slice(&beat.claims[..GROUPS]);
@@ -87,6 +89,7 @@ impl Packet {
         }
         beat.dead_nodes = self.dead_nodes;
         beat.duplicates = self.duplicates;
+        beat.datagram = self.datagram;
         beat.has_claims = self.has_claims;
         let none = [Claim::default(); GROUPS];
         let claims = if self.has_claims { &self.claims } else { &none };

@@ -419,6 +419,7 @@ impl Plan {
             fencing: self.fencing(),
             persistent: PersistentNodeState::default(),
             left_open: GroupSet::EMPTY,
+            serial_links: agent_common::LinkSet::EMPTY,
             start: Start::Fresh,
             gate: GateKind::Kernel,
         }

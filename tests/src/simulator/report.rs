@@ -25,6 +25,8 @@ pub enum Invariant {
     DataLoss,
     /// A clone was not reported or kept disturbing the cluster, or one was reported that does not exist.
     Duplicate,
+    /// The nodes do not agree on their problems or the history, or a downtime is too short.
+    Reports,
     /// The run exceeded the event limit, so it would never end.
     Runaway,
 }
@@ -46,6 +48,7 @@ impl Invariant {
             Self::Stall => "disruption by a short stall",
             Self::DataLoss => "acknowledged write lost",
             Self::Duplicate => "two hosts with one ID",
+            Self::Reports => "reports",
             Self::Runaway => "runaway",
         }
     }
@@ -132,5 +135,7 @@ counters! {
         /// Machines that were cloned, and that were reverted to a memory snapshot.
         clones,
         snapshots,
+        /// Reported downtimes that were compared with the true ones.
+        downtimes,
     }
 }

@@ -46,6 +46,7 @@ pub fn run(seed: u64, options: RunOptions) -> Outcome {
     } else if plan.kind == ScenarioKind::Snapshots {
         world.revert_holder();
     }
+    world.check_reports();
     world.update_served_time();
     Outcome {
         seed,

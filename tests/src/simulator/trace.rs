@@ -38,7 +38,8 @@ pub(super) fn format_change(change: &Change) -> String {
         Change::Late { by } => format!("was {} us late", by.as_micros()),
         other @ (Change::Configuration { .. }
         | Change::SplitBrain { .. }
-        | Change::Outage { .. }
+        | Change::Serving { .. }
+        | Change::Unserved { .. }
         | Change::Gate { .. }
         | Change::Failed { .. }
         | Change::Vanished { .. }) => {

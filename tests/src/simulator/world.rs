@@ -19,6 +19,7 @@ use super::packet::{NODES, Packet};
 use super::ping_scores::PingScores;
 use super::plan::{MS, NodeList, Plan, ScenarioKind, US, nanos};
 use super::report::{Invariant, Violation};
+use super::reports::Reporting;
 use super::write_history::History;
 
 /// A run that needs more events than this is considered endless.
@@ -82,6 +83,8 @@ pub(super) struct World {
     /// The two hosts with one node ID, once a machine has been cloned.
     pub(super) twins: Option<Twins>,
     pub(super) history: History,
+    /// The control threads, in the runs that simulate them.
+    pub(super) reporting: Option<Reporting>,
     /// Hook with which a directed test adjusts the configuration of every agent that starts.
     pub(super) configure: fn(&mut Config),
 }
@@ -142,7 +145,11 @@ impl World {
         }
         // Exclusive services would wait for the node that never started.
         plan.has_node_down &= !plan.has_services;
-        Self::from_plan(plan, rng, options, has_membership)
+        // A stopped clock voids the comparison with true time, and mutations of other rules need no reports.
+        let has_reports =
+            plan.kind == ScenarioKind::Storm && (seed / 5).is_multiple_of(4) && options.broken.is_none();
+        let reporting = has_reports.then(|| Reporting::new(seed));
+        Self { reporting, ..Self::from_plan(plan, rng, options, has_membership) }
     }
 
     /// Creates a world from a plan. `has_membership`: whether its nodes have already agreed on the voters.
@@ -169,6 +176,7 @@ impl World {
             etcd: Etcd::default(),
             twins: None,
             history: History::default(),
+            reporting: None,
             configure: |_| {},
             services_rng: Rng::new(rng.clone().next()),
             rng,
@@ -211,6 +219,7 @@ impl World {
             let Some((at, event)) = self.queue.next(end) else { break };
             self.now = at;
             self.dispatch_or_delay(event);
+            self.sample_services();
             if self.queue.scheduled() > EVENTS_MAX {
                 self.violate(Invariant::Runaway, format!("{EVENTS_MAX} events were not enough"));
             }

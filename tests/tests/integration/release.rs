@@ -335,6 +335,37 @@ fn connection_resets_and_failover_causes_work_with_an_old_node() -> Result<()> {
     })
 }
 
+#[test]
+fn old_and_new_nodes_list_the_same_history() -> Result<()> {
+    const NEW: usize = 1;
+    released(Spec::with_witness(), |cluster, releases| {
+        install(cluster, NEW, &releases.this)?;
+        let mut holder = cluster.start()?;
+        for cause in ["takeover", "takeover", "crashed", "crashed"] {
+            let next = cluster.other(holder);
+            if cause == "takeover" {
+                run_ok(&releases.last, cluster.agent(next)?, &format!("takeover {GROUP}"))?;
+            } else {
+                cluster.kill_agent(holder)?;
+                cluster.wait_service_from(next, TIMEOUT)?;
+                cluster.start_agent(holder)?;
+            }
+            ensure!(cluster.wait_healthy()? == next, "the group did not move");
+            for node in 0..cluster.spec().nodes {
+                let mut last = serde_json::Value::Null;
+                clock::wait_until("the transition, its cause and its downtime", || {
+                    last = cluster.agent(node)?.status()?["groups"][0]["last_move"].take();
+                    let is_latest = last["from"] == cluster.name(holder) && last["to"] == cluster.name(next);
+                    Ok(is_latest && last["cause"] == cause && last["outage_ms"].is_u64())
+                })
+                .with_context(|| format!("{} has {last}, not {cause}", cluster.name(node)))?;
+            }
+            holder = next;
+        }
+        Ok(())
+    })
+}
+
 /// Waits until a node reports this cause for the last transition.
 fn expect_why(cluster: &Cluster, node: usize, cause: &str) -> Result<()> {
     let mut last = serde_json::Value::Null;

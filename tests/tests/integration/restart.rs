@@ -11,7 +11,9 @@ use agent_tests::lab::executor::ExecutorGuard;
 use agent_tests::lab::process::faults;
 use agent_tests::lab::stability::StabilityCheck;
 use agent_tests::lab::upgrade::{copy_binary, replace_binary, replace_heartbeat_maps, upgrade_binary};
-use agent_tests::lab::{Cluster, GROUP, Port, Spec, TIMEOUT, Xdp, clock, dummy_service, scenario};
+use agent_tests::lab::{
+    Cluster, Code, GROUP, Nodes as _, Port, Spec, TIMEOUT, Xdp, clock, dummy_service, scenario,
+};
 use anyhow::{Context as _, Result, ensure};
 use nix::sys::signal::{Signal, kill};
 use serde_json::Value;
@@ -556,4 +558,30 @@ fn a_committed_membership_change_survives_a_crash() -> Result<()> {
         })?;
         cluster.wait_service_from(0, TIMEOUT)
     })
+}
+
+/// Checks that a node never reports a cluster without problems while a peer has one.
+pub(crate) fn expect_peer_problem_after_restarts(cluster: &mut Cluster) -> Result<()> {
+    let holder = cluster.start()?;
+    let standby = cluster.other(holder);
+    fs::write(cluster.agent(holder)?.config_path(), "[cluster")?;
+    cluster.wait_problem(standby, Code::FileInvalid)?;
+
+    cluster.agent(standby)?.cli(&["restart"])?;
+    let status = cluster.agent(standby)?.status()?;
+    ensure!(status["problem_details"].to_string().contains("file_invalid"), "it forgot: {status}");
+
+    cluster.agent_mut(standby)?.stop(TIMEOUT)?;
+    cluster.start_agent(standby)?;
+    cluster.agent(standby)?.wait_listening()?;
+    clock::wait_until("the holder's problem", || {
+        let text = cluster.agent(standby)?.cli(&["status"])?;
+        ensure!(!text.contains("all is well"), "{text}");
+        Ok(cluster.agent(standby)?.status()?["problem_details"].to_string().contains("file_invalid"))
+    })
+}
+
+#[test]
+fn a_restarted_node_gets_its_peers_problems_again() -> Result<()> {
+    scenario(three(), expect_peer_problem_after_restarts)
 }

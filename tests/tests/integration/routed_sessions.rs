@@ -294,6 +294,51 @@ fn probes_reveal_that_a_router_has_begun_to_filter_the_route() -> Result<()> {
     })
 }
 
+/// The router holds the route back, as it does with an advertisement interval or route dampening.
+#[test]
+fn the_downtime_of_a_switchover_includes_the_wait_for_the_route() -> Result<()> {
+    const HELD_BACK_MS: u64 = 3000;
+    scenario(spec(), bird(), |racks| {
+        let new = racks.start()?;
+        let old = 1 - new;
+        // A node counts an unanswered probe only if it has had an answer before.
+        run(racks, old, &["takeover", "--all"])?;
+        racks.wait_served_by(old)?;
+        run(racks, new, &["takeover", "--all"])?;
+        racks.wait_served_by(new)?;
+        run(racks, old, &["takeover", "--all"])?;
+        racks.wait_steady()?;
+
+        let file = racks.cluster.scratch().root().join("filtering.conf");
+        let configure = |filter| -> Result<String> {
+            fs::write(&file, for_rack(new, guide_block("bird")?).replace("import filter vips4", filter))?;
+            racks.fabric.routers[new].cli(&format!("configure \"{}\"", file.display()))
+        };
+        let wait_downtime = |node: usize, accuracy: &str| {
+            clock::wait_for(&format!("a downtime that is {accuracy}"), TIMEOUT, || {
+                let last = racks.cluster.agent(node)?.status()?["groups"][0]["last_move"].take();
+                let is_marked = last["to"] == NODES[new] && last["outage_accuracy"] == accuracy;
+                Ok(last["outage_ms"].as_u64().filter(|ms| is_marked && *ms >= HELD_BACK_MS))
+            })
+        };
+        configure("import none")?;
+        let from_ns = clock::now_ns();
+        run(racks, new, &["takeover", "--all"])?;
+        wait_downtime(new, "at_least")?;
+        configure("import filter vips4")?;
+        racks.wait_served_by(new)?;
+        let gaps = racks.clients().filter_map(|client| client.longest_gap(from_ns));
+        let waited = gaps.map(|gap| gap.ms()).fold(0.0, f64::max);
+        for node in 0..NODES.len() {
+            let reported = wait_downtime(node, "measured")? as f64;
+            println!("clients waited {waited:.0} ms, and {} reports {reported} ms", NODES[node]);
+            // A probe waits for an eighth of the time so far.
+            ensure!((reported - waited).abs() < waited / 4.0, "{reported} ms, not {waited} ms");
+        }
+        Ok(())
+    })
+}
+
 #[test]
 fn pings_and_doctor_reveal_a_holder_without_a_route_back() -> Result<()> {
     let spec = Spec { addresses: vec![VIP_6], time_scale: 20, ..spec() };

@@ -244,3 +244,8 @@ fn a_ring_survives_any_single_cable_failure() -> Result<()> {
         cluster.expect_service_from(holder).context("two failures of three lines")
     })
 }
+
+#[test]
+fn a_restarted_node_gets_its_peers_problems_again_over_serial_lines() -> Result<()> {
+    scenario(ring(), crate::restart::expect_peer_problem_after_restarts)
+}

@@ -975,6 +975,21 @@ problems! {
     DetailsUnavailable = "details_unavailable" { code: String } =>
         warning("{reporters} reports {code}< for {group}>.").remedy("See $(xbeat status) on {reporters}.").shared();
 
+    /// A node that has just started or returned needs a few heartbeats to send its report. Until then its
+    /// problems are unknown, and it does not count as ready to take over.
+    ReportPending = "report_pending" {} =>
+        info("The report of {node} has not arrived yet.");
+
+    /// Heartbeats arrive from the node, but its report does not. Its problems are unknown. Either its control
+    /// thread hangs, or the votes leave no room in its heartbeats, as with 32 nodes and 63 groups.
+    ReportMissing = "report_missing" {} =>
+        warning("The report of {node} does not arrive, so its problems are unknown.").remedy("See $(xbeat status) on {node}.");
+
+    /// An earlier release sends its problems only when they change. After an upgrade of this node, they are
+    /// therefore unknown here until they change, or that node is upgraded too.
+    ReportUnavailable = "report_unavailable" {} =>
+        info("{node} runs an earlier release, and its problems are unknown here.").remedy("See $(xbeat status) on {node}.");
+
     /// Heartbeats carry about 4 kB of problems per node, the most severe first.
     ProblemsOmitted = "problems_omitted" { count: u64 } =>
         warning("{node} has more problems ({count}) than heartbeats can carry.").remedy("See $(xbeat status) on {node}.").shared();

@@ -12,7 +12,7 @@ use agent_api::services::{LastFailure, ServiceStatus, ServicesStatus};
 use agent_api::states::InstanceState;
 use agent_api::states::Word::{self, Known};
 use agent_api::status::{GateDrops, GroupStatus, LinkStatus, NodeStatus, Status, TargetStatus};
-use agent_api::time::{ago, outage, span};
+use agent_api::time::{ago, span};
 use agent_api::transitions::GroupTransition;
 use agent_api::verdict::Served;
 use agent_api::version;
@@ -162,7 +162,7 @@ fn write_transitions(status: &Status, out: &mut String) {
         }
     }
     for (groups, transition, time) in lines {
-        let lasted = transition.outage.map_or_else(String::new, |time| format!(" (outage {})", outage(time)));
+        let lasted = transition.outage_text().map_or_else(String::new, |time| format!(" (outage {time})"));
         let _ = writeln!(
             out,
             "{} {} {}{lasted}: {}",

@@ -6,7 +6,6 @@ use std::path::{Path, PathBuf};
 use agent_api::clients::missing_count_text;
 use agent_api::heartbeat_gaps::HeartbeatGap;
 use agent_api::request::{Request, Response};
-use agent_api::time::outage;
 use agent_api::transitions::GroupTransition;
 use clap::Args;
 
@@ -83,7 +82,7 @@ fn table(transitions: &[GroupTransition]) -> String {
 fn row(transition: &GroupTransition) -> [String; 6] {
     let time = transition.at.strftime("%F %T%.3fZ").to_string();
     let to = transition.to.clone().unwrap_or_else(|| "nobody".to_owned());
-    let duration = transition.outage.map_or_else(|| "-".to_owned(), outage);
+    let duration = transition.outage_text().unwrap_or_else(|| "-".to_owned());
     [time, transition.group.clone(), transition.from.clone(), to, duration, transition.why.clone()]
 }
 

@@ -7,7 +7,7 @@ use std::fmt::Write as _;
 use agent_api::notifications::{Alarm, AlarmKind};
 use agent_api::states::Word::Known;
 use agent_api::status::Status;
-use agent_api::time::{outage, span};
+use agent_api::time::span;
 use agent_api::transitions::{GroupTransition, one_line};
 use agent_config::services::{HookFormat, Recipient};
 use agent_services::sidecars::delivery::{self, DeliveryError};
@@ -263,8 +263,8 @@ fn render_text(update: &Update, status: &Status, time: Timestamp) -> String {
     }
     for failover in &update.failovers {
         let lasted = failover
-            .outage
-            .map_or_else(String::new, |time| format!(". Clients were without it for {}", outage(time)));
+            .outage_text()
+            .map_or_else(String::new, |time| format!(". Clients were without it for {time}"));
         let _ = writeln!(text, "{}: {}{lasted}.", failover.at.strftime(TIME_FORMAT), failover.to_text());
     }
     if status.problems.is_empty() {
@@ -317,8 +317,8 @@ mod tests {
     use std::thread;
     use std::time::Duration;
 
-    use agent_api::transitions::CauseDetails;
     use agent_common::Cause;
+    use agent_core::reports::{CauseDetails, Why};
 
     use super::*;
 
@@ -335,7 +335,7 @@ mod tests {
             outage: Some(Duration::from_millis(860)),
             ..GroupTransition::default()
         };
-        failover.explain(&CauseDetails { number: 840, ..CauseDetails::new(cause) }, false);
+        failover.explain(&Why::Details(CauseDetails { number: 840, ..CauseDetails::new(cause) }), false);
         failover
     }
 

@@ -133,13 +133,22 @@ pub enum Change {
         other: NodeId,
         lasted: Duration,
     },
-    /// An outage has ended: `from` served the group before it, and `to` serves it now. They may be the same
-    /// node.
-    Outage {
+    /// `node` has served the group's clients `since` this time. Unless the start `is_observed`, it may have been
+    /// earlier.
+    Serving {
         group: GroupId,
-        from: NodeId,
-        to: NodeId,
-        lasted: Duration,
+        node: NodeId,
+        epoch: u64,
+        since: Instant,
+        is_observed: bool,
+    },
+    /// The node that served the group's clients has stopped. `until_there` is `until` on its own clock. The time
+    /// `is_exact` if it is that of this node's gate; otherwise it is that of a heartbeat or a check.
+    Unserved {
+        group: GroupId,
+        until: Instant,
+        until_there: Option<Instant>,
+        is_exact: bool,
     },
     /// This node acquired or lost a group's lease.
     Lease {
@@ -173,4 +182,30 @@ pub enum Change {
     Quorum { has_quorum: bool },
     /// The realtime thread woke up late.
     Late { by: Duration },
+}
+
+impl Change {
+    /// Returns the group that has changed, if it is only one.
+    pub const fn group(&self) -> Option<GroupId> {
+        match *self {
+            Self::Group { group, .. }
+            | Self::SplitBrain { group, .. }
+            | Self::Serving { group, .. }
+            | Self::Unserved { group, .. }
+            | Self::Lease { group, .. }
+            | Self::Vote { group, .. }
+            | Self::Gate { group, .. }
+            | Self::Reserved { group, .. } => Some(group),
+            Self::Failed { address, .. } | Self::Vanished { address } => Some(address.group),
+            Self::Peer { .. }
+            | Self::Link { .. }
+            | Self::Restarted { .. }
+            | Self::Voters { .. }
+            | Self::Configuration { .. }
+            | Self::Maintenance { .. }
+            | Self::RebootLock { .. }
+            | Self::Quorum { .. }
+            | Self::Late { .. } => None,
+        }
+    }
 }

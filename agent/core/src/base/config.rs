@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use agent_common::{
-    Addresses, ConfigItem, GroupId, GroupSet, Maintenance, Name, NodeId, NodeSet, VersionedSyncSet,
+    Addresses, ConfigItem, GroupId, GroupSet, LinkSet, Maintenance, Name, NodeId, NodeSet, VersionedSyncSet,
 };
 
 use super::event::AddressRef;
@@ -43,6 +43,8 @@ pub struct Config {
     /// The heartbeat interval of each of the 1 to 8 links. On a slow link, such as a serial line, it is
     /// longer than the keepalive.
     pub links: Vec<Duration>,
+    /// The links that are serial lines, on which heartbeats must be short on average.
+    pub serial_links: LinkSet,
     pub quorum: Quorum,
     /// The 0 to 64 groups.
     pub groups: Vec<GroupConfig>,

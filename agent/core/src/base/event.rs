@@ -3,7 +3,9 @@
 use core::time::Duration;
 
 use agent_common::ids::MAX_LINKS;
-use agent_common::{Beat, Explanation, GroupId, GroupSet, LinkId, NodeId, ReportFragment, RouteBids};
+use agent_common::{
+    Beat, Datagram, Explanation, GroupId, GroupSet, LinkId, NodeId, ReportFragment, RouteBids,
+};
 
 use super::services::ServicesReport;
 use super::time::Instant;
@@ -78,6 +80,10 @@ pub enum Event<'a> {
     TransitionCause(Explanation),
     /// A fragment of a peer report, to be sent to the peers.
     PeerReport(ReportFragment),
+    /// No peer needs the causes and the report fragments any more, except those of watermarks.
+    LegacyPeersGone,
+    /// Send this datagram once. It replaces one that has not been sent yet.
+    Datagram(Datagram),
     /// The bids of this node's BGP routes, to be sent to the peers. No decision depends on them.
     RouteBids(RouteBids),
     /// With tie-break `ping`: the send time of the last echo request that the ping group answered changed.

@@ -374,11 +374,7 @@ impl GroupEntry {
                 progress_since: now,
                 reserved_for: None,
             },
-            serving_node: if was_served {
-                ServingNode::Current(config.me)
-            } else {
-                ServingNode::Unknown
-            },
+            serving_node: ServingNode::default(),
             responsive_until: Instant::ZERO,
             is_resuming: was_served,
         }

@@ -13,7 +13,7 @@ use crate::lease::Holder;
 use crate::peers::Peer;
 use crate::votes::Cluster;
 
-use super::outage::{Outage, ServingNode};
+use super::outage::{Server, ServiceChange, ServingNode};
 use super::{GroupEntry, Reported};
 
 impl GroupEntry {
@@ -46,6 +46,10 @@ impl GroupEntry {
             },
             reserved_for: before.reserved_for,
         };
+        let ServiceChange { ended, began } = self.update_serving_node(cluster);
+        if let Some(server) = ended {
+            self.report_service_end(server, cluster, out);
+        }
         if (before.state, before.holder) != (state, holder) {
             out.report(
                 cluster.now,
@@ -58,15 +62,30 @@ impl GroupEntry {
                 },
             );
         }
-        self.measure_outage(cluster, out);
+        if let Some((node, is_observed)) = began {
+            let since = cluster
+                .peer(node)
+                .and_then(Peer::last_seen)
+                .unwrap_or(cluster.now);
+            let group = self.group.id;
+            out.report(
+                cluster.now,
+                Change::Serving {
+                    group,
+                    node,
+                    epoch,
+                    since,
+                    is_observed,
+                },
+            );
+        }
     }
 
-    /// Reports the duration of an outage once a node serves clients again.
-    fn measure_outage(&mut self, cluster: &Cluster, out: &mut ActionQueue) {
+    fn update_serving_node(&mut self, cluster: &Cluster) -> ServiceChange {
         if cluster.in_maintenance() {
             // In maintenance, clients may be served while the agent is down.
-            self.serving_node = ServingNode::Unknown;
-            return;
+            self.serving_node = ServingNode::default();
+            return ServiceChange::default();
         }
         let me = cluster.settings.me;
         let Reported {
@@ -86,30 +105,42 @@ impl GroupEntry {
             .iter()
             .filter(|peer| peer.is_reachable() && peer.table_is_known());
         let seen = known.map(Peer::id).chain([me]).collect();
-        let last_seen = |node: NodeId| match cluster.peer(node) {
-            Some(peer) => peer.last_seen().unwrap_or(cluster.now),
-            None => self.served_until(cluster.now),
+        let server = holder.filter(|_| serves).map(|node| Server {
+            node,
+            incarnation: cluster.peer(node).map_or(0, |peer| peer.known.incarnation),
+        });
+        self.serving_node.update(server, seen)
+    }
+
+    fn report_service_end(&mut self, server: Server, cluster: &Cluster, out: &mut ActionQueue) {
+        let (until, until_there, is_exact) = match cluster.peer(server.node) {
+            Some(peer) => match peer.last_sighting(server.incarnation) {
+                Some(heartbeat) => {
+                    let sent = (heartbeat.sent_ns != 0).then_some(Instant(heartbeat.sent_ns));
+                    (heartbeat.at, sent, false)
+                }
+                None => (cluster.now, None, false),
+            },
+            None => {
+                let until = self.served_until(cluster.now);
+                self.responsive_until = until;
+                (
+                    until,
+                    Some(until),
+                    until == self.lease.gate_closed_at(cluster.now),
+                )
+            }
         };
-        let served_here = self.serving_node == ServingNode::Current(me);
-        let (serving_node, outage) = self
-            .serving_node
-            .update(holder.filter(|_| serves), seen, last_seen);
-        if served_here && serving_node != self.serving_node {
-            self.responsive_until = self.served_until(cluster.now);
-        }
-        self.serving_node = serving_node;
-        if let (Some(Outage { from, lasted }), Some(to)) = (outage, holder) {
-            let group = self.group.id;
-            out.report(
-                cluster.now,
-                Change::Outage {
-                    group,
-                    from,
-                    to,
-                    lasted,
-                },
-            );
-        }
+        let group = self.group.id;
+        out.report(
+            cluster.now,
+            Change::Unserved {
+                group,
+                until,
+                until_there,
+                is_exact,
+            },
+        );
     }
 
     /// Returns the time at which this node stopped responding to clients: when the gate closed, or earlier if

@@ -164,6 +164,8 @@ impl Node {
                 return self.outgoing.queue_cause(self.groups.with_outage_start(cause));
             }
             Event::PeerReport(report) => return self.outgoing.queue_report(report),
+            Event::LegacyPeersGone => return self.outgoing.forget_legacy_reports(),
+            Event::Datagram(datagram) => return self.outgoing.queue_datagram(datagram),
             Event::RouteBids(bids) => return self.set_route_bids(&bids),
             Event::Fenced { peer, done } => self.handle_fence_result(peer, done),
             Event::FenceTimeout { longest } => self.cluster.settings.fencing.extend_timeout(longest),

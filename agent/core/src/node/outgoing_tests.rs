@@ -5,7 +5,7 @@ use core::time::Duration;
 use std::vec;
 use std::vec::Vec;
 
-use agent_common::{Ack, Beat, Claim, GroupId, LinkSet, NodeSet};
+use agent_common::{Ack, Beat, Claim, Datagram, GroupId, LinkSet, Name, NodeSet, ReportFragment, Topic};
 
 use super::{NAME_EVERY, Outgoing, SendLinks, TABLE_EVERY};
 use crate::base::*;
@@ -13,6 +13,11 @@ use crate::peers::{Peer, live_peer};
 use crate::votes::Cluster;
 
 const GROUP: GroupId = GroupId::FIRST;
+
+const FAST_LINK: SendLinks = SendLinks {
+    all: LinkSet(1),
+    slow: LinkSet::EMPTY,
+};
 
 /// Node 0 of two, on three links.
 struct Lab {
@@ -32,7 +37,7 @@ impl Lab {
     }
 
     fn build(&mut self) -> &Beat {
-        self.outgoing.build(&self.cluster, false);
+        self.outgoing.build(&self.cluster, FAST_LINK, false);
         &self.outgoing.beat
     }
 
@@ -205,7 +210,59 @@ fn heartbeats_on_a_slow_link_stay_short_while_a_faster_link_works() {
     );
     let mut lab = Lab::new();
     lab.cluster.peers = vec![peer(1, &[0, 2])];
-    lab.outgoing.build(&lab.cluster, true);
+    lab.outgoing.build(&lab.cluster, FAST_LINK, true);
     assert_eq!(lab.outgoing.beat.echo, None);
     assert!(lab.build().echo.is_some(), "at the next chance");
+}
+
+/// Returns on which of 24 heartbeats a datagram and a fragment are sent, if both are always waiting. Every
+/// `serial_every`-th heartbeat also goes out on a serial line, which is link 1.
+fn diagnostics(peer_links: &[usize], serial_every: usize) -> (Vec<usize>, Vec<usize>) {
+    let mut lab = Lab::new();
+    lab.cluster.peers = vec![peer(1, peer_links)];
+    lab.outgoing.serial_links = LinkSet(2);
+    let fragment = ReportFragment {
+        topic: Topic::Problems,
+        report_hash: 0,
+        index: 0,
+        count: 1,
+        content: Name::NONE,
+    };
+    let (mut datagrams, mut fragments) = (Vec::new(), Vec::new());
+    for index in 0..24 {
+        lab.outgoing.queue_datagram(Datagram::new(&[1]).unwrap());
+        lab.outgoing.queue_report(fragment);
+        let all = LinkSet(if index % serial_every == 0 { 3 } else { 1 });
+        let slow = if serial_every == 1 {
+            LinkSet::EMPTY
+        } else {
+            all - LinkSet(1)
+        };
+        let links = SendLinks { all, slow };
+        lab.outgoing
+            .build(&lab.cluster, links, links.must_be_short(&lab.cluster.peers));
+        datagrams.extend(lab.outgoing.beat.datagram.map(|_| index));
+        fragments.extend(lab.outgoing.beat.report_fragment.map(|_| index));
+    }
+    (datagrams, fragments)
+}
+
+#[test]
+fn datagrams_reach_a_peer_on_a_serial_line_without_overloading_it() {
+    let (datagrams, _) = diagnostics(&[1], 4);
+    assert_eq!(datagrams, [0, 8, 16], "only those heartbeats reach the peer");
+    let (datagrams, fragments) = diagnostics(&[1], 1);
+    assert!(
+        datagrams.len() >= 5 && fragments.len() >= 5,
+        "{datagrams:?} {fragments:?}"
+    );
+    assert!(
+        datagrams.len() + fragments.len() <= 13,
+        "{datagrams:?} {fragments:?}"
+    );
+    let (datagrams, fragments) = diagnostics(&[0, 1], 4);
+    assert!(
+        datagrams.len() >= 9 && fragments.len() >= 9,
+        "{datagrams:?} {fragments:?}"
+    );
 }

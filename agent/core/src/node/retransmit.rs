@@ -40,6 +40,19 @@ impl<T: Copy> RetransmitQueue<T> {
         }
     }
 
+    pub(super) fn retain(&mut self, is_kept: impl Fn(&T) -> bool) {
+        for index in 0..self.items.len() {
+            if self
+                .items
+                .get(index)
+                .and_then(Option::as_ref)
+                .is_some_and(|item| !is_kept(item))
+            {
+                self.set(index, None);
+            }
+        }
+    }
+
     /// Makes `index` the next to be sent.
     pub(super) fn continue_at(&mut self, index: usize) {
         self.cursor = index.min(self.remaining.len());

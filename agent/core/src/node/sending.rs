@@ -35,7 +35,7 @@ impl Node {
             cluster, outgoing, ..
         } = self;
         let must_be_short = send_links.must_be_short(&cluster.peers);
-        outgoing.build(cluster, must_be_short);
+        outgoing.build(cluster, send_links, must_be_short);
         let membership = cluster.promises.voters.advertised(cluster.is_saved());
         outgoing.beat.flags = flags;
         outgoing.beat.membership_version = membership.version;

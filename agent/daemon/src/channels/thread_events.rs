@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use agent_api::event::EventKind;
 use agent_api::states::{AddressChange, InterfaceChange, PingState, SessionState};
-use agent_common::{Explanation, GroupId, LinkId, LinkSet, Name, NodeId, Release, ReportFragment};
+use agent_common::{Datagram, Explanation, GroupId, LinkId, LinkSet, Name, NodeId, Release, ReportFragment};
 use agent_config::receive_mode::ModeReason;
 use agent_config::settings::{ReceiveMode, Settings};
 use agent_core::{AddressRef, CommandReply, Failure, Instant, Transition};
@@ -43,9 +43,10 @@ pub enum ThreadEvent {
         name: Name,
         release: Release,
     },
-    /// A peer reported the cause of a group's last failover or switchover.
+    /// A peer reported the cause of a group's last failover or switchover. `sent_at` is on its clock.
     Explained {
         at: Instant,
+        sent_at: Instant,
         node: NodeId,
         explanation: Explanation,
     },
@@ -54,6 +55,14 @@ pub enum ThreadEvent {
         at: Instant,
         node: NodeId,
         fragment: ReportFragment,
+    },
+    Datagram {
+        at: Instant,
+        node: NodeId,
+        datagram: Datagram,
+    },
+    DatagramSent {
+        at: Instant,
     },
     SelfFenced {
         at: Instant,
@@ -106,6 +115,11 @@ pub enum ThreadEvent {
 }
 
 impl ThreadEvent {
+    /// Returns whether this only carries reports, and so changes nothing that this node reports itself.
+    pub const fn is_report_traffic(&self) -> bool {
+        matches!(self, Self::PeerReport { .. } | Self::Datagram { .. } | Self::DatagramSent { .. })
+    }
+
     pub const fn at(&self) -> Instant {
         match self {
             Self::Transition(transition) => transition.at,
@@ -115,6 +129,8 @@ impl ThreadEvent {
             | Self::PeerIdentified { at, .. }
             | Self::Explained { at, .. }
             | Self::PeerReport { at, .. }
+            | Self::Datagram { at, .. }
+            | Self::DatagramSent { at }
             | Self::SelfFenced { at, .. }
             | Self::Ping { at, .. }
             | Self::Bgp { at, .. }

@@ -1,6 +1,7 @@
 //! Fragments and reassembles the texts that nodes exchange in heartbeats.
 //!
-//! `problems/peer_reports.rs`, `transitions/outages.rs` and `watermarks/text.rs` define the texts.
+//! `watermarks/text.rs` defines one. The others are for release 0.4.0: see `problems/peer_reports.rs` and
+//! `transitions/legacy.rs`.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -30,7 +31,7 @@ struct Reassembly {
     /// The fragments of the newest text; `None` for those that are still missing.
     fragments: Vec<Option<Name>>,
     /// The last complete text.
-    complete_text: String,
+    complete_text: Option<String>,
 }
 
 impl PeerTexts {
@@ -57,8 +58,19 @@ impl PeerTexts {
         &mut self.unsent
     }
 
-    /// Stores a fragment. Returns the sanitized text if it has just become complete, and has changed.
-    pub(super) fn receive(&mut self, node: NodeId, fragment: &ReportFragment) -> Option<&str> {
+    /// Stops sending the texts that only earlier releases need.
+    pub(super) fn stop_legacy(&mut self) {
+        self.sent.retain(|topic, _| matches!(topic, Topic::Watermark(_)));
+        self.unsent.retain(|fragment| matches!(fragment.topic, Topic::Watermark(_)));
+    }
+
+    /// Drops those texts of a node that has been upgraded.
+    pub(super) fn forget_legacy(&mut self, node: NodeId) {
+        self.received.retain(|(sender, topic), _| *sender != node || matches!(topic, Topic::Watermark(_)));
+    }
+
+    /// Stores a fragment. Returns the sanitized text if it is complete, and whether it has changed.
+    pub(super) fn receive(&mut self, node: NodeId, fragment: &ReportFragment) -> Option<(&str, bool)> {
         let received = self.received.entry((node, fragment.topic)).or_default();
         let count = usize::from(fragment.count);
         if received.hash != fragment.report_hash || received.fragments.len() != count {
@@ -70,9 +82,8 @@ impl PeerTexts {
             received.fragments.iter().map(|fragment| Some(fragment.as_ref()?.as_str().unwrap_or_default()));
         let text =
             fragments.collect::<Option<String>>()?.split('\n').map(sanitize).collect::<Vec<_>>().join("\n");
-        let is_new = received.complete_text != text;
-        received.complete_text = text;
-        is_new.then_some(&received.complete_text)
+        let is_new = received.complete_text.as_ref() != Some(&text);
+        Some((received.complete_text.insert(text), is_new))
     }
 
     /// Returns whether a newer text from `node` has been received only in part.
@@ -81,8 +92,8 @@ impl PeerTexts {
     }
 
     /// Returns the last complete text of a node.
-    pub(super) fn text(&self, node: NodeId, topic: Topic) -> &str {
-        self.received.get(&(node, topic)).map_or("", |received| &received.complete_text)
+    pub(super) fn text(&self, node: NodeId, topic: Topic) -> Option<&str> {
+        self.received.get(&(node, topic))?.complete_text.as_deref()
     }
 }
 
@@ -133,14 +144,14 @@ mod tests {
         let late = beta.unsent().remove(1).unwrap();
         let mut alpha = PeerTexts::default();
         assert!(beta.unsent().iter().all(|fragment| alpha.receive(BETA, fragment).is_none()));
-        assert_eq!(alpha.text(BETA, TOPIC), "");
-        assert_eq!(alpha.receive(BETA, &late), Some(text.as_str()));
+        assert_eq!(alpha.text(BETA, TOPIC), None);
+        assert_eq!(alpha.receive(BETA, &late), Some((text.as_str(), true)));
     }
 
     #[test]
     fn a_peer_cannot_send_escape_sequences() {
         let mut alpha = PeerTexts::default();
-        assert_eq!(alpha.receive(BETA, &split(TOPIC, "a\u{1b}[2J\nb")[0]), Some("a?[2J\nb"));
+        assert_eq!(alpha.receive(BETA, &split(TOPIC, "a\u{1b}[2J\nb")[0]), Some(("a?[2J\nb", true)));
     }
 
     #[test]

@@ -50,10 +50,11 @@ use crate::control::events::formatter::{EventFormatter, Severity};
 use crate::control::events::history::History;
 use crate::control::events::maintenance::MaintenanceOrigin;
 use crate::control::heartbeat_gaps::file::HistogramFile;
+use crate::control::main_loop::peer_reports::Outbox;
 use crate::control::main_loop::restart::{PrecheckResult, Requester, RestartPhase};
 use crate::control::main_loop::watermarks::WatermarkState;
-use crate::control::problems::peer_reports::Throttle;
 use crate::control::reachability::schedule::{ProbeEvent, Schedule};
+use crate::control::reports::CarriedReports;
 use crate::control::signals::SignalAction;
 use crate::control::socket::Query;
 use crate::control::socket::pending::{Client, PendingClients, Reply};
@@ -116,9 +117,7 @@ pub(super) struct MainLoop {
     hook_event_dropped: bool,
     /// A reference to the keys that the realtime thread uses, so that they are deallocated on this thread.
     rt_keys: Option<Arc<Keyring>>,
-    /// Time of the next peer report, if one is due before the next housekeeping tick.
-    report_due: Option<Instant>,
-    throttle: Throttle,
+    outbox: Outbox,
     probes: Schedule,
     /// The state of the key file when it was last loaded.
     key_file: WatchedFile,
@@ -134,10 +133,10 @@ impl MainLoop {
         mut context: ControlContext,
         signals: mpsc::Receiver<SignalAction>,
     ) -> io::Result<Self> {
-        let settings = &context.agent.settings;
+        let settings = &Arc::clone(&context.agent.settings);
         let past = archive::read(&settings.runtime.state_dir);
         let persistent_state = maintenance::load(settings).unwrap_or_default();
-        let transitions = transitions::restore_history(&past, &context.agent, &persistent_state);
+        transitions::restore_history(&past, &mut context.agent, &persistent_state);
         let (histogram_file, histograms) = HistogramFile::open(&settings.runtime.state_dir, clock::now());
         context.agent.gaps.histograms = histograms;
         if persistent_state.maintenance.is_on() {
@@ -163,36 +162,36 @@ impl MainLoop {
             maintenance_sent: false,
             hook_event_dropped: false,
             rt_keys: None,
-            report_due: None,
-            throttle: Throttle::default(),
+            outbox: Outbox::default(),
             probes: Schedule::new(),
             key_file: WatchedFile::new(&settings.key_file),
             bgp_passwords: file_changes::watch_bgp_passwords(settings),
             histogram_file,
             uptime_recorded_until: clock::now(),
             watermarks: WatermarkState::new(&context.agent, persistent_state.maintenance.number),
-            context: ControlContext { agent: AgentInfo { transitions, ..context.agent }, ..context },
+            context,
         })
     }
 
     /// Runs until the realtime thread has exited. `_queries` keeps the channel open while no server holds a
-    /// sender.
+    /// sender. Returns the peers' reports, for the next process.
     pub(super) async fn run(
         &mut self,
         mut query_receiver: mpsc::Receiver<Query>,
         _queries: mpsc::Sender<Query>,
-    ) -> io::Result<()> {
+    ) -> io::Result<CarriedReports> {
         let state = match &self.context.agent.process.start_mode {
             StartMode::Fresh { .. } => "started",
             StartMode::Resumed { .. } => "resumed",
         };
         self.publish_now(EventKind::agent_started(state, boot_id()), Severity::Info);
+        self.publish_transitions(clock::now());
         let mut housekeeping = tokio::time::interval(HOUSEKEEPING_INTERVAL);
         let mut admission_retry = tokio::time::interval(ADMISSION_RETRY_INTERVAL);
         admission_retry.reset_after(ADMISSION_INITIAL_DELAY);
         loop {
             let transitions_due = self.context.agent.transitions.next_due();
-            let report_due = self.report_due;
+            let report_due = self.outbox.due;
             let watermarks_due = self.watermarks.due;
             tokio::select! {
                 biased;
@@ -226,7 +225,8 @@ impl MainLoop {
                 },
                 () = transitions::wait_until(transitions_due) => self.publish_transitions(clock::now()),
                 () = transitions::wait_until(report_due) => {
-                    self.report_due = None;
+                    self.outbox.due = None;
+                    self.publish_transitions(clock::now());
                     self.report_problems();
                 }
                 () = transitions::wait_until(watermarks_due) => self.update_watermarks(),
@@ -241,7 +241,7 @@ impl MainLoop {
         self.histogram_file.close(&self.context.agent.gaps.histograms, clock::now());
         self.watermarks.close(&self.context.agent.settings);
         self.publish_now(EventKind::agent("ended"), Severity::Info);
-        Ok(())
+        Ok(self.context.agent.reports.to_carried(&self.context.agent.settings))
     }
 
     fn process_thread_events(&mut self) {
@@ -253,18 +253,15 @@ impl MainLoop {
         self.record_gaps();
         for message in &messages {
             for (kind, severity) in self.formatter.format(message) {
-                // An outage is published only after the nodes agree on its duration; see `transitions`.
-                if !matches!(kind, EventKind::Outage { .. }) {
-                    let mut event = Event::at(message.at(), kind);
-                    self.context.agent.maintenance.observe(&mut event);
-                    self.publish(&event, severity);
-                }
+                let mut event = Event::at(message.at(), kind);
+                self.context.agent.maintenance.observe(&mut event);
+                self.publish(&event, severity);
             }
             self.track_transitions(message);
             self.apply_thread_event(message);
         }
         self.publish_transitions(clock::now());
-        if messages.iter().any(|message| !matches!(message, ThreadEvent::PeerReport { .. })) {
+        if !messages.iter().all(ThreadEvent::is_report_traffic) {
             self.schedule_report();
         }
         self.send_maintenance_state();
@@ -286,7 +283,9 @@ impl MainLoop {
         }
         match message {
             ThreadEvent::PeerIdentified { at, node, name, release } => {
-                self.context.agent.releases.record(*node, *release, *at);
+                let AgentInfo { settings, releases, reports, .. } = &mut self.context.agent;
+                releases.record(*node, *release, *at);
+                reports.record_release(*node, *release, *at, settings);
                 self.handle_peer_name(*node, *name);
             }
             ThreadEvent::NotAddable { address, failure, .. }
@@ -316,6 +315,8 @@ impl MainLoop {
             }
             ThreadEvent::Answer { ticket, answer, .. } => self.handle_command_result(*ticket, *answer),
             ThreadEvent::PeerReport { at, node, fragment } => self.receive_fragment(*node, fragment, *at),
+            ThreadEvent::Datagram { at, node, datagram } => self.receive_datagram(*node, datagram, *at),
+            ThreadEvent::DatagramSent { .. } => self.outbox.has_datagram = false,
             ThreadEvent::Transition(_)
             | ThreadEvent::Address { .. }
             | ThreadEvent::SelfFenced { .. }
@@ -332,7 +333,7 @@ impl MainLoop {
     }
 
     fn handle_probe_event(&mut self, event: ProbeEvent) {
-        let AgentInfo { settings, transitions, probe_results, .. } = &mut self.context.agent;
+        let AgentInfo { settings, transitions, reports, probe_results, .. } = &mut self.context.agent;
         let snapshot = self.context.queues.snapshots.read();
         match event {
             ProbeEvent::Due => self.probes.start_round(snapshot, settings),
@@ -341,7 +342,11 @@ impl MainLoop {
                 self.report_problems();
             }
             ProbeEvent::HostUp(node) => {
-                transitions.record_host_up(node, clock::now(), settings);
+                transitions.record_host_up(node, &mut reports.exchange, settings);
+                self.publish_transitions(clock::now());
+            }
+            ProbeEvent::Route { group, lease, reached } => {
+                self.record_route(group, lease, reached);
                 self.publish_transitions(clock::now());
             }
         }
@@ -424,6 +429,7 @@ impl MainLoop {
         self.release_synced_groups();
         self.update_histograms();
         self.histogram_file.save_if_due(&self.context.agent.gaps.histograms, clock::now());
+        self.repeat_report();
         self.publish_transitions(clock::now());
         self.detect_file_changes();
         self.report_problems();

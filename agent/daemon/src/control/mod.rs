@@ -11,6 +11,7 @@ pub mod heartbeat_gaps;
 mod main_loop;
 pub mod problems;
 pub mod reachability;
+pub mod reports;
 pub(crate) mod signals;
 mod socket;
 pub mod status;
@@ -39,6 +40,7 @@ use crate::channels::pings::PingView;
 use crate::channels::queue::{Receiver, Sender};
 use crate::channels::thread_events::ThreadEvent;
 use crate::control::main_loop::MainLoop;
+use crate::control::reports::CarriedReports;
 use crate::control::signals::SignalAction;
 use crate::control::socket::{Query, http, server};
 use crate::control::status::inputs::AgentInfo;
@@ -82,8 +84,8 @@ pub struct ControlQueues {
 /// Runs the control thread until the realtime thread has exited. Failure to bind the control socket or the
 /// metrics port is logged, and is not fatal.
 ///
-/// Drops `startup_guard` after the first attempt to bind the socket.
-pub fn run(context: ControlContext, startup_guard: StartupGuard) -> io::Result<()> {
+/// Drops `startup_guard` after the first attempt to bind the socket. Returns the peers' reports.
+pub fn run(context: ControlContext, startup_guard: StartupGuard) -> io::Result<CarriedReports> {
     block_on(async {
         let signals = signals::listen()?;
         let result = serve(context, signals, startup_guard).await;
@@ -92,7 +94,7 @@ pub fn run(context: ControlContext, startup_guard: StartupGuard) -> io::Result<(
     })
 }
 
-fn block_on(future: impl Future<Output = io::Result<()>>) -> io::Result<()> {
+fn block_on<T>(future: impl Future<Output = io::Result<T>>) -> io::Result<T> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let result = runtime.block_on(future);
     runtime.shutdown_timeout(DRAIN_TIMEOUT);
@@ -103,7 +105,7 @@ async fn serve(
     context: ControlContext,
     signals: mpsc::Receiver<SignalAction>,
     startup_guard: StartupGuard,
-) -> io::Result<()> {
+) -> io::Result<CarriedReports> {
     let settings = Arc::clone(&context.agent.settings);
     let (queries, query_receiver) = mpsc::channel(QUERY_QUEUE_CAPACITY);
     let mut servers = JoinSet::new();

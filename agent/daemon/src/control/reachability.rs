@@ -6,11 +6,13 @@
 //! targets    selects the addresses and ports
 //! prober     sends ARP, NDP and TCP probes
 //! echo       pings routed virtual IPs
+//! routes     measures when a routed virtual IP reaches its new holder
 //! results    reports the probes that fail several times in a row
 //! ```
 
 mod echo;
 mod prober;
 pub mod results;
+mod routes;
 pub(super) mod schedule;
 mod targets;

@@ -59,12 +59,17 @@ impl KernelView for FakeKernel {
 fn agent_info(settings: Settings, directory: &Path) -> AgentInfo {
     let config = directory.join("xbeat.toml");
     let invocation = Invocation { config, socket: None, log_refused: false, binary: "/nowhere/xbeat".into() };
-    AgentInfo::new(
+    let peers: Vec<_> = settings.known_nodes().map(|(id, _)| id).filter(|id| *id != settings.me).collect();
+    let mut agent = AgentInfo::new(
         Arc::new(settings),
         Box::new(FakeKernel),
         GateKind::Kernel,
         Process::new(invocation, Instant(1)),
-    )
+    );
+    for peer in peers {
+        agent.reports.exchange.set_report(peer, Some(agent_core::reports::NodeReport::default()));
+    }
+    agent
 }
 
 /// A running control thread, with the other threads' ends of its channels.
@@ -143,7 +148,7 @@ impl Agent {
         let stats = Arc::clone(&context.agent.stats);
         let (signals, received) = mpsc::channel(1);
         let (startup_guard, started) = std::sync::mpsc::channel();
-        let thread = std::thread::spawn(move || block_on(serve(context, received, startup_guard)));
+        let thread = std::thread::spawn(move || block_on(serve(context, received, startup_guard)).map(drop));
         let Err(_) = started.recv();
         assert!(
             agent_kernel::command_socket::is_listening(&settings.control_socket),
@@ -182,7 +187,12 @@ impl Agent {
 
     /// Returns the next command, skipping peer reports.
     fn next_command(&mut self) -> Command {
-        self.next(|agent| agent.commands.drain().find(|command| !matches!(command, Command::SendReport(_))))
+        self.next(|agent| {
+            agent
+                .commands
+                .drain()
+                .find(|command| !matches!(command, Command::SendReport(_) | Command::SendDatagram(_)))
+        })
     }
 
     fn next_request(&mut self) -> ExecutorRequest {

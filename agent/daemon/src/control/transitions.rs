@@ -1,189 +1,244 @@
-//! Records each group's transitions (failovers and switchovers) and their causes, for `xbeat why`.
+//! Keeps each group's history of failovers, switchovers and interruptions, for `xbeat why`.
+//!
+//! `agent_core::reports` derives the history from facts. This module supplies the facts that the core cannot
+//! know, and publishes the result:
 //!
 //! ```text
-//! alpha holds the group
-//!   │   ▲
-//!   ▼   └─ alpha's lease continues: no transition
-//! no holder ──── for UNSERVED_REPORT_DELAY ─────────────────────▶ published as unserved
-//!   │
-//!   ▼
-//! beta holds it ── the cause is known, or CAUSE_TIMEOUT expires ─▶ published with its cause ─┐
-//!                                                                     ▲                      │
-//!                                                                     └──── a better cause ──┘
+//! evidence, bgp   why this node lost a lease or did not serve, and since when
+//! commits         pauses of synchronous commits
+//! restore         facts from the event log
+//! legacy          facts from and for peers of release 0.4.0
+//! publisher       events and counters, from the changes in the history
+//! cascades        lists repeated failures to start as one entry
 //! ```
-//!
-//! There are three sources for the cause, in order of precedence:
-//!
-//! 1. The previous holder. If it was partitioned, it reports the cause once it is reachable again.
-//! 2. The new holder, if an operator ran `xbeat takeover` there, or if the previous holder was fenced.
-//! 3. This node's own observations (`evidence`, `bgp`).
-//!
-//! `holders` implements the diagram, `causes` determines causes, `outages` measures downtime, `cascades` merges
-//! repeated failures to start, and `restore` reloads the history from the event log.
 
 mod bgp;
 mod cascades;
-mod causes;
+mod commits;
 mod evidence;
-mod holders;
-mod outages;
+mod legacy;
+mod publisher;
 mod restore;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use agent_api::event::EventKind;
 use agent_api::request::Request;
-use agent_api::states::Word::Known;
-use agent_api::transitions::{CauseDetails, GroupTransition};
-use agent_common::{Cause, Explanation};
+use agent_api::transitions::{FENCED_BY_DRILL, GroupTransition};
+use agent_common::{Cause, GroupId, NodeId};
 use agent_config::settings::Settings;
-use agent_core::{Change, Instant, PeerState, Snapshot, Transition};
+use agent_core::reports::{self, Accuracy, CauseDetails, Fact, FactKind, LeaseId, Recorder, Reports};
+use agent_core::{Change, Instant, Snapshot, Transition};
 
+use crate::channels::executor::ExecutorView;
 use crate::channels::thread_events::{InterfaceView, ThreadEvent};
-use crate::control::transitions::evidence::Evidence;
-use crate::control::transitions::outages::Outage;
+use crate::control::transitions::commits::CommitWatch;
+use crate::control::transitions::evidence::{Evidence, GroupEvidence};
+use crate::control::transitions::legacy::Explanations;
+use crate::control::transitions::publisher::Publisher;
 
+pub use publisher::Totals;
 pub(super) use restore::Boot;
 
-/// Maximum number of transitions kept per group.
-const HISTORY_MAX: usize = 16;
-/// Time to wait for a peer to report the cause before a transition is published without one.
-const CAUSE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Time without a holder after which a group is published as unserved.
-const UNSERVED_REPORT_DELAY: Duration = Duration::from_secs(10);
+/// Number of deadtimes after a lease's end in which a duplicate of its holder explains it.
+const DUPLICATE_DEADTIMES: u32 = 20;
 
 #[derive(Debug, Default)]
 pub struct TransitionHistory {
     groups: BTreeMap<String, GroupHistory>,
     evidence: Evidence,
-    /// The latest cause that each node has reported, keyed by group name and node name.
-    cause_reports: BTreeMap<(String, String), CauseReport>,
-    /// Causes that have yet to be sent to the peers.
-    unsent: VecDeque<Explanation>,
-    counts: BTreeMap<(String, Cause), u64>,
-    outages: BTreeMap<String, OutageTotals>,
-    pending_outages: Vec<Outage>,
-    unpublished_outages: Vec<(Instant, EventKind)>,
-    /// The cause of this node's last lease loss per group, kept until the group is served again.
-    loss_causes: BTreeMap<String, CauseDetails>,
-}
-
-/// The number and total duration of a group's outages since this process started.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct OutageTotals {
-    pub count: u64,
-    pub duration: Duration,
+    pub(super) explanations: Explanations,
+    /// Set when the listed transitions may have changed.
+    pub(super) has_changed: bool,
 }
 
 /// The node state that is needed to interpret a message from another thread.
+#[derive(Clone, Copy)]
 pub struct NodeContext<'a> {
     pub settings: &'a Settings,
     pub interfaces: &'a [InterfaceView],
     pub snapshot: &'a Snapshot,
+    pub services: &'a ExecutorView,
 }
 
-/// The current holder of a group, and its past transitions.
 #[derive(Debug, Default)]
 struct GroupHistory {
-    holder: Option<Holder>,
-    /// Time at which this node first saw `holder` holding the group.
-    since: Instant,
-    /// Set while `holder` comes from the event log, and has not been confirmed by this process.
-    is_restored: bool,
-    /// Oldest first.
-    records: VecDeque<Record>,
-}
-
-/// The node that holds a group, and the epoch of its lease.
-#[derive(Clone, Debug, PartialEq, Eq)]
-struct Holder {
-    node: String,
-    epoch: u64,
-}
-
-/// A transition as `xbeat why` shows it, with its bookkeeping state.
-#[derive(Debug)]
-struct Record {
-    transition: GroupTransition,
-    /// The structured cause; `None` if only its text is known, as after a restart.
-    details: Option<CauseDetails>,
-    /// Time at which the transition is to be published; `None` if the published version is current.
-    publish_at: Option<Instant>,
-    is_counted: bool,
-    /// Set if the transition happened while this agent was not running. The next lease's epoch dates it.
-    was_missed: bool,
-    /// Time since which the previous holder had held the group.
-    held_since: Instant,
-    /// Time at which the group was served again.
-    ended: Option<Instant>,
-    /// Set if the group was only interrupted on its holder. The cause of that lease's later end does not
-    /// apply to this record.
-    is_interruption: bool,
-}
-
-/// The cause of a transition, as reported by one node.
-#[derive(Clone, Debug)]
-struct CauseReport {
-    /// Epoch of the lease that the report refers to.
-    epoch: u64,
-    details: CauseDetails,
-    /// Time until which the node served clients, if it has reported that.
-    served_until: Option<Instant>,
+    recorder: Recorder,
+    commits: CommitWatch,
+    publisher: Publisher,
+    /// Set if the facts or the holder have changed since the entries were derived.
+    is_outdated: bool,
+    /// The peer's lease that has begun to serve with the last change.
+    successor: Option<LeaseId>,
 }
 
 impl TransitionHistory {
-    /// Updates the history with a message from another thread.
-    pub fn observe(&mut self, event: &ThreadEvent, context: &NodeContext<'_>) {
+    /// Records the facts that follow from a message of another thread.
+    pub fn observe(&mut self, event: &ThreadEvent, reports: &mut Reports, context: NodeContext<'_>) {
         self.evidence.observe(event, context.settings);
-        if let ThreadEvent::Transition(Transition { at, change }) = event {
-            self.handle_change(*change, *at, context);
-        }
-        if let ThreadEvent::Explained { at, node, explanation } = event {
-            self.receive_cause(*node, explanation, *at, context.settings);
+        let ThreadEvent::Transition(transition) = event else { return };
+        let is_about = |group: &GroupId| transition.change.group().is_none_or(|about| about == *group);
+        for group in context.settings.listed_groups().map(|(group, _)| group).filter(is_about) {
+            self.observe_change(group, transition, reports, context);
         }
     }
 
-    fn handle_change(&mut self, change: Change, at: Instant, context: &NodeContext<'_>) {
-        match change {
-            Change::Group { group, holder, epoch, .. } => {
-                let holder =
-                    holder.map(|node| Holder { node: context.settings.node_name(node).to_owned(), epoch });
-                self.update_holder(context.settings.group_name(group), holder, at, context);
-            }
-            Change::Lease { group, held: false, reason } => {
-                let details = self.evidence.loss_cause(group, reason, at, context);
-                self.report_loss_cause(group, details, at, context.settings);
-            }
-            Change::Peer { peer, from: PeerState::Dead, to: PeerState::Up | PeerState::Late, .. } => {
-                self.handle_peer_recovery(peer, at, context.settings);
-            }
-            Change::Peer { peer, to: PeerState::Leaving, .. } => {
-                self.handle_peer_leaving(peer, at, context.settings)
-            }
-            Change::Outage { group, from, to, lasted: duration } => {
-                let nodes = [from, to].map(|node| context.settings.node_name(node));
-                self.record_outage(context.settings.group_name(group), nodes, duration, at, context.settings);
-            }
-            Change::Peer { .. }
-            | Change::Lease { .. }
-            | Change::Late { .. }
-            | Change::Restarted { .. }
-            | Change::Failed { .. }
-            | Change::Link { .. }
-            | Change::Vanished { .. }
-            | Change::SplitBrain { .. }
-            | Change::Vote { .. }
-            | Change::Gate { .. }
-            | Change::Voters { .. }
-            | Change::Configuration { .. }
-            | Change::Maintenance { .. }
-            | Change::Reserved { .. }
-            | Change::RebootLock { .. }
-            | Change::Quorum { .. } => {}
+    fn observe_change(
+        &mut self,
+        group: GroupId,
+        transition: &Transition,
+        reports: &mut Reports,
+        context: NodeContext<'_>,
+    ) {
+        let name = context.settings.group_name(group);
+        let history = self.groups.entry(name.to_owned()).or_default();
+        let evidence = GroupEvidence { evidence: &self.evidence, group, context };
+        let holder_before = history.recorder.holder().cloned();
+        let facts = history.recorder.observe(transition, reports.facts(name), &evidence);
+        let resumed = facts
+            .iter()
+            .find(|fact| matches!(&fact.kind, FactKind::Resumed(resumed) if !resumed.is_first_hand));
+        history.successor = resumed.map(|fact| fact.lease.clone());
+        let has_moved = history.recorder.holder() != holder_before.as_ref();
+        if let Some(lease) = holder_before.filter(|_| has_moved) {
+            history.publisher.record_loss(lease, transition.at);
         }
+        history.is_outdated |= has_moved;
+        self.add(group, facts, reports, context.settings);
+        let is_mine =
+            matches!(transition.change, Change::Group { holder, .. } if holder == Some(context.settings.me));
+        if has_moved
+            && is_mine
+            && let Some(user) = self.evidence.record_acquisition(name, transition.at)
+        {
+            let takeover = CauseDetails::with_detail(Cause::Takeover, user);
+            self.attribute(group, takeover, &[Cause::Unknown], reports, context.settings);
+        }
+    }
+
+    /// Adds facts that this node has observed.
+    pub fn add(&mut self, group: GroupId, facts: Vec<Fact>, reports: &mut Reports, settings: &Settings) {
+        let name = settings.group_name(group);
+        let history = self.groups.entry(name.to_owned()).or_default();
+        for fact in facts {
+            if reports.observe(name, [fact.clone()]) {
+                history.is_outdated = true;
+                self.explanations.explain(group, &fact, history.recorder.holder(), settings);
+            }
+        }
+    }
+
+    /// Names the cause of the last lease's end, if it has been one of `so_far`.
+    fn attribute(
+        &mut self,
+        group: GroupId,
+        cause: CauseDetails,
+        so_far: &[Cause],
+        reports: &mut Reports,
+        settings: &Settings,
+    ) {
+        let name = settings.group_name(group);
+        let Some((_, lease, _)) = self.groups.get(name).and_then(|history| history.recorder.ended()) else {
+            return;
+        };
+        if so_far.contains(&reports::cause_of(reports.facts(name), lease)) {
+            self.add(group, vec![reports::attribution(lease, cause)], reports, settings);
+        }
+    }
+
+    /// Records that a peer has sent new facts about a group.
+    pub fn mark_outdated(&mut self, group: &str) {
+        self.groups.entry(group.to_owned()).or_default().is_outdated = true;
+    }
+
+    /// Records that the host of a dead peer is up, which means that it served clients until its lease expired.
+    pub fn record_host_up(&mut self, node: NodeId, reports: &mut Reports, settings: &Settings) {
+        for (id, group) in settings.listed_groups() {
+            let Some(history) = self.groups.get(&group.name) else { continue };
+            let facts = history.recorder.find_host_up(node, reports.facts(&group.name));
+            self.add(id, facts, reports, settings);
+        }
+    }
+
+    /// Records the facts that follow from the current state rather than from an event.
+    fn observe_state(
+        &mut self,
+        group: GroupId,
+        reports: &mut Reports,
+        context: NodeContext<'_>,
+        now: Instant,
+    ) {
+        let NodeContext { settings, snapshot, .. } = context;
+        let name = settings.group_name(group);
+        let history = self.groups.entry(name.to_owned()).or_default();
+        let evidence = GroupEvidence { evidence: &self.evidence, group, context };
+        let view = snapshot.groups.get(group.index()).copied().unwrap_or_default();
+        let mut facts = Vec::new();
+        if let Some(holder) = view.holder {
+            let holder_before = history.recorder.holder().cloned();
+            facts = history.recorder.follow_epoch((holder, view.epoch), now, reports.facts(name), &evidence);
+            history.is_outdated |= history.recorder.holder() != holder_before.as_ref();
+        }
+        if let Some((replica, since)) = history.commits.update(group, context, now)
+            && let Some(lease) = history.recorder.holder().cloned()
+        {
+            let cause = CauseDetails::with_detail(Cause::Replica, settings.node_name(replica));
+            facts.push(reports::interruption(lease, since..now, Accuracy::AtMost, cause, &evidence));
+        }
+        let ended = history.recorder.ended().map(|(node, _, at)| (node, at));
+        self.add(group, facts, reports, settings);
+
+        let Some((node, ended_at)) = ended else { return };
+        let peer = snapshot.nodes.get(node.index()).copied().unwrap_or_default();
+        let node_name = settings.node_name(node);
+        if let Some(user) = self.evidence.drill_user(node_name, ended_at).filter(|_| node != settings.me) {
+            let cause = CauseDetails { cause: Cause::Fenced, number: FENCED_BY_DRILL, detail: user.clone() };
+            self.attribute(group, cause, &[Cause::Silent, Cause::Fenced], reports, settings);
+        } else if peer.is_fenced {
+            let user = self.evidence.confirming_user(node_name).unwrap_or_default();
+            let cause = CauseDetails::with_detail(Cause::Fenced, user);
+            self.attribute(group, cause, &[Cause::Silent, Cause::Fenced], reports, settings);
+        } else if peer.is_duplicated && now.since(ended_at) < DUPLICATE_DEADTIMES * settings.timing.deadtime {
+            let symptoms = [
+                Cause::Unknown,
+                Cause::Silent,
+                Cause::Crashed,
+                Cause::Reset,
+                Cause::Link,
+                Cause::OneWayLink,
+                Cause::Stalled,
+            ];
+            self.attribute(group, CauseDetails::new(Cause::Duplicate), &symptoms, reports, settings);
+        }
+    }
+
+    /// Brings the history up to date. Returns the events that are due by `until`, each with its time.
+    pub fn update(
+        &mut self,
+        reports: &mut Reports,
+        context: NodeContext<'_>,
+        [now, until]: [Instant; 2],
+    ) -> Vec<(Instant, EventKind)> {
+        let settings = context.settings;
+        for (group, _) in settings.listed_groups() {
+            self.observe_state(group, reports, context, now);
+        }
+        let mut events = Vec::new();
+        for (name, history) in &mut self.groups {
+            if std::mem::take(&mut history.is_outdated) {
+                let entries = reports::entries(reports.facts(name), history.recorder.holder());
+                history.publisher.set_entries(name, &entries, now, settings);
+                self.has_changed = true;
+            }
+            // A node without quorum cannot know that a group has no holder.
+            let knows_holders = context.snapshot.quorum || until == Instant::NEVER;
+            events.extend(history.publisher.take_due([now, until], knows_holders));
+        }
+        self.has_changed |= !events.is_empty();
+        events
     }
 
     /// Records an operator command that was run on this node.
@@ -191,9 +246,9 @@ impl TransitionHistory {
         self.evidence.record_request(request, user, at);
     }
 
-    /// Records that a drill makes `node` fail. Returns the user who started it.
-    pub fn start_drill(&mut self, node: &str, until: Instant) -> String {
-        self.evidence.start_drill(node, until)
+    /// Records that a drill makes `node` fail for at most `duration`. Returns the user who started it.
+    pub fn start_drill(&mut self, node: &str, now: Instant, duration: Duration) -> String {
+        self.evidence.start_drill(node, now..now.after(duration))
     }
 
     /// Returns whether `node` is the target of a drill at this time.
@@ -201,60 +256,32 @@ impl TransitionHistory {
         self.evidence.drill_user(node, at).is_some()
     }
 
-    /// Returns the causes that the realtime thread has yet to send to the peers.
-    pub fn unsent(&mut self) -> &mut VecDeque<Explanation> {
-        &mut self.unsent
+    /// Returns the peer's lease that has just begun to serve a group, if this node can tell when clients reach
+    /// it. It cannot if its own failure caused the move.
+    pub fn take_successor(&mut self, group: &str, reports: &Reports, me: NodeId) -> Option<LeaseId> {
+        let history = self.groups.get_mut(group)?;
+        let own = history.recorder.ended().filter(|(node, ..)| *node == me);
+        let has_failed =
+            own.is_some_and(|(_, lease, _)| reports::cause_of(reports.facts(group), lease).is_failure());
+        history.successor.take().filter(|_| !has_failed)
     }
 
-    /// Returns when the next transition or outage is due for publication.
+    /// Returns when the next event is due.
     pub fn next_due(&self) -> Option<Instant> {
-        let records = self.groups.values().flat_map(|history| &history.records);
-        records.filter_map(|record| record.publish_at).chain(self.next_outage_due()).min()
-    }
-
-    /// Returns the transitions that are due for publication. A node without quorum cannot know that a group
-    /// has no holder, so it postpones those.
-    pub fn take_due(&mut self, now: Instant, lacks_quorum: bool) -> Vec<GroupTransition> {
-        let mut due = Vec::new();
-        for record in self.groups.values_mut().flat_map(|history| &mut history.records) {
-            if record.publish_at.take_if(|at| *at <= now).is_none() {
-                continue;
-            }
-            if lacks_quorum && record.transition.to.is_none() {
-                record.publish_at = Some(now.after(UNSERVED_REPORT_DELAY));
-                continue;
-            }
-            if let Known(cause) = record.transition.cause
-                && !std::mem::replace(&mut record.is_counted, true)
-            {
-                *self.counts.entry((record.transition.group.clone(), cause)).or_default() += 1;
-            }
-            due.push(record.transition.clone());
-        }
-        due
+        self.groups.values().filter_map(|history| history.publisher.next_due()).min()
     }
 
     /// Returns the transitions of one group or of all groups, newest first.
     pub fn list(&self, group: Option<&str>) -> Vec<GroupTransition> {
         let wanted = self.groups.iter().filter(|(name, _)| group.is_none_or(|group| group == *name));
         let mut transitions: Vec<GroupTransition> =
-            wanted.flat_map(|(_, history)| cascades::merge_cascades(&history.records)).collect();
+            wanted.flat_map(|(_, history)| history.publisher.list()).collect();
         transitions.sort_by_key(|transition| std::cmp::Reverse(transition.at));
         transitions
     }
 
-    #[cfg(test)]
-    pub fn last(&self, group: &str) -> Option<&GroupTransition> {
-        self.groups.get(group)?.records.back().map(|record| &record.transition)
-    }
-
-    /// Returns the number of transitions since this process started, by group and by the cause known at
-    /// publication.
-    pub const fn counts(&self) -> &BTreeMap<(String, Cause), u64> {
-        &self.counts
-    }
-
-    pub fn outages(&self, group: &str) -> OutageTotals {
-        self.outages.get(group).copied().unwrap_or_default()
+    /// Returns a group's counters since this process started.
+    pub fn totals(&self, group: &str) -> Totals {
+        self.groups.get(group).map(|history| history.publisher.totals.clone()).unwrap_or_default()
     }
 }

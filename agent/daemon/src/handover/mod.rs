@@ -20,6 +20,7 @@ pub mod state_dir_lock;
 pub mod systemd_job;
 pub mod watched_file;
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use agent_api::VERSION;
@@ -27,6 +28,7 @@ use agent_common::{GroupId, GroupSet};
 use agent_config::settings::{AddressSettings, Settings};
 use agent_core::Instant;
 use agent_core::config::{HandoverState, Start};
+use agent_core::reports::NodeReport;
 use agent_kernel::xdp::pins;
 use serde::{Deserialize, Serialize};
 
@@ -74,6 +76,9 @@ pub struct Handover {
     /// The BGP sessions. Their sockets are inherited.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub bgp: Option<SavedSpeaker>,
+    /// The peers' reports by node name, so that their problems stay known until they have sent them again.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub reports: BTreeMap<String, NodeReport>,
 }
 
 impl Handover {
@@ -89,6 +94,7 @@ impl Handover {
             restarts,
             state,
             bgp: None,
+            reports: BTreeMap::new(),
         }
     }
 

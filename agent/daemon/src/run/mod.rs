@@ -40,6 +40,7 @@ use crate::channels::queue::Sender;
 use crate::channels::stats::Stats;
 use crate::connections;
 use crate::control::ControlContext;
+use crate::control::reports::{CarriedReports, PeerReports};
 use crate::control::status::inputs::AgentInfo;
 use crate::control::store::Store;
 use crate::executor;
@@ -139,6 +140,7 @@ struct SessionStart {
     /// The virtual IPs of the groups that stay served across the restart.
     retained_addresses: RetainedAddresses,
     process: Process,
+    reports: CarriedReports,
 }
 
 fn address_manager(
@@ -201,6 +203,7 @@ fn run_session(
             stats: Arc::clone(&stats),
             interfaces: network.interfaces.iter().map(|interface| interface.view).collect(),
             bgp: bgp_view,
+            reports: PeerReports::new(settings, session.reports),
             ..AgentInfo::new(Arc::clone(settings), network.view, network.gate_kind, process)
         },
         queues: queues.control,
@@ -370,6 +373,12 @@ fn core_config(
         reachtime: settings.reachtime,
         fencing: fencing(settings),
         persistent: config::PersistentNodeState::default(),
+        serial_links: settings
+            .links
+            .iter()
+            .filter(|link| link.serial().is_some())
+            .map(|link| link.id)
+            .collect(),
         left_open: GroupSet::EMPTY,
         start,
         gate,

@@ -101,13 +101,14 @@ fn run_sessions(settings: &Arc<Settings>, invocation: Invocation) -> Result<(), 
         let end = run_session(settings, start, &mut speaker, &mut listeners);
         let sessions = speaker.join().map_err(|_| RunError::Panicked("bgp"))?;
         streams = sessions.streams;
-        let (state, purpose) = match end? {
+        let (state, purpose, reports) = match end? {
             SessionEnd::Left => return Ok(()),
-            SessionEnd::Paused { state, purpose } => (*state, purpose),
+            SessionEnd::Paused { state, purpose, reports } => (*state, purpose, reports),
         };
         sched::restarting_thread(&settings.runtime);
         let paused = Handover {
             bgp: sessions.saved,
+            reports,
             ..Handover::new(settings, process.restarts, clock::now(), state)
         };
         let mut sockets = listeners.for_next_process(&process.invocation);
@@ -197,6 +198,7 @@ fn prepare_session(
         left_open,
         retained_addresses,
         process: process.clone(),
+        reports: handover.map(|handover| handover.reports.clone()).unwrap_or_default(),
     })
 }
 

@@ -20,6 +20,7 @@ use crate::channels::commands::PauseReason;
 use crate::channels::thread_events::DuplicateReport;
 use crate::control::ControlContext;
 use crate::control::deadline_admission::ADMISSION_RETRY_INTERVAL;
+use crate::control::reports::CarriedReports;
 use crate::control::signals;
 use crate::control::store::Store;
 use crate::handover::generation;
@@ -38,7 +39,7 @@ pub(super) enum SessionEnd {
     /// The node has left the cluster, and serves nothing.
     Left,
     /// The next process continues with this state. The virtual IPs are still configured.
-    Paused { state: Box<HandoverState>, purpose: PauseReason },
+    Paused { state: Box<HandoverState>, purpose: PauseReason, reports: CarriedReports },
 }
 
 /// Runs the threads until the node has left the cluster, has paused, or has failed.
@@ -131,7 +132,11 @@ fn run_rt(rt: &mut Rt, settings: &Settings) -> Result<SessionEnd, RunError> {
             ExitReason::Finished => return Ok(SessionEnd::Left),
             ExitReason::Paused(purpose) => {
                 let state = rt.hand_over().ok_or(RunError::Panicked("rt"))?;
-                return Ok(SessionEnd::Paused { state: Box::new(state), purpose });
+                return Ok(SessionEnd::Paused {
+                    state: Box::new(state),
+                    purpose,
+                    reports: CarriedReports::new(),
+                });
             }
             ExitReason::AddressThreadExited => {
                 rt.leave_to_watchdog();
@@ -175,7 +180,7 @@ fn duplicate_node_message(duplicate: &DuplicateReport, settings: &Settings) -> S
 fn finish(
     rt: JoinHandle<Result<SessionEnd, RunError>>,
     takeover: JoinHandle<()>,
-    ctl: JoinHandle<Result<(), RunError>>,
+    ctl: JoinHandle<Result<CarriedReports, RunError>>,
     rt_exited: &Waker,
     settings: &Settings,
 ) -> Result<SessionEnd, RunError> {
@@ -203,8 +208,10 @@ fn finish(
     match result? {
         // Ignore failures of the other threads: the next process restarts them, and only it can remove the
         // virtual IPs.
-        paused @ SessionEnd::Paused { .. } => Ok(paused),
-        SessionEnd::Left => takeover.and(ctl).map(|()| SessionEnd::Left),
+        SessionEnd::Paused { state, purpose, .. } => {
+            Ok(SessionEnd::Paused { state, purpose, reports: ctl.unwrap_or_default() })
+        }
+        SessionEnd::Left => takeover.and(ctl).map(|_| SessionEnd::Left),
     }
 }
 

@@ -13,13 +13,12 @@ use socket2::{Domain, Protocol, Socket, Type};
 use crate::clock;
 use crate::net::heartbeat_socket::unspecified;
 
-const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 /// A shorter read timeout would round to zero, which means no timeout.
 const READ_TIMEOUT_MIN: Duration = Duration::from_millis(1);
 const WINDOW: u16 = 64_240;
 
 /// Returns whether the port accepts connections. An error is a local failure, such as a missing route.
-pub fn is_open(to: SocketAddr) -> io::Result<bool> {
+pub fn is_open(to: SocketAddr, timeout: Duration) -> io::Result<bool> {
     let domain = Domain::for_address(to);
     let route_socket = UdpSocket::bind((unspecified(to.ip()), 0))?;
     route_socket.connect(to)?;
@@ -34,7 +33,7 @@ pub fn is_open(to: SocketAddr) -> io::Result<bool> {
     // Once connected, the socket receives only packets from that host.
     socket.connect(&SocketAddr::new(to.ip(), 0).into())?;
     socket.send(&syn_segment(from, to).ok_or(ErrorKind::InvalidInput)?.to_bytes())?;
-    let until = clock::now().after(REPLY_TIMEOUT);
+    let until = clock::now().after(timeout);
     let mut buffer = [0; 128];
     loop {
         let left = until.since(clock::now());
@@ -87,6 +86,8 @@ mod tests {
 
     use super::is_open;
 
+    const TIMEOUT: std::time::Duration = std::time::Duration::from_secs(1);
+
     #[test]
     fn probe_finds_a_listener_without_connecting() {
         let up = || Command::new("ip").args(["link", "set", "lo", "up"]).status();
@@ -98,13 +99,13 @@ mod tests {
             let listener = TcpListener::bind(address).unwrap();
             listener.set_nonblocking(true).unwrap();
             let to = listener.local_addr().unwrap();
-            assert!(is_open(to).unwrap(), "{to}");
+            assert!(is_open(to, TIMEOUT).unwrap(), "{to}");
             assert_eq!(listener.accept().map(drop).map_err(|error| error.kind()), Err(ErrorKind::WouldBlock));
             drop(std::net::TcpStream::connect(to).unwrap());
             listener.accept().expect("control case: a real connection is accepted");
             drop(listener);
-            assert!(!is_open(to).unwrap(), "{to}");
+            assert!(!is_open(to, TIMEOUT).unwrap(), "{to}");
         }
-        assert!(is_open("192.0.2.1:80".parse().unwrap()).is_err(), "there is no route");
+        assert!(is_open("192.0.2.1:80".parse().unwrap(), TIMEOUT).is_err(), "there is no route");
     }
 }

@@ -139,11 +139,11 @@ function fact({ name, is_long: isLong, items }) {
   return make("div", { class: isLong ? "long" : null }, make("dt", {}, name), items.map(value));
 }
 
-function move({ at, mark, groups, way, outage, why }, { now }) {
+function move({ at, mark, groups, way, outage, accuracy, why }, { now }) {
   const date = day(at, now);
   return make("li", { class: mark },
     make("time", { datetime: new Date(at * 1000).toISOString() },
       make("b", {}, clock(at)), date ? ` ${date}` : ` ${span(now - at)} ago`),
     make("div", {}, make("h3", {}, `${groups.join(", ")} ${way}`), make("p", {}, withCode(why))),
-    make("p", { class: "outage" }, outage ? [make("b", {}, outage), " without service"] : null));
+    make("p", { class: "outage" }, outage ? [make("b", {}, outage), `${accuracy} without service`] : null));
 }

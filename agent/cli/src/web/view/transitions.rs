@@ -2,7 +2,7 @@
 //! moved together for the same reason share an entry.
 
 use agent_api::time::outage;
-use agent_api::transitions::GroupTransition;
+use agent_api::transitions::{GroupTransition, accuracy_suffix};
 use serde::Serialize;
 
 use super::Health;
@@ -24,6 +24,8 @@ pub(super) struct Entry {
     way: String,
     /// The downtime.
     outage: Option<String>,
+    /// The words that follow it unless it was measured, such as " or less".
+    accuracy: &'static str,
     why: String,
 }
 
@@ -59,13 +61,14 @@ fn belong_together(one: &GroupTransition, other: &GroupTransition) -> bool {
 fn entry(transitions: &[&GroupTransition]) -> Option<Entry> {
     let first = transitions.first()?;
     // Show the longest downtime among the groups.
-    let longest = transitions.iter().filter_map(|transition| transition.outage).max();
+    let longest = transitions.iter().max_by_key(|transition| transition.outage)?;
     Some(Entry {
         at: first.at.as_second(),
         mark: if first.to.is_none() { Health::Bad } else { Health::Plain },
         groups: transitions.iter().map(|transition| transition.group.clone()).collect(),
         way: describe_transition(first),
-        outage: longest.map(outage),
+        outage: longest.outage.map(outage),
+        accuracy: accuracy_suffix(longest.accuracy.as_ref()),
         why: first.why.clone(),
     })
 }

@@ -1,4 +1,4 @@
-//! Tests the measurement of outages, as seen from node 0.
+//! Tests when node 0 sees a group's service begin and end.
 
 use std::vec::Vec;
 
@@ -9,12 +9,28 @@ use super::lab::{HELD, Lab};
 use crate::base::*;
 
 impl Lab {
-    /// Returns the outages so far: the old holder, the new holder, and the duration in ms.
-    fn outages(&self) -> Vec<(u8, u8, u128)> {
+    /// Returns the outages that this node has observed: the node that ended each, and its duration in ms.
+    fn outages(&self) -> Vec<(u8, u128)> {
+        self.outages_after(Vec::new())
+    }
+
+    /// Like `outages`, with the changes of earlier steps.
+    fn outages_after(&self, earlier: Vec<Change>) -> Vec<(u8, u128)> {
         let mut outages = Vec::new();
-        for change in self.changes() {
-            if let Change::Outage { from, to, lasted, .. } = change {
-                outages.push((from.raw(), to.raw(), lasted.as_millis()));
+        let mut ended = None;
+        for change in earlier.into_iter().chain(self.changes()) {
+            if let Change::Unserved { until, .. } = change {
+                ended = Some(until);
+            }
+            if let Change::Serving {
+                node,
+                since,
+                is_observed,
+                ..
+            } = change
+            {
+                let until = ended.take().filter(|_| is_observed);
+                outages.extend(until.map(|until| (node.raw(), since.since(until).as_millis())));
             }
         }
         outages
@@ -28,22 +44,25 @@ impl Lab {
         lab
     }
 
-    /// Runs until this node serves the group.
-    fn take_over(&mut self, reachable: &[u8]) {
+    /// Runs until this node serves the group, and returns the outages.
+    fn take_over(&mut self, reachable: &[u8]) -> Vec<(u8, u128)> {
+        let mut earlier = Vec::from_iter(self.changes());
         while self.acquires() == 0 && self.now < 1000 {
             self.run_for(5, reachable);
+            earlier.extend(self.changes());
         }
         self.run_for(20, reachable);
         assert_eq!(self.complete_ops(), 1);
+        self.outages_after(earlier)
     }
 }
 
 #[test]
 fn outage_begins_with_the_last_heartbeat_of_a_dead_holder() {
     let mut lab = Lab::served_by_another();
-    lab.take_over(&[2]);
-    let expected = (1, 0, u128::from(lab.now) - 100);
-    assert_eq!(lab.outages(), [expected]);
+    let outages = lab.take_over(&[2]);
+    let expected = (0, u128::from(lab.now) - 100);
+    assert_eq!(outages, [expected]);
 }
 
 #[test]
@@ -51,9 +70,9 @@ fn outage_begins_when_the_holder_releases_the_group() {
     let mut lab = Lab::served_by_another();
     lab.claim(1, 0, 0, 0);
     lab.run_for(5, &[1, 2]);
-    lab.take_over(&[1, 2]);
-    let expected = (1, 0, u128::from(lab.now) - 105);
-    assert_eq!(lab.outages(), [expected]);
+    let outages = lab.take_over(&[1, 2]);
+    let expected = (0, u128::from(lab.now) - 105);
+    assert_eq!(outages, [expected]);
 }
 
 #[test]
@@ -63,7 +82,7 @@ fn idle_node_measures_the_outage_too() {
     lab.run(300, &[2]);
     lab.claim(2, 9 << 8 | 2, 2, HELD);
     lab.run_for(5, &[2]);
-    assert_eq!(lab.outages(), [(1, 2, 205)]);
+    assert_eq!(lab.outages(), [(2, 205)]);
     // Node 1 was unreachable, so it may have taken the group at any time.
     lab.claim(2, 0, 0, 0);
     lab.run_for(50, &[2]);
@@ -79,7 +98,7 @@ fn service_restart_is_an_outage() {
     lab.report(ServicesState::Starting);
     lab.run_for(35, &[1, 2]);
     lab.report(ServicesState::Running);
-    assert_eq!(lab.outages(), [(0, 0, 35)]);
+    assert_eq!(lab.outages(), [(0, 35)]);
 }
 
 #[test]
@@ -92,7 +111,7 @@ fn holder_counts_a_lost_carrier_as_an_outage_if_the_group_stays() {
         lab.run_for(500, &[1, 2]);
     }
     assert!(
-        matches!(lab.outages()[..], [(0, 0, 400..=500)]),
+        matches!(lab.outages()[..], [(0, 400..=500)]),
         "{:?}",
         lab.outages()
     );
@@ -114,7 +133,7 @@ fn outage_begins_with_the_last_response_to_clients() {
     });
     lab.run_for(35, &[1, 2]);
     lab.report(ServicesState::Running);
-    assert_eq!(lab.outages(), [(0, 0, 635)]);
+    assert_eq!(lab.outages(), [(0, 635)]);
 }
 
 #[test]
@@ -138,7 +157,7 @@ fn failover_during_a_restart_is_not_measured_from_time_zero() {
     lab.run(5_100, &[1, 2]);
     assert_eq!(lab.view().groups[0].holder, Some(id(1)));
     assert!(
-        lab.outages().iter().all(|(_, _, lasted)| *lasted < 5_000),
+        lab.outages().iter().all(|(_, lasted)| *lasted < 5_000),
         "{:?}",
         lab.outages()
     );

@@ -68,6 +68,8 @@ impl EventFormatter {
             | ThreadEvent::PeerIdentified { .. }
             | ThreadEvent::Explained { .. }
             | ThreadEvent::PeerReport { .. }
+            | ThreadEvent::Datagram { .. }
+            | ThreadEvent::DatagramSent { .. }
             | ThreadEvent::NotAddable { .. } => None,
             ThreadEvent::Ping { group, from, to, .. } => {
                 let ping = self.settings.pings.get(usize::from(*group));
@@ -134,7 +136,8 @@ impl EventFormatter {
                 (kind, Severity::warning_if(to == GroupState::Failed))
             }
             Change::SplitBrain { group, other, lasted } => self.split_brain_event(group, other, lasted),
-            Change::Outage { group, from, to, lasted } => self.outage_event(group, [from, to], lasted),
+            // `transitions` derives the outages from these.
+            Change::Serving { .. } | Change::Unserved { .. } => return None,
             Change::Failed { address, failure, attempts } => {
                 let reason = Some(failure_text(failure));
                 let kind = self.address_event(address, AddressChange::Failed, reason, Some(attempts));
@@ -198,20 +201,6 @@ impl EventFormatter {
         (
             EventKind::SplitBrain { group, node, lasted_ms: saturating_u64(duration.as_millis()) },
             Severity::Warning,
-        )
-    }
-
-    fn outage_event(
-        &self,
-        group: GroupId,
-        [from, to]: [NodeId; 2],
-        duration: Duration,
-    ) -> (EventKind, Severity) {
-        let group = self.group_name(group);
-        let [from, to] = [from, to].map(|node| self.node_name(node));
-        (
-            EventKind::Outage { group, from, to, lasted_ms: saturating_u64(duration.as_millis()) },
-            Severity::Info,
         )
     }
 

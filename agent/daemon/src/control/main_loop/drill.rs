@@ -100,10 +100,11 @@ impl MainLoop {
             Fault::Mute(time) => (Command::Mute(*time), *time),
             Fault::Fence(id) => (Command::Fence(*id), FENCE_TIMEOUT),
         };
+        let started_at = clock::now();
         if !self.send_command(command) {
             return Err(DrillError::QueueFull);
         }
-        let user = self.context.agent.transitions.start_drill(node, clock::now().after(max_duration));
+        let user = self.context.agent.transitions.start_drill(node, started_at, max_duration);
         let message = match fault {
             Fault::Mute(time) => {
                 format!(

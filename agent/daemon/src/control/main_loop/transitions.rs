@@ -1,17 +1,18 @@
-//! Publishes failovers and switchovers with their causes, sends the causes to the peers, and handles
-//! `xbeat why`.
+//! Publishes failovers and switchovers with their causes, and handles `xbeat why`.
 
 use std::future;
 
 use agent_api::event::{Event, EventKind, wall_time};
 use agent_api::request::Response;
-use agent_core::Instant;
+use agent_common::GroupId;
 use agent_core::config::PersistentNodeState;
+use agent_core::reports::{Fact, FactKind, LeaseId, Reached, Reports};
+use agent_core::{Change, Instant, Transition};
 use agent_kernel::clock;
 use jiff::Timestamp;
 
-use crate::channels::commands::Command;
 use crate::channels::thread_events::ThreadEvent;
+use crate::control::ControlQueues;
 use crate::control::events::archive::EventLine;
 use crate::control::events::formatter::Severity;
 use crate::control::main_loop::MainLoop;
@@ -27,18 +28,16 @@ const LATE_LISTED_MAX: usize = 10;
 /// the previous agent's groups have left this node, unless maintenance mode is on.
 pub(super) fn restore_history(
     past: &[EventLine],
-    agent: &AgentInfo,
+    agent: &mut AgentInfo,
     persistent_state: &PersistentNodeState,
-) -> TransitionHistory {
-    let (mut transitions, last) = TransitionHistory::from_events(past);
+) {
     let is_fresh_start = matches!(agent.process.start_mode, StartMode::Fresh { .. });
-    if is_fresh_start && !persistent_state.maintenance.is_on() {
-        let booted_ms = i64::try_from(clock::wall_ms_at_zero()).unwrap_or(i64::MAX);
-        let booted_at = Timestamp::from_millisecond(booted_ms).unwrap_or_default();
-        let boot = Boot { id: boot_id(), booted_at };
-        transitions.record_fresh_start(&last, &boot, clock::now(), &agent.settings);
-    }
-    transitions
+    let booted_ms = i64::try_from(clock::wall_ms_at_zero()).unwrap_or(i64::MAX);
+    let boot = Boot { id: boot_id(), booted_at: Timestamp::from_millisecond(booted_ms).unwrap_or_default() };
+    let boot = (is_fresh_start && !persistent_state.maintenance.is_on()).then_some(&boot);
+    let AgentInfo { settings, process, reports, .. } = agent;
+    agent.transitions =
+        TransitionHistory::from_events(past, boot, process.started_at, &mut reports.exchange, settings);
 }
 
 pub(super) async fn wait_until(due: Option<Instant>) {
@@ -49,35 +48,68 @@ pub(super) async fn wait_until(due: Option<Instant>) {
 }
 
 impl MainLoop {
-    pub(super) fn track_transitions(&mut self, message: &ThreadEvent) {
-        let AgentInfo { settings, interfaces, transitions, .. } = &mut self.context.agent;
-        let snapshot = self.context.queues.snapshots.read();
-        transitions.observe(message, &NodeContext { settings, interfaces, snapshot });
+    fn with_history<T>(
+        &mut self,
+        work: impl FnOnce(&mut TransitionHistory, &mut Reports, NodeContext<'_>) -> T,
+    ) -> T {
+        let AgentInfo { settings, interfaces, transitions, reports, .. } = &mut self.context.agent;
+        let ControlQueues { snapshots, services, .. } = &mut self.context.queues;
+        let context =
+            NodeContext { settings, interfaces, snapshot: snapshots.read(), services: services.read() };
+        work(transitions, &mut reports.exchange, context)
     }
 
-    /// Publishes the transitions and outages that are due by `now`.
-    pub(super) fn publish_transitions(&mut self, now: Instant) {
-        let AgentInfo { settings, interfaces, transitions, .. } = &mut self.context.agent;
-        let snapshot = self.context.queues.snapshots.read();
-        transitions.update_fenced(&NodeContext { settings, interfaces, snapshot }, now.min(clock::now()));
-        // If the queue is full, the rest is sent on the next call.
-        while let Some(explanation) = transitions.unsent().front().copied()
-            && self.context.queues.commands.send(Command::Explain(explanation)).is_ok()
+    pub(super) fn track_transitions(&mut self, message: &ThreadEvent) {
+        self.with_history(|history, reports, context| history.observe(message, reports, context));
+        let AgentInfo { settings, transitions, reports, bgp, .. } = &mut self.context.agent;
+        if let ThreadEvent::Explained { at, sent_at, node, explanation } = message
+            && reports.is_legacy(*node)
         {
-            transitions.unsent().pop_front();
+            transitions.receive_explanation(
+                *node,
+                explanation,
+                [*sent_at, *at],
+                &mut reports.exchange,
+                settings,
+            );
         }
-        transitions.finalize_outages(now, settings);
-        let lacks_quorum = !snapshot.quorum && now != Instant::NEVER;
-        let outages = transitions.take_outages();
-        let due = transitions.take_due(now, lacks_quorum);
-        for (ended, outage) in outages {
-            self.publish(&Event::at(ended, outage), Severity::Info);
+        let ThreadEvent::Transition(Transition { change, at }) = message else { return };
+        reports.observe(*change, *at);
+        if let Change::Serving { group, since, .. } = *change
+            && let Some(lease) = transitions.take_successor(settings.group_name(group), &reports.exchange, settings.me)
+            // Without a session, this node may have no route at all.
+            && bgp.load().unroutable.is_empty()
+        {
+            self.probes.probe_route(group, lease, since, settings);
         }
-        for transition in due {
-            let severity = if transition.is_failure() { Severity::Warning } else { Severity::Info };
-            self.publish_now(EventKind::Moved(transition), severity);
+        if let Change::Unserved { group, .. } = *change {
+            self.probes.cancel_route_probe(group);
         }
-        self.report_outages();
+    }
+
+    /// Records the result of a route probe. No answer counts only from a node that has had one before.
+    pub(super) fn record_route(&mut self, group: GroupId, lease: LeaseId, reached: Reached) {
+        let AgentInfo { settings, transitions, reports, probe_results, .. } = &mut self.context.agent;
+        if reached.is_answered {
+            probe_results.record_route(group);
+        }
+        if probe_results.has_reached(group) {
+            let facts = vec![Fact { lease, kind: FactKind::Reached(reached) }];
+            transitions.add(group, facts, &mut reports.exchange, settings);
+        }
+    }
+
+    /// Publishes the transitions and outages that are due by `until`, and sends the facts to the peers.
+    pub(super) fn publish_transitions(&mut self, until: Instant) {
+        let now = clock::now();
+        let events = self.with_history(|history, reports, context| {
+            history.update(reports, context, [now, until.max(now)])
+        });
+        for (at, kind) in events {
+            let is_failure = matches!(&kind, EventKind::Moved(transition) if transition.is_failure());
+            self.publish(&Event::at(at, kind), if is_failure { Severity::Warning } else { Severity::Info });
+        }
+        self.send_reports();
     }
 
     pub(super) fn list_transitions(&mut self, group: Option<&str>) -> Response {

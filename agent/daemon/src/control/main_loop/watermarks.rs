@@ -122,7 +122,7 @@ impl MainLoop {
     /// Updates each group, and returns when one must be updated again.
     fn exchange_watermarks(&mut self, now: Instant) -> Instant {
         let senders = self.reachable_senders();
-        let AgentInfo { settings, peer_texts, .. } = &mut self.context.agent;
+        let AgentInfo { settings, reports, .. } = &mut self.context.agent;
         let queues = &mut self.context.queues;
         let executor = queues.services.read();
         let keepalive = settings.timing.keepalive;
@@ -138,11 +138,11 @@ impl MainLoop {
             }
 
             let line = text::encode(&exchange.watermarks.newest, settings);
-            match (peer_texts.is_sent(Topic::Watermark(id), &line), now >= exchange.send_from) {
+            match (reports.texts.is_sent(Topic::Watermark(id), &line), now >= exchange.send_from) {
                 (true, _) => {}
                 (false, false) => due = due.min(exchange.send_from),
                 (false, true) => {
-                    peer_texts.send(Topic::Watermark(id), &[line]);
+                    reports.texts.send(Topic::Watermark(id), &[line]);
                     exchange.send_from = now.after(keepalive * SEND_KEEPALIVES);
                 }
             }

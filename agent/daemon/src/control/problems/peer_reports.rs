@@ -1,20 +1,21 @@
-//! Encodes and decodes the reports in which a node sends its problems to its peers.
+//! Builds the report in which a node sends its problems and its readiness to its peers, and reads theirs.
 //!
-//! `control/fragments.rs` transports them in heartbeats. There are two formats:
+//! Earlier releases exchange the same as texts (`control/fragments.rs`):
 //!
 //! - [`Topic::Problems`]: one line of JSON for each problem that only this node can observe.
-//! - [`Topic::Group`]: the legacy text that release 0.3.0 reads, and that `remarks` in `status --json` shows.
-//!   The first line, which may be empty, is the reason why the group cannot run here. Warnings follow, then
-//!   an empty line and the probe results.
+//! - [`Topic::Group`]: the readiness. The first line, which may be empty, is the reason why the group cannot run
+//!   here. Warnings follow, then an empty line and the probe results.
 
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use agent_api::problem::{Code, Details, Problem, Severity, Subject};
+use agent_api::problem::{Code, Details, Problem, Severity, Subject, sanitize};
 use agent_api::services::ServicesStatus;
 use agent_api::status::{GroupStatus, PeerReportStatus};
+use agent_api::transitions::truncate;
 use agent_common::{GroupId, Release, Topic};
 use agent_core::Instant;
+use agent_core::reports::{NodeReport, Readiness};
 
 use crate::control::fragments::capacity;
 
@@ -25,6 +26,9 @@ const LEGACY_LINES_MAX: usize = 8;
 const TRUNCATION_SUFFIX: &str = "... (see `xbeat status` there)";
 /// Bytes reserved for the [`Code::ProblemsOmitted`] line.
 const OMISSION_RESERVE: usize = 200;
+/// Bytes for the readiness of all groups. Beyond that, only the start of each blocker is sent.
+const READINESS_MAX: usize = 4096;
+const SHORT_BLOCKER_MAX: usize = 60;
 /// Minimum interval between two reports that differ only in details. A report takes seconds to send, and a
 /// new one restarts the transfer.
 const DETAILS_INTERVAL: Duration = Duration::from_secs(20);
@@ -33,25 +37,21 @@ const DETAILS_INTERVAL: Duration = Duration::from_secs(20);
 #[derive(Debug, Default)]
 pub struct Throttle {
     last: Option<(Vec<(Code, Subject)>, Instant)>,
+    lines: Vec<String>,
 }
 
 impl Throttle {
-    /// Returns the lines of the next report, or `None` if the previous one remains valid.
-    pub(in crate::control) fn report(
-        &mut self,
-        own: &[Problem],
-        me: &str,
-        now: Instant,
-    ) -> Option<Vec<String>> {
+    /// Returns the problems to report, one line each.
+    pub(in crate::control) fn lines(&mut self, own: &[Problem], me: &str, now: Instant) -> &[String] {
         let mut shared: Vec<&Problem> = own.iter().filter(|problem| problem.entry().is_shared).collect();
         shared.sort_by_key(|problem| (Reverse(problem.severity), problem.code()));
         let keys: Vec<(Code, Subject)> =
             shared.iter().map(|problem| (problem.code(), problem.subject.clone())).collect();
-        if self.last.as_ref().is_some_and(|(known, at)| *known == keys && now.since(*at) < DETAILS_INTERVAL) {
-            return None;
+        if self.last.as_ref().is_none_or(|(known, at)| *known != keys || now.since(*at) >= DETAILS_INTERVAL) {
+            self.last = Some((keys, now));
+            self.lines = encode(&shared, me);
         }
-        self.last = Some((keys, now));
-        Some(encode(&shared, me))
+        &self.lines
     }
 }
 
@@ -69,9 +69,40 @@ fn encode(problems: &[&Problem], me: &str) -> Vec<String> {
     lines
 }
 
-/// Parses the report of `peer`.
-pub(in crate::control) fn decode(text: &str, peer: &str) -> Vec<Problem> {
-    text.lines().filter_map(Problem::from_report_line).map(|problem| reported_by(peer, problem)).collect()
+/// Returns the report with these problems, and the [`readiness_lines`] of each group.
+pub(in crate::control) fn build(problems: &[String], groups: &[(&str, Vec<String>)]) -> NodeReport {
+    let parsed = groups.iter().filter_map(|(group, lines)| parse_readiness(group, lines.iter().cloned()));
+    let mut readiness: Vec<Readiness> = parsed.collect();
+    if groups.iter().flat_map(|(_, lines)| lines).map(String::len).sum::<usize>() > READINESS_MAX {
+        for Readiness { blocker, warnings, probe_failures, .. } in &mut readiness {
+            *blocker = blocker.as_deref().map(|text| truncate(text, SHORT_BLOCKER_MAX));
+            warnings.clear();
+            probe_failures.clear();
+        }
+    }
+    NodeReport { problems: problems.to_vec(), readiness }
+}
+
+/// Parses the problems in the report of `peer`.
+pub(in crate::control) fn decode(report: &NodeReport, peer: &str) -> Vec<Problem> {
+    let problems = report.problems.iter().filter_map(|line| Problem::from_report_line(line));
+    problems.map(|problem| reported_by(peer, problem)).collect()
+}
+
+/// Returns what the report of `peer` says about a group, if anything.
+pub(in crate::control) fn readiness(
+    report: &NodeReport,
+    group: &str,
+    peer: &str,
+) -> Option<PeerReportStatus> {
+    let found = report.readiness.iter().find(|readiness| readiness.group == group)?;
+    let sanitized = |lines: &[String]| lines.iter().map(|line| sanitize(line)).collect();
+    Some(PeerReportStatus {
+        node: peer.to_owned(),
+        blocker: found.blocker.as_deref().map(sanitize),
+        warnings: sanitized(&found.warnings),
+        probe_failures: sanitized(&found.probe_failures),
+    })
 }
 
 fn reported_by(peer: &str, mut problem: Problem) -> Problem {
@@ -81,7 +112,7 @@ fn reported_by(peer: &str, mut problem: Problem) -> Problem {
 
 /// Returns the lines of [`Topic::Group`]. `warnings` come from the executor, and the `extra` problems are
 /// appended to them.
-pub(in crate::control) fn encode_legacy(
+pub(in crate::control) fn readiness_lines(
     group: &GroupStatus,
     me: &str,
     warnings: &[String],
@@ -137,12 +168,15 @@ fn truncate_legacy(mut lines: Vec<String>) -> Vec<String> {
     lines
 }
 
-/// Parses the text of [`Topic::Group`]. Returns `None` if it is empty.
-pub(in crate::control) fn decode_legacy(text: &str, peer: &str) -> Option<PeerReportStatus> {
-    let mut lines = text.lines().map(str::to_owned);
-    let blocker = Some(lines.next()?).filter(|line| !line.is_empty());
+/// Parses [`readiness_lines`]. Returns `None` if they say nothing.
+pub(in crate::control) fn parse_readiness(
+    group: &str,
+    mut lines: impl Iterator<Item = String>,
+) -> Option<Readiness> {
+    let blocker = lines.next().filter(|line| !line.is_empty());
     let warnings = lines.by_ref().take_while(|line| !line.is_empty()).collect();
-    Some(PeerReportStatus { node: peer.to_owned(), blocker, warnings, probe_failures: lines.collect() })
+    let readiness = Readiness { group: String::new(), blocker, warnings, probe_failures: lines.collect() };
+    (readiness != Readiness::default()).then(|| Readiness { group: group.to_owned(), ..readiness })
 }
 
 /// Converts the legacy report of a peer that sends no codes into problems.
@@ -174,9 +208,13 @@ mod tests {
     }
 
     fn received(own: &[Problem]) -> Vec<Problem> {
-        let text = Throttle::default().report(own, "beta", Instant::ZERO).unwrap().join("\n");
-        assert!(text.len() <= capacity(Topic::Problems));
-        decode(&text, "beta")
+        let problems = Throttle::default().lines(own, "beta", Instant::ZERO).to_vec();
+        assert!(problems.join("\n").len() <= capacity(Topic::Problems));
+        decode(&build(&problems, &[]), "beta")
+    }
+
+    fn received_readiness(lines: Vec<String>) -> Option<PeerReportStatus> {
+        readiness(&build(&[], &[("web", lines)]), "web", "beta")
     }
 
     #[test]
@@ -203,19 +241,34 @@ mod tests {
     #[test]
     fn an_unknown_code_is_shown() {
         let mut status = healthy();
-        fill_in(&mut status, Vec::new(), decode(r#"{"code":"later","severity":"warning"}"#, "beta"));
+        fill_in(
+            &mut status,
+            Vec::new(),
+            decode(&build(&names([r#"{"code":"later","severity":"warning"}"#]), &[]), "beta"),
+        );
         assert_first(&status, Code::DetailsUnavailable, "beta reports later. See `xbeat status` on beta.");
     }
 
     #[test]
     fn new_problems_are_sent_at_once_and_new_details_later() {
         let mut throttle = Throttle::default();
-        assert!(throttle.report(&[lagging("1 min")], "beta", Instant::ZERO).is_some());
-        assert!(throttle.report(&[lagging("2 min")], "beta", Instant(1)).is_none());
-        assert!(
-            throttle.report(&[lagging("2 min")], "beta", Instant::ZERO.after(DETAILS_INTERVAL)).is_some()
-        );
-        assert_eq!(throttle.report(&[], "beta", Instant::ZERO.after(DETAILS_INTERVAL)), Some(Vec::new()));
+        let mut lines = |own: &[Problem], now| throttle.lines(own, "beta", now).concat();
+        assert!(lines(&[lagging("1 min")], Instant::ZERO).contains("1 min"));
+        assert!(lines(&[lagging("2 min")], Instant(1)).contains("1 min"));
+        assert!(lines(&[lagging("2 min")], Instant::ZERO.after(DETAILS_INTERVAL)).contains("2 min"));
+        assert_eq!(lines(&[], Instant::ZERO.after(DETAILS_INTERVAL)), "");
+    }
+
+    #[test]
+    fn the_largest_report_can_be_sent() {
+        let names: Vec<String> = (0..64).map(|group| format!("{group:063}")).collect();
+        let groups: Vec<_> = names.iter().map(|name| (name.as_str(), vec!["x ".repeat(200); 2])).collect();
+        let report = build(&["x".repeat(capacity(Topic::Problems))], &groups);
+        let lengths =
+            report.readiness.iter().map(|found| found.group.len() + found.blocker.as_ref().unwrap().len());
+        // Each entry has five bytes of lengths and tags.
+        let length = capacity(Topic::Problems) + lengths.map(|length| length + 5).sum::<usize>();
+        assert!(report.readiness.len() == 64 && length + 100 < agent_core::reports::REPORT_MAX, "{length}");
     }
 
     #[test]
@@ -224,9 +277,9 @@ mod tests {
         web.probe_failures = names(["port 80 is closed"]);
         for count in [1, 30] {
             let warnings = vec![format!("MyISAM tables: run `{}`", "x".repeat(2000)); count];
-            let text = encode_legacy(&web, "beta", &warnings, &[]).join("\n");
-            assert!(text.len() <= 960, "{text}");
-            let report = decode_legacy(&text, "beta").unwrap();
+            let lines = readiness_lines(&web, "beta", &warnings, &[]);
+            assert!(lines.join("\n").len() <= 960, "{lines:?}");
+            let report = received_readiness(lines).unwrap();
             assert_eq!(report.warnings[0], "MyISAM tables: run ... (see `xbeat status` there)");
             assert_eq!(report.probe_failures, web.probe_failures);
         }
@@ -236,11 +289,12 @@ mod tests {
     fn a_legacy_report_is_converted_into_problems() {
         let mut web = healthy().groups.remove(0);
         web.probe_failures = names(["port 80 is closed"]);
-        let text = encode_legacy(&web, "beta", &names(["too old"]), &[]).join("\n");
-        assert_eq!(text, "\ntoo old\n\nport 80 is closed");
-        let report = decode_legacy(&format!("nginx: exit 1{text}"), "beta").unwrap();
+        let mut lines = readiness_lines(&web, "beta", &names(["too old"]), &[]);
+        assert_eq!(lines.join("\n"), "\ntoo old\n\nport 80 is closed");
+        lines[0] = "nginx: exit 1".to_owned();
+        let report = received_readiness(lines).unwrap();
         let codes: Vec<Code> = problems_from_legacy(&report, &web).iter().map(Problem::code).collect();
         assert_eq!(codes, [Code::ServicesBlocked, Code::ServiceWarning, Code::ProbeFailed]);
-        assert_eq!(decode_legacy("", "beta"), None);
+        assert_eq!(received_readiness(names([""])), None);
     }
 }

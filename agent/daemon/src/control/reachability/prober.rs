@@ -19,6 +19,7 @@ use agent_kernel::net::{configured_interface, syn_probe};
 use crate::control::reachability::echo;
 use crate::control::reachability::results::{ProbeFailure, ProbeKind, ProbeResult};
 
+const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time after which a round probes no further ports.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(10);
 /// A subnet with fewer host bits has no address that is likely to be unused.
@@ -198,7 +199,7 @@ impl ProbeTarget {
 
     fn probe_route(&self) -> Option<ProbeResult> {
         let TargetKind::Routed { holder } = &self.kind else { return None };
-        let is_answered = echo::is_answered(self.address).ok()?;
+        let is_answered = echo::is_answered(self.address, REPLY_TIMEOUT).ok()?;
         Some(ProbeResult {
             kind: ProbeKind::Answered(self.group, self.address),
             failure: (!is_answered)
@@ -213,7 +214,7 @@ impl ProbeTarget {
             .iter()
             .filter_map(|port| {
                 let destination = SocketAddr::new(self.address, *port);
-                let is_open = syn_probe::is_open(destination).ok()?;
+                let is_open = syn_probe::is_open(destination, REPLY_TIMEOUT).ok()?;
                 Some(ProbeResult {
                     kind: ProbeKind::Open(self.group, destination),
                     failure: (!is_open).then(|| ProbeFailure::Closed { holder: holder.clone() }),

@@ -78,6 +78,8 @@ pub enum ProbeFailure {
 #[derive(Debug, Default)]
 pub struct ProbeResults {
     records: BTreeMap<ProbeKind, Record>,
+    /// The groups whose routed virtual IPs have answered after a move.
+    routed: BTreeSet<GroupId>,
 }
 
 #[derive(Debug, Default)]
@@ -117,6 +119,17 @@ impl ProbeResults {
                 record.has_succeeded = true;
             }
         }
+    }
+
+    pub fn record_route(&mut self, group: GroupId) {
+        self.routed.insert(group);
+    }
+
+    /// Returns whether this node has ever reached a virtual IP of the group on another node.
+    pub fn has_reached(&self, group: GroupId) -> bool {
+        let mut records =
+            self.records.iter().filter(|(kind, _)| kind.group() == group && kind.needs_prior_success());
+        self.routed.contains(&group) || records.any(|(_, record)| record.has_succeeded)
     }
 
     /// Returns the confirmed failures of the group with this id and name. Addresses with the same failure

@@ -1,22 +1,25 @@
 //! Schedules rounds of reachability probes, and collects their results. Each round runs on its own thread,
 //! since it takes seconds.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::thread::Builder;
 use std::time::Duration;
 
-use agent_common::NodeId;
+use agent_common::{GroupId, NodeId};
+use agent_config::ports;
 use agent_config::settings::Settings;
 use agent_core::Snapshot;
+use agent_core::reports::{LeaseId, Reached};
 use agent_kernel::time_scale::scaled;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 use tracing::debug;
 
 use super::results::{FAILURE_THRESHOLD, ProbeResult, ProbeResults};
-use super::{prober, targets};
+use super::{prober, routes, targets};
 
 /// Delay before the first round, which gives the peers' heartbeats time to arrive.
 const INITIAL_DELAY: Duration = Duration::from_secs(5);
@@ -42,6 +45,12 @@ pub(in crate::control) enum ProbeEvent {
     Finished(Round),
     /// The host of a dead peer answers, so only its agent is down.
     HostUp(NodeId),
+    /// The progress or the result of probing a routed group that `lease` has begun to serve.
+    Route {
+        group: GroupId,
+        lease: LeaseId,
+        reached: Reached,
+    },
 }
 
 pub(in crate::control) struct Round {
@@ -54,12 +63,14 @@ pub(in crate::control) struct Schedule {
     due: Instant,
     results: mpsc::Receiver<ProbeEvent>,
     sender: mpsc::Sender<ProbeEvent>,
+    /// A token for the last route probe of each group. The probe ends when that is dropped.
+    route_probes: BTreeMap<GroupId, Arc<()>>,
 }
 
 impl Schedule {
     pub(in crate::control) fn new() -> Self {
         let (sender, results) = mpsc::channel(RESULT_QUEUE_CAPACITY);
-        Self { due: Instant::now() + scaled(INITIAL_DELAY), results, sender }
+        Self { due: Instant::now() + scaled(INITIAL_DELAY), results, sender, route_probes: BTreeMap::new() }
     }
 
     /// Waits for the next event. Cancel safe.
@@ -112,6 +123,40 @@ impl Schedule {
                 Ok(prober::host_is_up(&addresses, settings)?.then_some(ProbeEvent::HostUp(peer)))
             });
         }
+    }
+
+    /// Probes the routed virtual IPs of a group that `lease` has served `since` then.
+    pub(in crate::control) fn probe_route(
+        &mut self,
+        group: GroupId,
+        lease: LeaseId,
+        since: agent_core::Instant,
+        settings: &Arc<Settings>,
+    ) {
+        let Some(configured) = settings.groups.get(group.index()).filter(|_| settings.runtime.probes) else {
+            return;
+        };
+        let routed = configured.addresses.iter().filter(|vip| vip.routed);
+        let addresses: Vec<IpAddr> = routed.map(|vip| vip.address).collect();
+        if addresses.is_empty() {
+            return;
+        }
+        let port = ports::probed(configured).first().copied();
+        let token = Arc::new(());
+        let is_wanted = Arc::downgrade(&token);
+        self.route_probes.insert(group, token);
+        let sender = self.sender.clone();
+        self.spawn(settings, move |_| {
+            routes::measure(&addresses, port, since, |reached| {
+                let event = ProbeEvent::Route { group, lease: lease.clone(), reached };
+                is_wanted.strong_count() > 0 && sender.blocking_send(event).is_ok()
+            });
+            Ok(None)
+        });
+    }
+
+    pub(in crate::control) fn cancel_route_probe(&mut self, group: GroupId) {
+        self.route_probes.remove(&group);
     }
 
     fn spawn(

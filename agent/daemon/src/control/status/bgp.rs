@@ -2,7 +2,7 @@
 
 use agent_api::bgp::SessionStatus;
 use agent_api::problem::{Code, Details, Problem};
-use agent_common::{NodeId, Topic};
+use agent_common::NodeId;
 use agent_config::settings::GroupSettings;
 
 use crate::control::problems::peer_reports;
@@ -47,7 +47,7 @@ pub(super) fn can_announce(inputs: &StatusInputs<'_>, group: &GroupSettings, nod
     if node == settings.me || !group.is_routed() {
         return unroutable_here(inputs, group).is_empty();
     }
-    let report = inputs.agent.peer_texts.text(node, Topic::Problems);
+    let Some(report) = inputs.peer_report(node) else { return true };
     !peer_reports::decode(report, settings.node_name(node)).iter().any(|problem| {
         let is_unroutable = matches!(problem.code(), Code::VipNotRoutable | Code::VipNotAnnounced);
         is_unroutable && problem.subject.group.as_ref() == Some(&group.name)

@@ -17,7 +17,7 @@ use agent_api::status::{
 use agent_api::time::saturating_u64;
 use agent_api::version;
 use agent_common::maps::{COUNTERS, Direction, LastRejected};
-use agent_common::{GroupId, NodeId, NodeSet, Reject, Release, Topic};
+use agent_common::{GroupId, NodeId, NodeSet, Reject, Release};
 use agent_config::addresses::{all, monitored_interfaces};
 use agent_config::settings::{
     AddressSettings, Cast, GroupSettings, LinkSettings, Medium, NetworkLink, PingSettings,
@@ -58,6 +58,9 @@ impl StatusInputs<'_> {
         let mut found = Vec::from_iter(maintenance.problem(me).filter(|_| status.maintenance));
         found.extend(settings.links.iter().filter_map(|link| self.send_problem(link)));
         found.extend(bgp::problems(self));
+        found.extend(
+            settings.known_nodes().filter_map(|(id, node)| Some(self.missing_report(id)?.on(&node.name))),
+        );
         let duplicated = NodeId::all().zip(&self.snapshot.nodes).filter(|(_, view)| view.is_duplicated);
         found.extend(duplicated.map(|(id, _)| Details::DuplicateNode {}.on(settings.node_name(id))));
         found.extend(problems::network::gate(settings, status));
@@ -95,13 +98,11 @@ impl StatusInputs<'_> {
 
     /// Returns the problems that reachable peers report.
     fn peer_problems(&self, status: &Status) -> Vec<Problem> {
-        let AgentInfo { settings, peer_texts, .. } = self.agent;
         let mut found = Vec::new();
-        for (id, peer) in
-            settings.known_nodes().filter(|(id, _)| *id != settings.me && self.is_reachable(*id))
-        {
+        for (id, peer) in self.agent.settings.known_nodes() {
+            let Some(report) = self.peer_report(id) else { continue };
             if !self.sends_legacy_reports(id) {
-                found.extend(peer_reports::decode(peer_texts.text(id, Topic::Problems), &peer.name));
+                found.extend(peer_reports::decode(report, &peer.name));
                 continue;
             }
             for group in &status.groups {
@@ -288,7 +289,7 @@ impl StatusInputs<'_> {
             differs: consistency::differing_parts(view.differences, settings),
             delayed: view.is_delayed,
             considers_us_dead: view.considers_us_dead,
-            is_reporting: self.agent.peer_texts.is_arriving(id, Topic::Problems),
+            is_reporting: self.agent.reports.is_arriving(id),
             fence: services::fence(settings, self.services, &view, id, self.now),
             version: release.map(|release| release.to_string()),
             stopped: view.has_left,
@@ -375,7 +376,7 @@ impl StatusInputs<'_> {
             connections: self.agent.stats.connections.get(id),
             probe_port: group.probe_port,
             databases: databases::for_group(self, id, group, &view),
-            peer_reports: self.legacy_reports(id).collect(),
+            peer_reports: self.peer_readiness(id).collect(),
             missing: addresses::missing(self.agent, id, group, &view),
             unlisted: addresses::unlisted(self, id, group),
             probe_failures: self.agent.probe_results.texts(id, &group.name, &name(self.agent.settings.me)),
@@ -386,15 +387,14 @@ impl StatusInputs<'_> {
         }
     }
 
-    /// Returns the legacy text reports of the reachable peers about a group.
-    pub(in crate::control) fn legacy_reports(
+    /// Returns what the reachable peers report about a group.
+    pub(in crate::control) fn peer_readiness(
         &self,
         group: GroupId,
     ) -> impl Iterator<Item = PeerReportStatus> {
-        let AgentInfo { settings, peer_texts, .. } = self.agent;
-        let reachable = settings.known_nodes().filter(|(node, _)| self.is_reachable(*node));
-        reachable.filter_map(move |(node, _)| {
-            peer_reports::decode_legacy(peer_texts.text(node, Topic::Group(group)), settings.node_name(node))
+        let settings = &self.agent.settings;
+        settings.known_nodes().filter_map(move |(id, node)| {
+            peer_reports::readiness(self.peer_report(id)?, settings.group_name(group), &node.name)
         })
     }
 

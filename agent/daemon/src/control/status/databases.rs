@@ -31,7 +31,7 @@ pub(in crate::control) fn for_group(
     let mut databases: Vec<DatabaseStatus> =
         services.map(|service| database(inputs, group, service, view)).collect();
     for data in databases.iter_mut().flat_map(|database| &mut database.nodes) {
-        if let Some(peer_report) = inputs.legacy_reports(id).find(|peer_report| peer_report.node == data.node)
+        if let Some(peer_report) = inputs.peer_readiness(id).find(|peer_report| peer_report.node == data.node)
         {
             data.problem = peer_report.blocker;
         }

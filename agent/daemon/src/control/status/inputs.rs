@@ -3,10 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use agent_api::problem::Details;
 use agent_common::NodeId;
 use agent_config::addresses::monitored_interfaces;
 use agent_config::settings::Settings;
 use agent_core::config::GateKind;
+use agent_core::reports::NodeReport;
 use agent_core::{AddressRef, Failure, Instant, NodeView, PeerState, Snapshot};
 use agent_kernel::xdp::counters::KernelView;
 
@@ -17,10 +19,10 @@ use crate::channels::routes::SharedBgpView;
 use crate::channels::stats::Stats;
 use crate::channels::thread_events::InterfaceView;
 use crate::control::events::maintenance::MaintenanceOrigin;
-use crate::control::fragments::PeerTexts;
 use crate::control::heartbeat_gaps::GapTracker;
 use crate::control::problems::peer_reports::FIRST_RELEASE_WITH_CODES;
 use crate::control::reachability::results::ProbeResults;
+use crate::control::reports::{CarriedReports, PeerReports, ReportState};
 use crate::control::status::notifications::DeliveryReports;
 use crate::control::status::releases::Releases;
 use crate::control::transitions::TransitionHistory;
@@ -41,7 +43,7 @@ pub struct AgentInfo {
     pub transitions: TransitionHistory,
     pub deliveries: DeliveryReports,
     /// The reports that peers send in their heartbeats, such as their problems.
-    pub peer_texts: PeerTexts,
+    pub reports: PeerReports,
     pub maintenance: MaintenanceOrigin,
     /// For each virtual IP, why the last attempt or precheck to add it failed.
     pub address_failures: BTreeMap<AddressRef, Failure>,
@@ -70,6 +72,7 @@ impl AgentInfo {
         process: Process,
     ) -> Self {
         Self {
+            reports: PeerReports::new(&settings, CarriedReports::new()),
             settings,
             stats: Arc::default(),
             kernel,
@@ -79,7 +82,6 @@ impl AgentInfo {
             releases: Releases::default(),
             transitions: TransitionHistory::default(),
             deliveries: DeliveryReports::default(),
-            peer_texts: PeerTexts::default(),
             maintenance: MaintenanceOrigin::default(),
             address_failures: BTreeMap::new(),
             probe_results: ProbeResults::default(),
@@ -100,6 +102,26 @@ impl StatusInputs<'_> {
     /// Returns whether a peer runs a release that reports problems without codes.
     pub(in crate::control) fn sends_legacy_reports(&self, id: NodeId) -> bool {
         self.agent.releases.get(id).is_some_and(|release| release < FIRST_RELEASE_WITH_CODES)
+    }
+
+    /// Returns the report of a reachable peer, if it is known.
+    pub(in crate::control) fn peer_report(&self, id: NodeId) -> Option<&NodeReport> {
+        self.agent.reports.exchange.report(id).filter(|_| self.is_reachable(id))
+    }
+
+    /// Returns the problem of a reachable peer whose report is unknown.
+    pub(in crate::control) fn missing_report(&self, id: NodeId) -> Option<Details> {
+        let AgentInfo { settings, reports, .. } = self.agent;
+        // A peer that does not receive this node's requests has another problem.
+        let is_connected = id != settings.me && self.is_reachable(id) && !self.view(id).considers_us_dead;
+        match reports.state(id, self.now, settings) {
+            ReportState::Pending if is_connected => Some(Details::ReportPending {}),
+            ReportState::Overdue if is_connected => Some(Details::ReportMissing {}),
+            ReportState::Unavailable if is_connected => Some(Details::ReportUnavailable {}),
+            ReportState::Known | ReportState::Pending | ReportState::Overdue | ReportState::Unavailable => {
+                None
+            }
+        }
     }
 
     pub(in crate::control) fn view(&self, id: NodeId) -> NodeView {

@@ -28,7 +28,7 @@ use prometheus_client::registry::Registry;
 use crate::channels::pings::PingView;
 use crate::channels::stats::{self, BUCKETS_US, Stats};
 use crate::control::status::inputs::{AgentInfo, StatusInputs};
-use crate::control::transitions::{OutageTotals, TransitionHistory};
+use crate::control::transitions::TransitionHistory;
 
 /// All metrics in output order, each with its name (without the `xbeat_` prefix), type and help text.
 const METRICS: [(&str, MetricType, &str); 88] = [
@@ -374,14 +374,14 @@ fn virtual_ips(inputs: &StatusInputs<'_>, status: &Status, scrape: &mut Scrape) 
 }
 
 fn transitions(transitions: &TransitionHistory, status: &Status, scrape: &mut Scrape) {
-    for ((group, cause), count) in transitions.counts() {
-        scrape.counter("moves", &[("group", group), ("cause", cause.word())], *count);
-    }
     for group in &status.groups {
+        let totals = transitions.totals(&group.name);
+        for (cause, count) in totals.transitions {
+            scrape.counter("moves", &[("group", &group.name), ("cause", cause.word())], count);
+        }
         let labels = [("group", group.name.as_str())];
-        let OutageTotals { count, duration } = transitions.outages(&group.name);
-        scrape.counter("outages", &labels, count);
-        scrape.add("outage_seconds", &labels, Value::Seconds(duration.as_secs_f64()));
+        scrape.counter("outages", &labels, totals.outages);
+        scrape.add("outage_seconds", &labels, Value::Seconds(totals.downtime.as_secs_f64()));
     }
 }
 

@@ -2,8 +2,9 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use agent_api::problem::Details;
 use agent_api::status::StopImpact;
-use agent_common::{GroupId, NodeId, NodeSet, Topic};
+use agent_common::{GroupId, NodeId, NodeSet};
 use agent_config::settings::GroupSettings;
 use agent_core::GroupView;
 use agent_core::config::{Policy, TieBreak};
@@ -38,7 +39,10 @@ pub(in crate::control) fn ready_nodes(
     view: &GroupView,
 ) -> Vec<NodeId> {
     let mut candidates = failover_candidates(inputs, group, view).unwrap_or_default();
-    candidates.retain(|node| !lacks_address(inputs, id, view, *node));
+    // The report of an earlier release may never come, and must not block its upgrade.
+    let is_unknown =
+        |node| inputs.missing_report(node).is_some_and(|problem| problem != Details::ReportUnavailable {});
+    candidates.retain(|node| !lacks_address(inputs, id, view, *node) && !is_unknown(*node));
     candidates
 }
 
@@ -50,8 +54,9 @@ fn lacks_address(inputs: &StatusInputs<'_>, id: GroupId, view: &GroupView, node:
     }
     let is_unlisted =
         inputs.snapshot.unlisted.iter().any(|(peer, address)| *peer == node && address.group == id);
-    let first_line = inputs.agent.peer_texts.text(node, Topic::Group(id)).lines().next();
-    let reports_blocker = first_line.is_some_and(|line| !line.is_empty());
+    let name = inputs.agent.settings.node_name(node);
+    let reports_blocker =
+        inputs.peer_readiness(id).any(|report| report.node == name && report.blocker.is_some());
     is_unlisted || view.last_resort.contains(node) && reports_blocker
 }
 

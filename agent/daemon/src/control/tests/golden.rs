@@ -21,7 +21,7 @@ use agent_api::states::{
     AddressChange, CheckState, ConnectionState, GapCause, InstanceState, InterfaceChange, NodeChange,
     PingState, ProgramState,
 };
-use agent_api::transitions::{CauseDetails, GroupTransition};
+use agent_api::transitions::GroupTransition;
 use agent_common::{
     Cause, GroupId, GroupSet, LinkId, LinkSet, NodeId, NodeSet, Progress, Release, VoterChange, VoterConfig,
 };
@@ -31,6 +31,7 @@ use agent_config::services::{
 };
 use agent_config::settings::{ReceiveMode, Settings};
 use agent_core::config::{Membership, PairMode};
+use agent_core::reports::{CauseDetails, Why};
 use agent_core::snapshot::VotersView;
 use agent_core::{
     AddressRef, Change, CommandReply, Differences, GateActor, GroupState, GroupView, Instant, LeaseReason,
@@ -310,14 +311,25 @@ fn status_and_metrics_match_their_golden_files() {
     let down = InterfaceView { index: 3, mode: Some(ReceiveMode::Native), ..InterfaceView::default() };
     agent.interfaces = vec![up, down, InterfaceView::default()];
     agent.releases.record(node(1), Release::FIRST, ago(1));
-    let context = NodeContext { settings: &agent.settings, interfaces: &[], snapshot: &snapshot() };
-    for (holder, epoch) in [(node(2), 1), (node(1), 2)] {
-        let group = GroupId::new(0).unwrap();
-        let state = GroupState::Stopped;
-        let what = Change::Group { group, from: state, to: state, holder: Some(holder), epoch };
-        agent.transitions.observe(&ThreadEvent::Transition(Transition { at: NOW, change: what }), &context);
+    let context = NodeContext {
+        settings: &agent.settings,
+        interfaces: &[],
+        snapshot: &Snapshot::default(),
+        services: &services(),
+    };
+    let (group, state) = (GroupId::FIRST, GroupState::Stopped);
+    let held = |holder, epoch| Change::Group { group, from: state, to: state, holder: Some(holder), epoch };
+    let (from, to, deadtime) = (PeerState::Late, PeerState::Dead, Duration::from_millis(300));
+    let died = Change::Peer { peer: node(2), from, to, silent: deadtime, deadtime };
+    for what in [held(node(2), 1), died, held(node(1), 2)] {
+        let event = ThreadEvent::Transition(Transition { at: NOW, change: what });
+        agent.transitions.observe(&event, &mut agent.reports.exchange, context);
     }
-    assert_eq!(agent.transitions.take_due(Instant::NEVER, false).len(), 1);
+    assert_eq!(
+        agent.transitions.update(&mut agent.reports.exchange, context, [NOW, Instant::NEVER]).len(),
+        1
+    );
+    agent.reports.record_release(node(1), Release::FIRST, NOW, &agent.settings);
     let inputs = StatusInputs {
         agent: &agent,
         snapshot: &snapshot(),
@@ -354,7 +366,8 @@ fn failover() -> GroupTransition {
         outage: Some(Duration::from_millis(860)),
         ..GroupTransition::default()
     };
-    transition.explain(&CauseDetails { number: 840, ..CauseDetails::new(Cause::Stalled) }, false);
+    transition
+        .explain(&Why::Details(CauseDetails { number: 840, ..CauseDetails::new(Cause::Stalled) }), false);
     transition
 }
 
@@ -417,8 +430,6 @@ fn changes() -> Vec<Change> {
         Change::Failed { address, failure: agent_core::Failure::NoGate, attempts: 1 },
         Change::Vanished { address },
         Change::SplitBrain { group: web, other: beta, lasted: Duration::from_secs(45) },
-        Change::Outage { group: web, from: beta, to: gamma, lasted: Duration::from_millis(34) },
-        Change::Outage { group: web, from: beta, to: beta, lasted: Duration::from_secs(75) },
         Change::Vote { group: web, epoch: 9, candidate: Some(beta) },
         Change::Vote { group: web, epoch: 0, candidate: None },
         Change::Gate { group: web, open: true, by: GateActor::Agent },
@@ -589,11 +600,17 @@ fn events_match_their_golden_file() {
         events.extend(formatted.map(|(kind, severity)| (kind, format!("{severity:?}"))));
     }
     // The events that the control thread generates itself.
+    let outage = |to: &str, lasted_ms, accuracy| {
+        let [group, from, to] = ["web", "beta", to].map(str::to_owned);
+        EventKind::Outage { group, from, to, lasted_ms, accuracy }
+    };
     for kind in [
         EventKind::agent("ended"),
         EventKind::agent_started("started", "5e75c87c-1a".to_owned()),
         EventKind::Moved(failover()),
         EventKind::Late(late_gap()),
+        outage("gamma", 34, None),
+        outage("beta", 75_000, Some(Known(agent_core::reports::Accuracy::AtMost))),
         EventKind::missed(5),
         EventKind::config("keys", "reloaded", None),
         EventKind::config("keys", "refused", Some("no [[key]]".to_owned())),

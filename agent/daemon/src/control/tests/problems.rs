@@ -251,3 +251,22 @@ fn missing_and_tied_routes_are_problems_and_only_a_standby_refuses_a_takeover() 
         assert!(status.takeover_blocker(Some("other")).is_none());
     }
 }
+
+#[test]
+fn a_peer_whose_report_is_unknown_is_never_shown_as_free_of_problems() {
+    let beta = NodeId::new(1).unwrap();
+    let codes = |seconds: u64, minor| {
+        let restart = |agent: &mut AgentInfo| {
+            let release = Release { major: 0, minor, patch: 0 };
+            agent.reports.record_release(beta, release, Instant(1), &agent.settings);
+            agent.reports.exchange.set_report(beta, None);
+        };
+        let now = Instant(seconds * 1_000_000_000);
+        let status = status_of_agent(now, PAIR, &[PeerState::Up], restart, |_| ());
+        [Code::ReportPending, Code::ReportMissing, Code::ReportUnavailable]
+            .map(|code| status.has_problem(code, None))
+    };
+    assert_eq!(codes(3, 5), [true, false, false]);
+    assert_eq!(codes(600, 5), [false, true, false]);
+    assert_eq!(codes(600, 4), [false, false, true]);
+}

@@ -3,10 +3,11 @@
 
 use std::collections::BTreeSet;
 
-use agent_api::transitions::{CauseDetails, one_line};
+use agent_api::transitions::one_line;
 use agent_common::Cause;
 use agent_config::settings::{GroupSettings, Settings};
 use agent_core::Instant;
+use agent_core::reports::CauseDetails;
 
 #[derive(Debug, Default)]
 pub(super) struct SessionHistory {

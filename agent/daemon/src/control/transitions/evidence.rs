@@ -1,5 +1,5 @@
-//! Collects this node's observations (stalls, carrier loss, service failures, commands), and infers the cause
-//! of a failover or switchover from them.
+//! Collects this node's observations (stalls, carrier loss, service failures, commands), and infers from them
+//! why and since when it has not served a group.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -10,11 +10,12 @@ use agent_api::event::{EventKind, wall_time};
 use agent_api::executor::service::Phase;
 use agent_api::request::Request;
 use agent_api::states::{CheckState, InterfaceChange, Word::Known};
-use agent_api::transitions::{ADMIN_DOWN, CauseDetails, FENCED_BY_DRILL, one_line};
+use agent_api::transitions::{ADMIN_DOWN, one_line, to_wall_time, truncate};
 use agent_common::{Cause, GroupId, NodeId};
 use agent_config::addresses::monitored_interfaces;
 use agent_config::settings::Settings;
-use agent_core::config::Policy;
+use agent_core::config::{Policy, Timing};
+use agent_core::reports::{CauseDetails, Environment, Fault, Lapse, WallTime};
 use agent_core::{Change, Instant, LeaseReason, PeerState, Transition};
 
 use crate::channels::thread_events::{InterfaceView, ThreadEvent};
@@ -26,6 +27,8 @@ use crate::control::transitions::bgp::SessionHistory;
 const RECENT: Duration = Duration::from_secs(5);
 /// The same limit for an interface that has regained its carrier.
 const CARRIER_RECENT: Duration = Duration::from_secs(1);
+/// Maximum length in bytes of a failure's reason in the history.
+const REASON_MAX: usize = 600;
 /// Maximum number of operator commands that are remembered.
 const COMMANDS_MAX: usize = 16;
 
@@ -37,8 +40,6 @@ pub(super) struct Evidence {
     lost_carrier: Option<LostCarrier>,
     sessions: SessionHistory,
     peers: BTreeMap<NodeId, Peer>,
-    /// Time of each peer's last agent restart.
-    restarts: BTreeMap<NodeId, Instant>,
     /// The last failure of each group on this node, since this node acquired the group.
     failures: BTreeMap<String, Failure>,
     /// Time at which this node last acquired each group.
@@ -51,16 +52,17 @@ pub(super) struct Evidence {
 #[derive(Debug)]
 struct LostCarrier {
     interface: String,
+    since: Instant,
     /// The last time at which it had no carrier.
     at: Instant,
     was_set_down: bool,
 }
 
-/// A drill in progress. Groups that the node loses before `until` are attributed to it.
+/// A drill in progress. Groups that the node loses meanwhile are attributed to it.
 #[derive(Debug)]
 struct ActiveDrill {
     node: String,
-    until: Instant,
+    period: Range<Instant>,
     user: String,
 }
 
@@ -76,16 +78,10 @@ struct OperatorCommand {
 #[derive(Clone, Copy, Debug, Default)]
 struct Peer {
     state: PeerState,
-    /// Set if the node shut down cleanly before its heartbeats stopped.
-    has_left: bool,
     /// Time of its last heartbeat before it was declared dead.
     last_seen: Instant,
     /// Time at which its heartbeats resumed, after it was dead or nearly so.
     recovered_at: Option<Instant>,
-    /// Expiry time of the lease that it held when its heartbeats stopped.
-    lease_end: Instant,
-    /// Set if its host still answered ARP or NDP: only the agent was down, or its heartbeats were lost.
-    host_is_up: bool,
 }
 
 impl Peer {
@@ -126,7 +122,7 @@ impl Evidence {
     fn interface_changed(&mut self, name: &str, change: InterfaceChange, view: InterfaceView, at: Instant) {
         if matches!(change, InterfaceChange::Down | InterfaceChange::Gone) {
             let was_set_down = view.is_admin_down;
-            self.lost_carrier = Some(LostCarrier { interface: name.to_owned(), at, was_set_down });
+            self.lost_carrier = Some(LostCarrier { interface: name.to_owned(), since: at, at, was_set_down });
         } else if let Some(lost) = self.lost_carrier.as_mut().filter(|lost| lost.interface == name) {
             lost.at = at;
         }
@@ -167,9 +163,6 @@ impl Evidence {
             known.state = to;
             if to == PeerState::Dead {
                 known.last_seen = at.before(silent);
-                known.has_left = from == PeerState::Leaving;
-                known.lease_end = known.last_seen.after(deadtime);
-                known.host_is_up = false;
             } else if from == PeerState::Dead {
                 known.recovered_at = Some(at);
                 self.drill.take_if(|drill| drill.node == settings.node_name(peer));
@@ -177,9 +170,6 @@ impl Evidence {
                 // When a link is cut, the deadtime does not expire at the same moment on both sides.
                 known.recovered_at = Some(at);
             }
-        }
-        if let Change::Restarted { peer, .. } = change {
-            self.restarts.insert(peer, at);
         }
         if let Change::Failed { address, failure, .. } = change
             && let Some(vip) = settings.address(address)
@@ -208,16 +198,16 @@ impl Evidence {
     fn record_failure(&mut self, group: &str, resource: &str, reason: &str, at: Instant) {
         let known = self.failures.entry(group.to_owned()).or_default();
         let count = if known.resource == resource { known.count.saturating_add(1) } else { 1 };
-        *known = Failure { resource: resource.to_owned(), reason: one_line(reason), count, at };
+        *known = Failure {
+            resource: resource.to_owned(),
+            reason: truncate(&one_line(reason), REASON_MAX),
+            count,
+            at,
+        };
     }
 
     /// Returns why this node, although it held the group, did not serve clients from `began` on.
-    pub(super) fn interruption_cause(
-        &self,
-        group: &str,
-        began: Instant,
-        settings: &Settings,
-    ) -> CauseDetails {
+    fn interruption_cause(&self, group: &str, began: Instant, settings: &Settings) -> CauseDetails {
         // The core counts an outage from one deadtime after a carrier loss, and learns of a failure after
         // it was logged. Earlier faults were counted as separate outages.
         let earliest = began.before(2 * settings.timing.deadtime);
@@ -234,11 +224,21 @@ impl Evidence {
         }
     }
 
-    /// Returns the time since which this node had held the group without a BGP session, if it had none `at`
-    /// that time.
-    pub(super) fn unannounced_since(&self, group: &str, at: Instant, settings: &Settings) -> Option<Instant> {
-        let acquired_at = self.acquired_at.get(group).copied().unwrap_or_default();
-        Some(self.sessions.outage_at(group, at, settings)?.began.max(acquired_at))
+    /// Adds to a `cause` since when clients had had no service `at` that time, as far as this thread knows.
+    fn fault(&self, cause: CauseDetails, group: &str, at: Instant, settings: &Settings) -> Fault {
+        let me = settings.node_name(settings.me);
+        let drill = self.drill.as_ref().filter(|drill| drill.node == me && drill.period.contains(&at));
+        let carrier = self.lost_carrier.as_ref().filter(|lost| {
+            cause.cause == Cause::Interface
+                && lost.interface == cause.detail
+                && has_vip_on(group, &lost.interface, settings)
+        });
+        let onsets = [
+            drill.map(|drill| drill.period.start),
+            carrier.map(|lost| lost.since),
+            self.sessions.outage_at(group, at, settings).map(|outage| outage.began),
+        ];
+        Fault { onset: onsets.into_iter().flatten().min(), lapse: lapse(&cause, group, settings), cause }
     }
 
     /// Records that this node has acquired the group. Returns the user whose `xbeat takeover` caused that, if
@@ -268,17 +268,17 @@ impl Evidence {
     }
 
     /// Records the start of a drill that was requested on this node. Returns the requesting user.
-    pub(super) fn start_drill(&mut self, node: &str, until: Instant) -> String {
+    pub(super) fn start_drill(&mut self, node: &str, period: Range<Instant>) -> String {
         let user = self
             .find_user(|command| matches!(&command.request, Request::Drill(Drill::Fail { node: target }) if target == node));
         let user = user.filter(|user| !user.is_empty()).unwrap_or_else(|| "an operator".to_owned());
-        self.drill = Some(ActiveDrill { node: node.to_owned(), until, user: user.clone() });
+        self.drill = Some(ActiveDrill { node: node.to_owned(), period, user: user.clone() });
         user
     }
 
     /// Returns the user whose drill targets `node` at this time.
     pub(super) fn drill_user(&self, node: &str, at: Instant) -> Option<&String> {
-        let drill = self.drill.as_ref().filter(|drill| drill.node == node && at <= drill.until);
+        let drill = self.drill.as_ref().filter(|drill| drill.node == node && drill.period.contains(&at));
         drill.map(|drill| &drill.user)
     }
 
@@ -291,7 +291,7 @@ impl Evidence {
     }
 
     /// Returns why this node has lost a group, or `None` if the next holder is the better source.
-    pub(super) fn loss_cause(
+    fn loss_cause(
         &self,
         group: GroupId,
         reason: LeaseReason,
@@ -409,67 +409,74 @@ impl Evidence {
         let (name, is_set_down) = lost.first().copied().or(before)?;
         Some(interface_cause(name, is_set_down))
     }
+}
 
-    /// Infers from this node's observations why a peer lost a group that it held during `held`.
-    pub(super) fn infer_cause(
-        &self,
-        node: &str,
-        held: Range<Instant>,
-        context: &NodeContext<'_>,
-    ) -> CauseDetails {
-        let settings = context.settings;
-        let at = held.end;
-        let found = settings.known_nodes().find(|(_, known)| known.name == node);
-        let Some((id, _)) = found.filter(|(id, _)| *id != settings.me) else {
-            return CauseDetails::new(Cause::Unknown);
-        };
-        let view = context.snapshot.nodes.get(id.index()).copied().unwrap_or_default();
-        let peer = self.peers.get(&id).copied().unwrap_or_else(|| Peer {
-            state: view.state,
-            has_left: view.has_left,
-            last_seen: view.valid_at.unwrap_or(at),
-            ..Peer::default()
-        });
-        if let Some(user) = self.drill_user(node, at) {
-            return CauseDetails { cause: Cause::Fenced, number: FENCED_BY_DRILL, detail: user.clone() };
-        }
-        match peer.state {
-            PeerState::Leaving => CauseDetails::new(Cause::Stopped),
-            PeerState::Dead | PeerState::Unknown if peer.has_left => CauseDetails::new(Cause::Stopped),
-            PeerState::Dead | PeerState::Unknown => {
-                CauseDetails { detail: format_time(peer.last_seen), ..CauseDetails::new(Cause::Silent) }
-            }
-            PeerState::Up | PeerState::Late => {
-                let restart = self.restarts.get(&id);
-                let has_restarted =
-                    restart.is_some_and(|then| held.start < *then && at.since(*then) < RECENT);
-                CauseDetails::new(if has_restarted { Cause::Crashed } else { Cause::Unknown })
-            }
-        }
+/// The evidence about one group.
+pub(super) struct GroupEvidence<'a> {
+    pub(super) evidence: &'a Evidence,
+    pub(super) group: GroupId,
+    pub(super) context: NodeContext<'a>,
+}
+
+impl Environment for GroupEvidence<'_> {
+    fn me(&self) -> NodeId {
+        self.context.settings.me
     }
 
-    /// Records that the host of a dead peer is up. Returns the time until which it served clients.
-    pub(super) fn record_host_up(&mut self, node: NodeId) -> Option<Instant> {
-        let peer = self.peers.get_mut(&node).filter(|peer| peer.state == PeerState::Dead)?;
-        peer.host_is_up = true;
-        Some(peer.lease_end)
+    fn node_name(&self, node: NodeId) -> String {
+        self.context.settings.node_name(node).to_owned()
     }
 
-    /// Returns the time until which a dead peer served clients, if its host was still up.
-    pub(super) fn reachable_until(&self, node: &str, settings: &Settings) -> Option<Instant> {
-        let (id, _) = settings.known_nodes().find(|(_, known)| known.name == node)?;
-        self.peers.get(&id).filter(|peer| peer.host_is_up).map(|peer| peer.lease_end)
+    fn wall_time(&self, at: Instant) -> WallTime {
+        to_wall_time(wall_time(at))
     }
 
-    /// Returns the length in milliseconds, at least 1, of the heartbeat gap of a peer that has just
-    /// recovered.
-    pub(super) fn gap_ms(&self, node: NodeId, at: Instant) -> u32 {
-        let since = self.peers.get(&node).map_or(at, |peer| peer.last_seen);
-        u32::try_from(at.since(since).as_millis()).unwrap_or(u32::MAX).max(1)
+    fn timing(&self) -> Timing {
+        self.context.settings.timing
+    }
+
+    fn is_indirect(&self) -> bool {
+        let group = self.context.settings.groups.get(self.group.index());
+        group.is_some_and(|group| group.is_routed() || group.probe_port.is_some())
+    }
+
+    fn in_maintenance(&self) -> bool {
+        self.context.snapshot.maintenance
+    }
+
+    fn lease_loss(&self, reason: LeaseReason, at: Instant) -> Fault {
+        let settings = self.context.settings;
+        let cause = self.evidence.loss_cause(self.group, reason, at, &self.context).unwrap_or_default();
+        self.evidence.fault(cause, settings.group_name(self.group), at, settings)
+    }
+
+    fn interruption(&self, began: Instant) -> Fault {
+        let settings = self.context.settings;
+        let name = settings.group_name(self.group);
+        self.evidence.fault(self.evidence.interruption_cause(name, began, settings), name, began, settings)
     }
 }
 
-pub(super) fn carries_heartbeats(interface: &str, settings: &Settings) -> bool {
+/// Returns whether clients were served while a lease ran out for this cause.
+pub(super) fn lapse(details: &CauseDetails, group: &str, settings: &Settings) -> Lapse {
+    let Some(group) = settings.find_group(group) else { return Lapse::Served };
+    let has_processes = !(group.services.services.is_empty() && group.services.checks.is_empty());
+    let shares_path =
+        group.addresses.iter().any(|vip| vip.routed || carries_heartbeats(&vip.interface, settings));
+    // In a drill, the node knows exactly when it stopped serving.
+    let is_drill = details.cause == Cause::OneWayLink && !details.detail.is_empty();
+    let is_network = matches!(details.cause, Cause::Link | Cause::OneWayLink | Cause::Interface) && !is_drill;
+    if details.cause == Cause::Stalled && has_processes {
+        // What stalls the realtime thread also stalls the services, even if the kernel still responds.
+        Lapse::Unserved
+    } else if details.cause == Cause::Stalled || is_network && shares_path {
+        Lapse::Unknown
+    } else {
+        Lapse::Served
+    }
+}
+
+fn carries_heartbeats(interface: &str, settings: &Settings) -> bool {
     settings.own_networks().any(|network| network.interface == interface)
 }
 
@@ -500,11 +507,7 @@ fn applies_to(target: &Option<String>, group: &str) -> bool {
     target.as_ref().is_none_or(|target| target == group)
 }
 
-fn format_time(at: Instant) -> String {
-    wall_time(at).strftime("%T%.3f UTC").to_string()
-}
-
-pub(super) fn has_vip_on(group: &str, interface: &str, settings: &Settings) -> bool {
+fn has_vip_on(group: &str, interface: &str, settings: &Settings) -> bool {
     settings
         .find_group(group)
         .is_some_and(|group| group.addresses.iter().any(|vip| vip.interface == interface))

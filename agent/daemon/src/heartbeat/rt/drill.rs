@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use agent_common::ids::MAX_GROUPS;
 use agent_common::{Explanation, GroupId};
-use agent_core::{Change, Event, Instant};
+use agent_core::{Event, Instant};
 
 use crate::heartbeat::rt::Rt;
 
@@ -44,14 +44,6 @@ impl Drill {
 
     pub(super) const fn is_on(&self) -> bool {
         self.is_on
-    }
-
-    /// Corrects the duration of an outage. The core measures it from the end of the lease, but the gates
-    /// closed when the drill began.
-    fn correct_outage(&self, reported_at: Instant, lasted: Duration) -> Duration {
-        let began = reported_at.before(lasted);
-        let is_during_drill = self.since <= began && began <= self.until;
-        if is_during_drill { reported_at.since(self.since) } else { lasted }
     }
 }
 
@@ -112,38 +104,6 @@ impl Rt {
         match deferred.filter(|_| self.drill.is_on) {
             Some(entry) => *entry = Some(Explanation { until_ns: self.drill.since.0, ..explanation }),
             None => self.handle(Event::TransitionCause(explanation), now),
-        }
-    }
-
-    /// Corrects a reported outage of this node for the effect of a drill.
-    pub(super) fn correct_for_drill(&self, change: Change, at: Instant) -> Change {
-        if let Change::Outage { group, from, to, lasted } = change
-            && from == self.parts.config.me
-        {
-            return Change::Outage { group, from, to, lasted: self.drill.correct_outage(at, lasted) };
-        }
-        change
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn outage_during_a_drill_is_measured_from_its_start() {
-        let ms = |ms: u64| Instant(ms * 1_000_000);
-        let drill = Drill { since: ms(1_000), until: ms(4_000), ..Drill::new() };
-        for (reported_at, lasted, expected) in [
-            // The lease ended 400 ms after the gates closed.
-            (1_430, 30, 430),
-            // The services of the other node took long to start.
-            (9_000, 7_600, 8_000),
-            (9_000, 20, 20),
-            (900, 20, 20),
-        ] {
-            let lasted = drill.correct_outage(ms(reported_at), Duration::from_millis(lasted));
-            assert_eq!(lasted.as_millis(), expected, "at {reported_at}");
         }
     }
 }

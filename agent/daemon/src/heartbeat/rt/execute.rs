@@ -27,6 +27,9 @@ impl Rt {
                 Action::Send { links } => {
                     self.gaps.sent_at = now;
                     unsent = unsent | self.send(links);
+                    if self.node.outgoing().datagram.is_some() {
+                        self.send_event(ThreadEvent::DatagramSent { at: now });
+                    }
                 }
                 Action::Acquire { address, attempt } => {
                     self.queue_job(address, Task::Acquire { attempt }, now)
@@ -154,8 +157,7 @@ impl Rt {
         {
             self.parts.stats.overshoot.record(silent.saturating_sub(deadtime));
         }
-        let what = self.correct_for_drill(transition.change, transition.at);
-        self.send_event(ThreadEvent::Transition(Transition { change: what, ..transition }));
+        self.send_event(ThreadEvent::Transition(transition));
     }
 
     /// Queues an event for the control thread, which is woken at the end of the iteration.

@@ -4,7 +4,7 @@
 
 use agent_common::maps::PeerSlot;
 use agent_common::wire::{Names, at, decode_into};
-use agent_common::{Explanation, LinkId, Name, NodeId, Release, ReportFragment};
+use agent_common::{Datagram, Explanation, LinkId, Name, NodeId, Release, ReportFragment};
 use agent_core::{Instant, LinkSample, PeerSample};
 use agent_kernel::xdp::mapped::MappedSlots;
 
@@ -30,6 +30,8 @@ struct Peer {
     last_explanation: Option<Explanation>,
     /// The peer report fragment that it last sent.
     last_fragment: Option<ReportFragment>,
+    /// The send time of its last heartbeat with a datagram. Each link delivers a copy.
+    last_datagram_ns: u64,
 }
 
 pub(super) struct SlotReader {
@@ -49,6 +51,7 @@ impl Peer {
             last_identity: (0, Name::NONE, Release::FIRST),
             last_explanation: None,
             last_fragment: None,
+            last_datagram_ns: 0,
         }
     }
 }
@@ -94,19 +97,22 @@ impl SlotReader {
         Some((beat.node, beat.name, release))
     }
 
-    /// Returns the cause of a failover or switchover, if the peer sent a new one. Its time is converted to
-    /// this node's clock.
-    pub(super) fn take_explanation(&mut self, index: usize) -> Option<(NodeId, Explanation)> {
+    /// Returns the cause of a failover or switchover with its send time, if the peer sent a new one.
+    pub(super) fn take_explanation(&mut self, index: usize) -> Option<(NodeId, Instant, Explanation)> {
         let peer = self.peers.get_mut(index)?;
-        let received = peer.sample.beat.explanation?;
+        let beat = &peer.sample.beat;
+        let received = beat.explanation?;
         let is_new = peer.last_explanation.replace(received) != Some(received);
-        let until_ns = if received.until_ns == 0 {
-            0
-        } else {
-            let age_ns = peer.sample.beat.sent_ns.saturating_sub(received.until_ns);
-            peer.sample.received_at.0.saturating_sub(age_ns)
-        };
-        is_new.then_some((peer.sample.beat.node, Explanation { until_ns, ..received }))
+        is_new.then_some((beat.node, Instant(beat.sent_ns), received))
+    }
+
+    /// Returns the datagram of the peer's latest heartbeat, once.
+    pub(super) fn take_datagram(&mut self, index: usize) -> Option<(NodeId, Datagram)> {
+        let peer = self.peers.get_mut(index)?;
+        let beat = &peer.sample.beat;
+        let received = beat.datagram?;
+        let is_new = std::mem::replace(&mut peer.last_datagram_ns, beat.sent_ns) != beat.sent_ns;
+        is_new.then_some((beat.node, received))
     }
 
     /// Returns a fragment of the peer's report, if it sent a new one.

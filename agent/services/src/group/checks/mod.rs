@@ -204,10 +204,10 @@ impl Checks {
         failures.max().map(|(_, what)| what)
     }
 
-    /// Returns when a failing `require` check last passed, which is when this node stopped serving.
+    /// Returns when a failing `prefer` or `require` check last passed. Clients may have had no service since.
     pub(crate) fn failing_since(&self) -> Option<Instant> {
-        let fails =
-            self.with_mode(CheckMode::Require).filter(|check| check.health.borrow().passes == Some(false));
+        let node_checks = self.checks.iter().filter(|check| check.settings.mode != CheckMode::Monitor);
+        let fails = node_checks.filter(|check| check.health.borrow().passes == Some(false));
         fails.map(|check| check.passed_at.get()).filter(|passed_at| *passed_at != Instant::ZERO).min()
     }
 

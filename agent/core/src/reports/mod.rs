@@ -1,0 +1,220 @@
+//! The reports that nodes exchange, and the history that follows from them. The control thread and the simulator
+//! run this module; the realtime thread only carries its datagrams.
+//!
+//! A node reports its problems and its readiness in a [`NodeReport`], of which the newest version counts. It
+//! reports its periods of service as [`Fact`]s, which every node also passes on, so that they outlive their
+//! author.
+//!
+//! | module | contents |
+//! |---|---|
+//! | `exchange` | repeats each report and fact until every peer has acknowledged it |
+//! | `recorder` | turns this node's observations into facts |
+//! | `history`, `lease` | derive a group's history from the facts |
+//! | `fact` | the facts, and how they merge |
+
+mod exchange;
+mod fact;
+mod history;
+mod lease;
+mod recorder;
+#[cfg(test)]
+mod tests;
+
+use alloc::collections::BTreeMap;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use agent_common::{Datagram, NodeId, NodeSet};
+use serde::{Deserialize, Serialize};
+
+pub use exchange::Session;
+use exchange::{Exchange, Origin};
+pub use fact::{
+    Accuracy, Attributed, CauseDetails, Downtime, Fact, FactKind, Facts, LeaseId, Loss, Reached, Released,
+    WallTime, Why,
+};
+pub use history::{Entry, EntryKind, cause_of, entries};
+pub use recorder::{Environment, Fault, Lapse, Recorder, attribution, interruption};
+
+/// Maximum size of an encoded report. A larger one is not sent.
+pub const REPORT_MAX: usize = exchange::ITEM_MAX;
+
+/// What only a node itself can know.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeReport {
+    /// One line of JSON each, in the form that the executor uses too.
+    pub problems: Vec<String>,
+    /// The groups about which there is anything to say.
+    pub readiness: Vec<Readiness>,
+}
+
+/// Whether a group could run on the reporting node.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Readiness {
+    pub group: String,
+    /// Why it could not.
+    pub blocker: Option<String>,
+    pub warnings: Vec<String>,
+    pub probe_failures: Vec<String>,
+}
+
+/// An item of the exchange, encoded with postcard. A reader skips unknown variants and trailing bytes.
+#[derive(Debug, Serialize, Deserialize)]
+enum Item {
+    /// The session and the version make each report a new item.
+    Report {
+        session: Session,
+        version: u64,
+        report: NodeReport,
+    },
+    Fact {
+        group: String,
+        fact: Fact,
+    },
+}
+
+/// What a datagram has changed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Update {
+    Report,
+    Facts { group: String },
+}
+
+/// One node's own report, those of its peers, and the facts about each group.
+#[derive(Clone, Debug)]
+pub struct Reports {
+    exchange: Exchange,
+    own: Option<NodeReport>,
+    version: u64,
+    peers: BTreeMap<NodeId, NodeReport>,
+    facts: BTreeMap<String, Facts>,
+}
+
+impl Reports {
+    /// Creates the state of a new process. `session` must be random. Facts about other `groups` are ignored,
+    /// unless this node adds one itself.
+    pub fn new(me: NodeId, session: Session, groups: impl IntoIterator<Item = String>) -> Self {
+        Self {
+            exchange: Exchange::new(me, session),
+            own: None,
+            version: 0,
+            peers: BTreeMap::new(),
+            facts: groups
+                .into_iter()
+                .map(|group| (group, Facts::default()))
+                .collect(),
+        }
+    }
+
+    /// Sets this node's report, which is sent if it has changed.
+    pub fn publish(&mut self, report: NodeReport) {
+        if self.own.as_ref() == Some(&report) {
+            return;
+        }
+        self.version += 1;
+        self.own = Some(report.clone());
+        let item = Item::Report {
+            session: self.exchange.session(),
+            version: self.version,
+            report,
+        };
+        if let Some(bytes) = encode(&item) {
+            self.exchange.add(bytes, Origin::Report, NodeSet::EMPTY);
+        }
+    }
+
+    /// Sends this node's report once more if one of `nodes` has not acknowledged it. Call it periodically, for
+    /// the peers whose heartbeats do not arrive here.
+    pub fn repeat(&mut self, nodes: NodeSet) {
+        self.exchange.repeat_report(nodes);
+    }
+
+    /// Returns the report of a peer, or `None` if it is unknown.
+    pub fn report(&self, peer: NodeId) -> Option<&NodeReport> {
+        self.peers.get(&peer)
+    }
+
+    /// Sets the report of a peer until its next one arrives, or discards it.
+    pub fn set_report(&mut self, peer: NodeId, report: Option<NodeReport>) {
+        self.exchange.forget_report(peer);
+        match report {
+            Some(report) => self.peers.insert(peer, report),
+            None => self.peers.remove(&peer),
+        };
+    }
+
+    /// Returns whether a new report of `peer` has arrived in part.
+    pub fn is_arriving(&self, peer: NodeId) -> bool {
+        self.exchange.is_report_arriving(peer)
+    }
+
+    pub fn facts(&self, group: &str) -> &Facts {
+        self.facts.get(group).unwrap_or(Facts::NONE)
+    }
+
+    /// Adds what this node has just observed. Returns whether the facts have changed.
+    pub fn observe(&mut self, group: &str, facts: impl IntoIterator<Item = Fact>) -> bool {
+        let mut has_changed = false;
+        for fact in facts {
+            has_changed |= self.insert(group, fact, Origin::Observed, NodeSet::EMPTY);
+        }
+        has_changed
+    }
+
+    /// Adds a fact from an event log or a peer of release 0.4.0. Returns whether the facts have changed.
+    pub fn import(&mut self, group: &str, fact: Fact) -> bool {
+        self.insert(group, fact, Origin::Relayed, NodeSet::EMPTY)
+    }
+
+    fn insert(&mut self, group: &str, fact: Fact, origin: Origin, acked_by: NodeSet) -> bool {
+        let Some(displaced) = self.facts.entry(group.into()).or_default().insert(&fact) else {
+            return false;
+        };
+        if let Some(bytes) = encode(&Item::Fact {
+            group: group.into(),
+            fact,
+        }) {
+            self.exchange.add(bytes, origin, acked_by);
+        }
+        for bytes in displaced.into_iter().filter_map(|fact| {
+            encode(&Item::Fact {
+                group: group.into(),
+                fact,
+            })
+        }) {
+            self.exchange.remove(&bytes);
+        }
+        true
+    }
+
+    /// Returns the datagram for the next heartbeat, if one is needed. `peers` exchange heartbeats with this node
+    /// in both directions, and may understand datagrams.
+    pub fn poll(&mut self, peers: NodeSet) -> Option<Datagram> {
+        let lacks = peers
+            .iter()
+            .filter(|peer| !self.peers.contains_key(peer))
+            .collect();
+        self.exchange.poll(peers, lacks)
+    }
+
+    pub fn receive(&mut self, peer: NodeId, datagram: &Datagram) -> Option<Update> {
+        let bytes = self.exchange.receive(peer, datagram)?;
+        match postcard::from_bytes(&bytes).ok()? {
+            Item::Report { report, .. } => {
+                self.peers.insert(peer, report);
+                Some(Update::Report)
+            }
+            Item::Fact { group, fact } => {
+                let is_new = self.facts.contains_key(&group)
+                    && self.insert(&group, fact, Origin::Relayed, NodeSet::from_iter([peer]));
+                is_new.then_some(Update::Facts { group })
+            }
+        }
+    }
+}
+
+fn encode(item: &Item) -> Option<Vec<u8>> {
+    postcard::to_allocvec(item)
+        .ok()
+        .filter(|bytes| bytes.len() <= REPORT_MAX)
+}

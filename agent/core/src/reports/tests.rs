@@ -1,0 +1,289 @@
+//! Tests of the facts and their exchange. `control/transitions/tests.rs` in the daemon tests the history that
+//! follows from real events, and the simulator runs both under faults.
+
+use std::borrow::ToOwned as _;
+use std::string::{String, ToString as _};
+use std::vec::Vec;
+use std::{format, vec};
+
+use core::time::Duration;
+
+use agent_common::datagram::DATAGRAM_MAX;
+use agent_common::{Cause, Datagram, NodeId, NodeSet};
+use proptest::prelude::*;
+
+use super::fact::{Resumed, ServiceEnd, Silence, Vanished};
+use super::*;
+use crate::base::{at, id};
+
+const WEB: &str = "web";
+
+fn node(index: u8) -> Reports {
+    Reports::new(id(index), [index, 0, 0], [WEB.to_owned()])
+}
+
+fn report(lines: usize) -> NodeReport {
+    NodeReport {
+        problems: vec!["x".repeat(150); lines],
+        readiness: Vec::new(),
+    }
+}
+
+/// Runs rounds of heartbeats until no node sends a datagram, and returns their number. `arrives` gets the round
+/// and the sender.
+fn exchange(nodes: &mut [Reports], arrives: impl Fn(usize, usize) -> bool) -> usize {
+    let all: NodeSet = NodeId::all().take(nodes.len()).collect();
+    for round in 0..10_000 {
+        let mut is_quiet = true;
+        for (index, from) in all.iter().enumerate() {
+            let Some(datagram) = nodes[index].poll(all - NodeSet::from_iter([from])) else {
+                continue;
+            };
+            is_quiet = false;
+            for (_, peer) in nodes
+                .iter_mut()
+                .enumerate()
+                .filter(|(to, _)| *to != index && arrives(round, index))
+            {
+                peer.receive(from, &datagram);
+            }
+        }
+        if is_quiet {
+            return round;
+        }
+    }
+    panic!("the exchange does not end");
+}
+
+/// Returns the facts of the `index`-th of a series of failovers between two nodes.
+fn failover(index: u64) -> [Fact; 4] {
+    let lease = |index: u64| LeaseId {
+        epoch: (index + 1) << 8,
+        node: (index % 2).to_string(),
+    };
+    let last_heartbeat = at(1000 * index);
+    let silence = Silence {
+        is_host_up: false,
+        resumed_after: None,
+        last_heartbeat: 1,
+        lease_left: Duration::ZERO,
+    };
+    let vanished = Vanished {
+        served_until: Some(last_heartbeat),
+        silence: Some(silence),
+        at: index,
+    };
+    let service = ServiceEnd {
+        at: at(1000 * index + 40),
+        accuracy: Accuracy::Measured,
+        if_cut_off: None,
+    };
+    let loss = Loss {
+        service: Some(service),
+        at: index,
+        cause: CauseDetails::new(Cause::Link),
+    };
+    let resumed = Resumed {
+        previous: lease(index).epoch,
+        is_first_hand: true,
+        at: at(1000 * index + 50),
+        is_indirect: false,
+    };
+    [
+        (index, FactKind::Vanished(vanished)),
+        (
+            index,
+            FactKind::Released(Released {
+                is_first_hand: true,
+                at: service.at,
+                loss: Some(loss),
+            }),
+        ),
+        (index + 1, FactKind::Acquired),
+        (index + 1, FactKind::Resumed(resumed)),
+    ]
+    .map(|(index, kind)| Fact {
+        lease: lease(index),
+        kind,
+    })
+}
+
+fn set(facts: impl IntoIterator<Item = Fact>) -> Facts {
+    let mut set = Facts::default();
+    facts.into_iter().for_each(|fact| drop(set.insert(&fact)));
+    set
+}
+
+#[test]
+fn a_report_arrives_although_only_every_nth_heartbeat_does() {
+    for (lines, nth) in [(0, 1), (3, 1), (3, 2), (4, 3), (80, 2), (1, 10)] {
+        let mut nodes = [node(0), node(1), node(2)];
+        nodes.iter_mut().for_each(|node| node.publish(report(lines)));
+        exchange(&mut nodes, |round, sender| sender != 2 || round % nth == 0);
+        assert_eq!(nodes[0].report(id(2)), Some(&report(lines)), "{lines} {nth}");
+        assert!(!nodes[0].is_arriving(id(2)));
+    }
+}
+
+#[test]
+fn a_restarted_node_gets_reports_and_facts_again() {
+    let mut nodes = [node(0), node(1)];
+    nodes.iter_mut().for_each(|node| node.publish(report(2)));
+    nodes[0].observe(WEB, (0..3).flat_map(failover));
+    nodes[0].observe("unknown", failover(0));
+    exchange(&mut nodes, |_, _| true);
+    assert_eq!(exchange(&mut nodes, |_, _| true), 0, "nothing has changed");
+
+    nodes[1] = Reports::new(id(1), [9; 3], [WEB.to_owned()]);
+    assert_eq!(nodes[1].report(id(0)), None);
+    nodes[1].publish(report(0));
+    exchange(&mut nodes, |_, _| true);
+    assert_eq!(
+        (nodes[1].report(id(0)), nodes[0].report(id(1))),
+        (Some(&report(2)), Some(&report(0)))
+    );
+    assert_eq!(nodes[1].facts(WEB), nodes[0].facts(WEB));
+    assert_eq!(nodes[1].facts("unknown").iter().count(), 0);
+}
+
+#[test]
+fn a_report_that_keeps_changing_still_arrives() {
+    let [mut sender, mut receiver] = [node(0), node(1)];
+    for version in 0..30 {
+        sender.publish(NodeReport {
+            problems: vec![format!("{version:01000}")],
+            readiness: Vec::new(),
+        });
+        receiver.receive(id(0), &sender.poll(NodeSet::from_iter([id(1)])).unwrap());
+    }
+    assert!(receiver.report(id(0)).is_some() && receiver.is_arriving(id(0)));
+}
+
+#[test]
+fn a_node_that_receives_nothing_still_reports() {
+    let [mut deaf, mut peer] = [node(0), node(1)];
+    let mut deliver = |deaf: &mut Reports| {
+        let datagrams: Vec<_> = core::iter::from_fn(|| deaf.poll(NodeSet::EMPTY))
+            .take(1000)
+            .collect();
+        assert!(datagrams.len() < 1000);
+        peer.set_report(id(0), None);
+        datagrams
+            .iter()
+            .for_each(|datagram| drop(peer.receive(id(0), datagram)));
+        (peer.report(id(0)).is_some(), peer.facts(WEB).iter().count())
+    };
+    deaf.publish(report(1));
+    deaf.observe(WEB, failover(0));
+    assert_eq!(deliver(&mut deaf), (true, 4));
+    assert_eq!(deliver(&mut deaf), (false, 4));
+    deaf.repeat(NodeSet::from_iter([id(1)]));
+    assert_eq!(deliver(&mut deaf), (true, 4));
+}
+
+#[test]
+fn the_fullest_datagram_is_sent() {
+    let mut nodes: Vec<Reports> = (0..32).map(node).collect();
+    nodes.iter_mut().for_each(|node| node.publish(report(0)));
+    let all: NodeSet = NodeId::all().collect();
+    for index in 1..=2 {
+        let datagram = nodes[usize::from(index)].poll(all).unwrap();
+        nodes[0].receive(id(index), &datagram);
+    }
+    nodes[0].publish(report(80));
+    assert_eq!(nodes[0].poll(all).unwrap().as_bytes().len(), DATAGRAM_MAX);
+    nodes[0].publish(report(1));
+    exchange(&mut nodes, |_, _| true);
+    assert!((1..32).all(|index| nodes[0].report(id(index)).is_some()));
+}
+
+/// A change here separates this release from the next one.
+#[test]
+fn the_encoding_of_facts_is_stable() {
+    let hex = |fact: Fact| -> String {
+        let bytes = encode(&Item::Fact {
+            group: WEB.to_owned(),
+            fact,
+        })
+        .unwrap();
+        bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+    };
+    let expected = [
+        "010377656280040131050180a8d6b90701000001000001",
+        "010377656280040131040180dcdfcc07010180dcdfcc07030001090000",
+        "01037765628006013001",
+        "010377656280060130028004018089c2d10700",
+    ];
+    assert_eq!(failover(1).map(hex), expected);
+}
+
+#[test]
+fn the_holders_own_account_shortens_the_downtime() {
+    let [vanished, released, acquired, resumed] = failover(0);
+    let holder = acquired.lease.clone();
+    let summary = |facts: &[Fact]| {
+        let [entry] = &entries(&set(facts.to_vec()), Some(&holder))[..] else {
+            panic!("{facts:?}")
+        };
+        (
+            entry.why.cause(),
+            entry
+                .downtime
+                .map(|downtime| (downtime.duration.as_millis(), downtime.accuracy)),
+        )
+    };
+    let mut facts = vec![vanished];
+    assert_eq!(summary(&facts), (Cause::Silent, None));
+    facts.extend([acquired, resumed]);
+    assert_eq!(summary(&facts), (Cause::Silent, Some((50, Accuracy::AtMost))));
+    facts.push(released);
+    assert_eq!(summary(&facts), (Cause::Link, Some((10, Accuracy::Measured))));
+}
+
+#[test]
+fn epochs_from_a_clock_that_was_ahead_do_not_hide_later_leases() {
+    let future = LeaseId {
+        epoch: 1 << 50,
+        node: "0".to_owned(),
+    };
+    let old = Fact::from_entry(
+        future,
+        Some("1".to_owned()),
+        [7, 7],
+        Why::Sentence(Cause::Standby, String::new()),
+        None,
+    );
+    let facts = failover(0);
+    let holder = facts[2].lease.clone();
+    let listed = entries(&set(facts.into_iter().chain([old])), Some(&holder));
+    assert_eq!(
+        Vec::from_iter(listed.iter().map(|entry| entry.why.cause())),
+        [Cause::Standby, Cause::Link]
+    );
+}
+
+proptest! {
+    #[test]
+    fn order_and_repetition_of_facts_change_nothing(
+        shuffled in Just(Vec::from_iter((0..40).chain(0..40).flat_map(failover))).prop_shuffle(),
+    ) {
+        let expected = set((0..40).flat_map(failover));
+        prop_assert_eq!(&set(shuffled), &expected);
+        prop_assert!(expected.iter().count() < 100, "old facts are dropped");
+    }
+
+    #[test]
+    fn no_datagram_causes_a_panic(changes in prop::collection::vec((0..DATAGRAM_MAX, any::<u8>()), 0..4)) {
+        let [mut sender, mut receiver] = [node(0), node(1)];
+        sender.publish(report(1));
+        sender.observe(WEB, failover(0));
+        while let Some(datagram) = sender.poll(NodeSet::EMPTY) {
+            let mut bytes = datagram.as_bytes().to_vec();
+            for (index, byte) in &changes {
+                bytes.get_mut(*index).into_iter().for_each(|known| *known = *byte);
+            }
+            receiver.receive(id(0), &Datagram::new(&bytes).unwrap());
+        }
+        prop_assert!(receiver.report(id(0)).is_none_or(|received| *received == report(1)));
+    }
+}

@@ -1,0 +1,148 @@
+//! Tests of nodes that restart: with their event log, with an outdated one, and without any.
+
+use jiff::Timestamp;
+
+use super::*;
+
+const BOOT: &str = "this boot";
+
+impl Cluster {
+    /// Replaces a node's process, which had been started in [`BOOT`]. `None` keeps its state.
+    pub(super) fn restart(&mut self, index: usize, boot: Option<&str>) {
+        let boot = boot.map(|id| Boot { id: id.to_owned(), booted_at: Timestamp::now() });
+        let node = &mut self.nodes[index];
+        let started = Event::at(Instant::ZERO, EventKind::agent_started("started", BOOT.to_owned()));
+        if !node.log.is_empty() {
+            node.log.insert(0, started.to_json().into());
+        }
+        node.reports =
+            Reports::new(id(index), [1, 0, u8::try_from(node.log.len()).unwrap()], ["web".to_owned()]);
+        node.history = TransitionHistory::from_events(
+            &node.log,
+            boot.as_ref(),
+            self.now,
+            &mut node.reports,
+            &node.settings,
+        );
+        node.events.clear();
+    }
+
+    fn log_shutdown(&mut self, index: usize) {
+        let node = &mut self.nodes[index];
+        node.update(self.now, Instant::NEVER);
+        node.log.push(Event::at(self.now, EventKind::agent("ended")).to_json().into());
+    }
+}
+
+/// Returns a cluster after a switchover and a long interruption.
+fn with_history() -> (Cluster, Vec<String>) {
+    let mut cluster = Cluster::new();
+    cluster.switch_over(LeaseReason::Standby);
+    cluster.wait(ALL, 10_000);
+    cluster.fail_service(BETA);
+    cluster.stop_serving(ALL, 0, false);
+    cluster.wait(ALL, 2500);
+    cluster.serve(ALL, BETA);
+    let history = cluster.history(ALL);
+    assert_eq!(history, ["beta > beta, failed, 2500 ms or less", "alpha > beta, standby, 3 ms"]);
+    (cluster, history)
+}
+
+#[test]
+fn the_history_survives_a_restart_of_all_nodes_and_is_not_published_again() {
+    let (mut cluster, history) = with_history();
+    let before = cluster.nodes[GAMMA].history.list(None);
+    for restarted in [&[GAMMA], ALL] {
+        restarted.iter().for_each(|node| cluster.restart(*node, None));
+        cluster.set_holder(restarted, Some(BETA));
+        assert_eq!(cluster.history(ALL), history);
+        assert_eq!(cluster.nodes[GAMMA].history.list(None), before);
+        assert_eq!(cluster.events(GAMMA), [""; 0]);
+    }
+}
+
+#[test]
+fn a_reinstalled_node_learns_the_history_without_changing_or_counting_it() {
+    let (mut cluster, history) = with_history();
+    cluster.nodes[ALPHA].log.clear();
+    cluster.restart(ALPHA, Some("another boot"));
+    cluster.set_holder(&[ALPHA], Some(BETA));
+    assert_eq!(cluster.history(ALL), history);
+    let totals = cluster.nodes[ALPHA].history.totals("web");
+    assert_eq!((totals.outages, totals.transitions.len()), (0, 0));
+}
+
+#[test]
+fn an_outdated_event_log_does_not_rewrite_the_history() {
+    for boot in [BOOT, "another boot"] {
+        let (mut cluster, history) = with_history();
+        cluster.nodes[ALPHA].log.truncate(1);
+        cluster.restart(ALPHA, Some(boot));
+        cluster.set_holder(&[ALPHA], Some(BETA));
+        assert_eq!(cluster.history(ALL), history);
+    }
+}
+
+#[test]
+fn a_fresh_start_explains_a_silence() {
+    for (boot, cause) in [(BOOT, Cause::Crashed), ("another boot", Cause::Reset)] {
+        let mut cluster = Cluster::new();
+        cluster.lose_alpha(PEERS);
+        cluster.take_over(PEERS, BETA, 30);
+        cluster.restart(ALPHA, Some(boot));
+        assert_eq!(cluster.nodes[ALPHA].explanation().map(|sent| sent.cause), Some(cause));
+        cluster.set_holder(&[ALPHA], Some(BETA));
+        let word = Known(cause).to_string();
+        assert_eq!(cluster.history(ALL), [format!("alpha > beta, {word}, 430 ms or less")]);
+    }
+}
+
+#[test]
+fn an_agent_that_restarts_at_once_is_down_until_the_promises_have_expired() {
+    let mut cluster = Cluster::new();
+    cluster.wait(ALL, 40);
+    cluster.restart(ALPHA, Some(BOOT));
+    cluster.change(PEERS, Change::Restarted { peer: id(ALPHA), incarnation: 2 });
+    cluster.stop_serving(PEERS, 40, false);
+    cluster.set_holder(PEERS, None);
+    cluster.take_over(ALL, ALPHA, 360);
+    assert_eq!(cluster.history(ALL), ["alpha > alpha, crashed, 360 ms"]);
+    cluster.restart(GAMMA, None);
+    cluster.set_holder(&[GAMMA], Some(ALPHA));
+    assert_eq!(cluster.history(ALL), ["alpha > alpha, crashed, 360 ms"]);
+    assert_eq!(cluster.events(GAMMA), [""; 0]);
+}
+
+#[test]
+fn a_stop_becomes_a_reboot_after_a_new_boot() {
+    for (boot, word) in [(BOOT, "stopped"), ("another boot", "rebooted")] {
+        let mut cluster = Cluster::new();
+        cluster.lose_lease(ALPHA, LeaseReason::Leaving);
+        cluster.log_shutdown(ALPHA);
+        cluster.restart(ALPHA, Some(boot));
+        cluster.acquire(&[ALPHA], BETA);
+        assert_eq!(cluster.history(&[ALPHA]), [format!("alpha > beta, {word}, -")]);
+        assert_eq!(cluster.events(ALPHA), [word], "its successor is seen only now");
+    }
+}
+
+#[test]
+fn the_event_log_of_release_0_4_is_listed_whole() {
+    let moved = |second: u64, to: &str, epoch: u64| {
+        format!(
+            r#"{{"t_ns":1,"time":"2026-01-01T00:0{second}:00Z","event":"moved","group":"web","from":"alpha","to":"{to}","at":"2026-01-01T00:0{second}:00Z","epoch":{epoch},"cause":"standby","why":"so","outage_ms":null}}"#
+        )
+    };
+    let outage = r#"{"t_ns":1,"time":"2026-01-01T00:05:00Z","event":"outage","group":"web","from":"alpha","to":"beta","lasted_ms":34}"#;
+    let mut cluster = Cluster::new();
+    let lines = [moved(1, "retired", 256), moved(2, "beta", 512), moved(5, "beta", 768), outage.to_owned()];
+    cluster.nodes[GAMMA].log = lines.map(EventLine::from).into();
+    cluster.restart(GAMMA, Some(BOOT));
+    let expected = [
+        "alpha > beta, standby, 34 ms (estimate)",
+        "alpha > beta, standby, -",
+        "alpha > retired, standby, -",
+    ];
+    assert_eq!(cluster.history(&[GAMMA]), expected);
+    assert_eq!(cluster.events(GAMMA), [""; 0]);
+}

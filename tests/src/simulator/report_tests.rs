@@ -1,0 +1,115 @@
+//! Directed tests of the reported downtime: one fault at a time, with and without packet loss.
+
+#![allow(clippy::unwrap_used, reason = "tests")]
+
+use std::time::Duration;
+
+use agent_common::Cause;
+use agent_core::OperatorCommand;
+use agent_core::config::Policy;
+use agent_core::reports::Accuracy;
+
+use super::directed::{CONVERGENCE_TIME, quiet_plan};
+use super::plan::{MS, nanos};
+use super::reports::Reporting;
+use super::world::{RunOptions, World};
+use crate::rng::Rng;
+
+/// Covers the transit of a heartbeat, wake-up latencies and clock drift.
+const TOLERANCE: Duration = Duration::from_millis(1);
+const SEEDS: u64 = 20;
+
+type Act = fn(&mut World);
+
+/// Returns three nodes that report, of which node 0 serves.
+fn cluster(seed: u64, broken: Option<&'static str>) -> World {
+    let options = RunOptions { broken, traced: true, ..RunOptions::default() };
+    let mut world = World::from_plan(quiet_plan(3, Policy::Majority), Rng::new(seed), options, true);
+    world.reporting = Some(Reporting::new(seed));
+    (0..3).for_each(|node| world.start(node));
+    world.advance(CONVERGENCE_TIME + seed * MS / 2);
+    world
+}
+
+fn restart(world: &mut World, node: u8) {
+    world.kill(node);
+    world.start(node);
+}
+
+fn start_holder(world: &mut World) {
+    world.start(0);
+}
+
+fn isolate(world: &mut World) {
+    for (peer, link) in [(1, 0), (1, 1), (2, 0), (2, 1)] {
+        world.net.path(0, peer, link).cut = true;
+        world.net.path(peer, 0, link).cut = true;
+    }
+}
+
+/// The fault of node 0, its repair, and the cause and accuracy that all nodes then report.
+const FAULTS: [(Act, Act, Cause, Accuracy); 6] = [
+    (|world| world.command(0, OperatorCommand::Standby(None)), |_| {}, Cause::Standby, Accuracy::Measured),
+    (|world| world.lose_power(0), start_holder, Cause::Reset, Accuracy::AtMost),
+    (|world| world.kill(0), start_holder, Cause::Crashed, Accuracy::AtMost),
+    (|world| restart(world, 0), |_| {}, Cause::Crashed, Accuracy::Measured),
+    (|world| world.pause_agent_for(0, 200 * MS), |_| {}, Cause::Link, Accuracy::Measured),
+    (isolate, |world| world.net.heal(), Cause::Link, Accuracy::Measured),
+];
+
+#[test]
+fn a_downtime_is_exact_or_an_upper_bound_on_every_node() {
+    for (index, (inject, repair, cause, accuracy)) in FAULTS.into_iter().enumerate() {
+        for seed in 0..SEEDS {
+            let mut world = cluster(seed, None);
+            inject(&mut world);
+            world.advance(CONVERGENCE_TIME);
+            repair(&mut world);
+            // Each link loses a quarter of the heartbeats, while a node that has all facts forgets them.
+            world.net.paths().for_each(|path| path.loss = 256);
+            world.advance(3 * CONVERGENCE_TIME);
+            restart(&mut world, 2);
+            world.advance(3 * CONVERGENCE_TIME);
+            world.check_reports();
+            world.advance(0);
+
+            let history = world.reported_history(2, 0).unwrap();
+            let entry = history.iter().find(|entry| !entry.is_interruption()).unwrap();
+            let (reported, truth) = (entry.downtime.unwrap(), world.true_downtime(0, entry).unwrap());
+            let context = format!("fault {index}, seed {seed}, truly {truth:?}: {history:#?}");
+            assert_eq!((entry.why.cause(), reported.accuracy), (cause, accuracy), "{context}");
+            let excess =
+                if accuracy == Accuracy::AtMost { world.plan.timing.deadtime } else { Duration::ZERO };
+            let bounds = truth.saturating_sub(TOLERANCE)..=truth + excess + TOLERANCE;
+            assert!(bounds.contains(&reported.duration), "{context}");
+        }
+    }
+}
+
+/// Restarts each node in turn, and returns whether all then have the same reports and history.
+fn converges_after_restarts(broken: Option<&'static str>) -> bool {
+    let mut world = cluster(1, broken);
+    world.command(0, OperatorCommand::Standby(None));
+    for node in [2, 0] {
+        world.advance(CONVERGENCE_TIME);
+        world.lose_power(node);
+        world.forget_event_log(node);
+        world.advance(2 * nanos(world.plan.timing.deadtime));
+        world.start(node);
+    }
+    world.advance(3 * CONVERGENCE_TIME);
+    isolate(&mut world);
+    world.advance(CONVERGENCE_TIME);
+    world.net.heal();
+    world.advance(3 * CONVERGENCE_TIME);
+    world.check_reports();
+    world.violation.is_none()
+}
+
+#[test]
+fn a_node_without_any_state_learns_all_problems_and_the_history() {
+    assert!(converges_after_restarts(None));
+    for rule in [agent_core::SESSION_IGNORED, agent_core::LACK_IGNORED] {
+        assert!(!converges_after_restarts(Some(rule)), "{rule}");
+    }
+}

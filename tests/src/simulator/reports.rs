@@ -1,0 +1,414 @@
+//! Runs the control thread's part of `agent_core::reports` in each agent, over the simulated heartbeats.
+//!
+//! After the faults, every node must have each peer's current report and the same history, and no node may send
+//! datagrams any more. Each downtime is compared with the true one.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use agent_common::{Cause, Datagram, NodeId, NodeSet};
+use agent_core::config::{Policy, Timing};
+use agent_core::reports::{
+    Accuracy, Attributed, CauseDetails, Entry, Environment, Fact, FactKind, Fault, NodeReport, Recorder,
+    Reports, WallTime, Why, entries,
+};
+use agent_core::{Change, Event, Instant, LeaseReason, PeerState, Snapshot, Transition};
+
+use super::packet::{GROUPS, NODES};
+use super::plan::{MS, nanos};
+use super::report::Invariant;
+use super::world::World;
+use crate::rng::Rng;
+
+/// Number of heartbeats per group within which the exchange must end. A restarted node is sent all facts again.
+const QUIET_HEARTBEATS: u64 = 2000;
+
+/// The state of all nodes' control threads.
+pub(super) struct Reporting {
+    processes: Vec<Option<Process>>,
+    /// By node: what its previous agents have left.
+    remains: Vec<Remains>,
+    /// By group: the periods in which clients were truly served, in the order of their starts.
+    services: Vec<Vec<Service>>,
+    /// A separate generator, so that reports do not change the random sequence of the rest of the run.
+    rng: Rng,
+    last_datagram_at: u64,
+}
+
+struct Process {
+    reports: Reports,
+    own: NodeReport,
+    recorders: Vec<Recorder>,
+    has_datagram: bool,
+    in_maintenance: bool,
+    /// By peer: the send time of its last datagram.
+    received_ns: [u64; NODES],
+}
+
+#[derive(Clone, Default)]
+struct Remains {
+    /// The event log, by group.
+    log: Vec<Vec<Fact>>,
+    boots: u32,
+    carried: Vec<(NodeId, NodeReport)>,
+}
+
+/// A period in true time, in which a node had the VIP and an open gate.
+#[derive(Clone, Debug)]
+struct Service {
+    node: u8,
+    epoch: u64,
+    period: Range<u64>,
+    is_open: bool,
+}
+
+/// A simulated holder knows only what the core tells it, and its clients can always reach it.
+struct CoreOnly {
+    me: NodeId,
+    timing: Timing,
+    wall_ms_at_zero: u64,
+    in_maintenance: bool,
+}
+
+impl Environment for CoreOnly {
+    fn me(&self) -> NodeId {
+        self.me
+    }
+
+    fn node_name(&self, node: NodeId) -> String {
+        node.raw().to_string()
+    }
+
+    fn wall_time(&self, at: Instant) -> WallTime {
+        self.wall_ms_at_zero * MS + at.0
+    }
+
+    fn timing(&self) -> Timing {
+        self.timing
+    }
+
+    fn is_indirect(&self) -> bool {
+        false
+    }
+
+    fn in_maintenance(&self) -> bool {
+        self.in_maintenance
+    }
+
+    fn lease_loss(&self, reason: LeaseReason, _at: Instant) -> Fault {
+        let cause = if reason == LeaseReason::Standby { Cause::Standby } else { Cause::Link };
+        Fault { cause: CauseDetails::with_detail(cause, reason.text()), ..Fault::default() }
+    }
+
+    fn interruption(&self, _began: Instant) -> Fault {
+        Fault::default()
+    }
+}
+
+impl Reporting {
+    pub(super) fn new(seed: u64) -> Self {
+        Self {
+            processes: (0..NODES).map(|_| None).collect(),
+            remains: vec![Remains::default(); NODES],
+            services: vec![Vec::new(); GROUPS],
+            rng: Rng::new(seed),
+            last_datagram_at: 0,
+        }
+    }
+
+    pub(super) fn record_sent(&mut self, node: u8, now: u64) {
+        self.last_datagram_at = now;
+        self.process(node).into_iter().for_each(|process| process.has_datagram = false);
+    }
+
+    fn process(&mut self, node: u8) -> Option<&mut Process> {
+        self.processes.get_mut(usize::from(node))?.as_mut()
+    }
+}
+
+impl Process {
+    fn history(&self, group: usize) -> Vec<Entry> {
+        entries(self.reports.facts(&group.to_string()), self.recorders[group].holder())
+    }
+
+    /// Returns what the event log says about a group.
+    fn log(&self, group: usize, now: WallTime) -> Vec<Fact> {
+        let finished = self.history(group).into_iter().filter_map(|entry| {
+            let lease = agent_core::reports::LeaseId { epoch: *entry.epochs.start(), node: entry.from };
+            let why = Why::Sentence(entry.why.cause(), String::new());
+            Some(Fact::from_entry(lease, entry.to, [entry.at?, now], why, entry.downtime))
+        });
+        let held =
+            self.recorders[group].holder().map(|lease| Fact { lease: lease.clone(), kind: FactKind::Held });
+        finished.chain(held).collect()
+    }
+}
+
+impl World {
+    fn environment(&self, node: u8, in_maintenance: bool) -> CoreOnly {
+        let machine = &self.machines[usize::from(node)];
+        let me = NodeId::new(machine.node_id).unwrap_or(NodeId::FIRST);
+        CoreOnly { me, timing: self.plan.timing, wall_ms_at_zero: machine.wall_ms_at_zero, in_maintenance }
+    }
+
+    fn core_state(&self, node: u8) -> Snapshot {
+        let machine = &self.machines[usize::from(node)];
+        let mut snapshot = Snapshot::default();
+        machine.agent.iter().for_each(|agent| agent.node.snapshot_into(&mut snapshot, Instant::ZERO));
+        snapshot
+    }
+
+    pub(super) fn start_reports(&mut self, node: u8, is_handover: bool, local: Instant) {
+        let machine = &self.machines[usize::from(node)];
+        let (boots, in_maintenance) = (machine.boots, machine.stored.maintenance.is_on());
+        let me = self.environment(node, in_maintenance).me;
+        let Some(reporting) = &mut self.reporting else { return };
+        let [a, b, c, ..] = reporting.rng.next().to_le_bytes();
+        let mut reports = Reports::new(me, [a, b, c], (0..self.plan.groups).map(|group| group.to_string()));
+        let remains = std::mem::take(&mut reporting.remains[usize::from(node)]);
+        let is_same_boot = remains.boots == boots;
+        for (group, fact) in
+            remains.log.iter().enumerate().flat_map(|(group, log)| log.iter().map(move |fact| (group, fact)))
+        {
+            reports.import(&group.to_string(), fact.clone());
+            let was_holder = fact.kind == FactKind::Held && fact.lease.node == node.to_string();
+            if was_holder && !is_handover && !in_maintenance {
+                let cause = CauseDetails::new(if is_same_boot { Cause::Crashed } else { Cause::Reset });
+                let kind = FactKind::Attributed(Attributed::new(cause, is_same_boot.then_some(local)));
+                reports.observe(&group.to_string(), [Fact { lease: fact.lease.clone(), kind }]);
+            }
+        }
+        for (peer, report) in remains.carried.into_iter().filter(|_| is_handover) {
+            reports.set_report(peer, Some(report));
+        }
+        reporting.processes[usize::from(node)] = Some(Process {
+            reports,
+            own: NodeReport::default(),
+            recorders: vec![Recorder::default(); usize::from(self.plan.groups)],
+            has_datagram: false,
+            in_maintenance,
+            received_ns: [0; NODES],
+        });
+        self.change_problems(node);
+    }
+
+    pub(super) fn stop_reports(&mut self, node: u8) {
+        let machine = &self.machines[usize::from(node)];
+        let now = self.environment(node, false).wall_time(machine.clock.at(self.now));
+        let Some(reporting) = &mut self.reporting else { return };
+        let Some(process) = reporting.processes[usize::from(node)].take() else { return };
+        reporting.remains[usize::from(node)] = Remains {
+            log: (0..process.recorders.len()).map(|group| process.log(group, now)).collect(),
+            boots: machine.boots,
+            carried: NodeId::all()
+                .filter_map(|peer| Some((peer, process.reports.report(peer)?.clone())))
+                .collect(),
+        };
+    }
+
+    #[cfg(test)]
+    pub(super) fn forget_event_log(&mut self, node: u8) {
+        self.reporting.iter_mut().for_each(|reporting| reporting.remains[usize::from(node)].log.clear());
+    }
+
+    /// Gives a node up to three new problems.
+    pub(super) fn change_problems(&mut self, node: u8) {
+        let Some(reporting) = &mut self.reporting else { return };
+        let count = reporting.rng.below(4);
+        let problems = (0..count).map(|_| format!("{:0150}", reporting.rng.next())).collect();
+        if let Some(process) = reporting.process(node) {
+            process.own = NodeReport { problems, readiness: Vec::new() };
+            process.reports.publish(process.own.clone());
+        }
+    }
+
+    pub(super) fn record_change(&mut self, node: u8, transition: &Transition) {
+        let Some(process) = self.reporting.as_mut().and_then(|reporting| reporting.process(node)) else {
+            return;
+        };
+        if let Change::Maintenance { on } = transition.change {
+            process.in_maintenance = on;
+        }
+        if let Change::Peer { peer, to: PeerState::Dead, .. } | Change::Restarted { peer, .. } =
+            transition.change
+        {
+            process.reports.set_report(peer, None);
+        }
+        let in_maintenance = process.in_maintenance;
+        let environment = self.environment(node, in_maintenance);
+        let Some(process) = self.reporting.as_mut().and_then(|reporting| reporting.process(node)) else {
+            return;
+        };
+        let concerned =
+            |(group, _): &(usize, _)| transition.change.group().is_none_or(|about| about.index() == *group);
+        for (group, recorder) in process.recorders.iter_mut().enumerate().filter(concerned) {
+            let name = group.to_string();
+            let facts = recorder.observe(transition, process.reports.facts(&name), &environment);
+            process.reports.observe(&name, facts);
+        }
+    }
+
+    pub(super) fn receive_datagram(
+        &mut self,
+        node: u8,
+        peer: NodeId,
+        sent_ns: u64,
+        datagram: Option<Datagram>,
+    ) {
+        let Some(process) = self.reporting.as_mut().and_then(|reporting| reporting.process(node)) else {
+            return;
+        };
+        if let Some(datagram) = datagram
+            && std::mem::replace(&mut process.received_ns[peer.index()], sent_ns) != sent_ns
+        {
+            process.reports.receive(peer, &datagram);
+        }
+    }
+
+    /// Does the control thread's work at the end of an iteration.
+    pub(super) fn run_reports(&mut self, node: u8, local: Instant) {
+        if self.reporting.is_none() {
+            return;
+        }
+        let snapshot = self.core_state(node);
+        let environment = self.environment(node, snapshot.maintenance);
+        let Some(process) = self.reporting.as_mut().and_then(|reporting| reporting.process(node)) else {
+            return;
+        };
+        for (group, (recorder, view)) in process.recorders.iter_mut().zip(&snapshot.groups).enumerate() {
+            let Some(holder) = view.holder else { continue };
+            let name = group.to_string();
+            let facts = recorder.follow_epoch(
+                (holder, view.epoch),
+                local,
+                process.reports.facts(&name),
+                &environment,
+            );
+            process.reports.observe(&name, facts);
+        }
+        if !process.has_datagram
+            && let Some(datagram) = process.reports.poll(connected_peers(&snapshot, environment.me))
+            && let Some(agent) = &mut self.machines[usize::from(node)].agent
+        {
+            process.has_datagram = true;
+            agent.node.handle(Event::Datagram(datagram), local);
+        }
+    }
+
+    /// Records who truly serves. Call it after each event.
+    pub(super) fn sample_services(&mut self) {
+        let Some(reporting) = &mut self.reporting else { return };
+        for (group, services) in reporting.services.iter_mut().enumerate().take(usize::from(self.plan.groups))
+        {
+            for machine in &self.machines {
+                let gate = machine.kernel.gates[group];
+                let serves = machine.has_vip[group] && machine.is_open(group, self.now);
+                let last = services.iter_mut().rfind(|service| service.node == machine.id);
+                match (last.filter(|service| service.is_open), serves) {
+                    (Some(service), true) => service.period.end = machine.clock.when(gate.expiry),
+                    (Some(service), false) => {
+                        service.is_open = false;
+                        service.period.end = service.period.end.min(self.now);
+                    }
+                    (None, true) => {
+                        let period = self.now..machine.clock.when(gate.expiry);
+                        services.push(Service { node: machine.id, epoch: gate.epoch, period, is_open: true });
+                    }
+                    (None, false) => {}
+                }
+            }
+        }
+    }
+
+    /// Returns the history of a group on a running node.
+    pub(super) fn reported_history(&self, node: u8, group: usize) -> Option<Vec<Entry>> {
+        Some(self.reporting.as_ref()?.processes[usize::from(node)].as_ref()?.history(group))
+    }
+
+    /// Returns the true downtime before the node that an entry names began to serve.
+    pub(super) fn true_downtime(&self, group: usize, entry: &Entry) -> Option<Duration> {
+        let services = &self.reporting.as_ref()?.services[group];
+        let last = services.iter().rposition(|service| service.epoch <= *entry.epochs.end())?;
+        let next = services.get(last + 1).filter(|next| Some(next.node.to_string()) == entry.to)?;
+        Some(Duration::from_nanos(next.period.start.saturating_sub(services[last].period.end)))
+    }
+
+    /// Runs until no datagram is sent any more, and checks that the nodes agree.
+    pub(super) fn check_reports(&mut self) {
+        let interval = nanos(self.plan.link_interval(self.plan.links - 1));
+        let deadline = self.now + QUIET_HEARTBEATS * u64::from(self.plan.groups) * interval;
+        while let Some(reporting) = self.reporting.as_ref().filter(|_| self.violation.is_none()) {
+            if self.now > reporting.last_datagram_at + 20 * interval {
+                let verdict = self.compare_reports().or_else(|| self.compare_downtimes());
+                return verdict.into_iter().for_each(|text| self.violate(Invariant::Reports, text));
+            }
+            if self.now > deadline {
+                return self.violate(Invariant::Reports, "the exchange does not end".to_owned());
+            }
+            self.run_for(10 * interval);
+        }
+    }
+
+    /// Returns how two connected nodes differ.
+    fn compare_reports(&self) -> Option<String> {
+        let reporting = self.reporting.as_ref()?;
+        let running =
+            || (0..).zip(&reporting.processes).filter_map(|(node, process)| Some((node, process.as_ref()?)));
+        for (node, process) in running() {
+            let snapshot = self.core_state(node);
+            let connected = connected_peers(&snapshot, NodeId::new(node)?);
+            for (id, peer) in running().filter_map(|(id, peer)| Some((NodeId::new(id)?, peer))) {
+                if !connected.contains(id) {
+                    continue;
+                }
+                if process.reports.report(id) != Some(&peer.own) {
+                    return Some(format!("node {node} lacks the report of node {}", id.raw()));
+                }
+                let peer_snapshot = self.core_state(id.raw());
+                for group in 0..process.recorders.len() {
+                    let has_same_holder = snapshot.groups[group].holder == peer_snapshot.groups[group].holder;
+                    let (own, other) = (process.history(group), peer.history(group));
+                    if has_same_holder && own != other {
+                        let first = own.iter().zip(&other).find(|(own, other)| own != other);
+                        let lengths = (own.len(), other.len());
+                        return Some(format!(
+                            "group {group}: nodes {node} and {} list {lengths:?}: {first:?}",
+                            id.raw()
+                        ));
+                    }
+                }
+            }
+        }
+        None
+    }
+
+    /// Returns a downtime that is shorter than the true one by more than the delay of a heartbeat. There is no
+    /// upper bound here, since a paused agent learns late that it serves. `report_tests` has the tight bounds.
+    fn compare_downtimes(&mut self) -> Option<String> {
+        if self.plan.policy != Policy::Majority {
+            return None;
+        }
+        let node = (0..self.plan.total()).find(|node| self.reported_history(*node, 0).is_some())?;
+        for group in 0..usize::from(self.plan.groups) {
+            let history = self.reported_history(node, group)?;
+            for entry in history.iter().filter(|entry| !entry.is_interruption()) {
+                let Some((reported, truth)) = entry.downtime.zip(self.true_downtime(group, entry)) else {
+                    continue;
+                };
+                self.oracle.coverage.downtimes += 1;
+                let is_upper_bound = reported.accuracy >= Accuracy::AtMost;
+                if is_upper_bound && reported.duration + self.plan.timing.deadtime < truth {
+                    return Some(format!("group {group} was down for {truth:?}: {entry:?}"));
+                }
+            }
+        }
+        None
+    }
+}
+
+fn connected_peers(snapshot: &Snapshot, me: NodeId) -> NodeSet {
+    let connected = NodeId::all().zip(&snapshot.nodes).filter(|(node, view)| {
+        *node != me && matches!(view.state, PeerState::Up | PeerState::Late) && !view.considers_us_dead
+    });
+    connected.map(|(node, _)| node).collect()
+}
