@@ -12,7 +12,8 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 
 use anyhow::{Result, ensure};
-use clap::ValueEnum;
+use clap::ValueEnum as _;
+use test_support::vm_part::Part;
 
 use crate::setup::{self, Need};
 use crate::{arch::Arch, build_ebpf, old_releases, privilege::Privilege, shell, skips, workspace::Workspace};
@@ -52,24 +53,6 @@ pub(crate) struct Args {
     /// Print the table as JSON
     #[arg(long, requires = "vm")]
     json: bool,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum Part {
-    /// The verifier, and the verdicts of the eBPF programs
-    Ebpf,
-    /// An agent's gate, beside other qdiscs and on a VLAN
-    Gate,
-    /// Restarts and upgrades with three NIC drivers
-    Nics,
-    /// Killed agents, panics, watchdogs, serial links and bonds
-    Failover,
-    /// Pauses, save and restore, and reverted memory snapshots
-    Snapshots,
-    /// IPVS direct routing to the standby
-    Ipvs,
-    /// A database on DRBD
-    Services,
 }
 
 impl Args {

@@ -11,11 +11,11 @@ use agent_tests::lab::agent::new_keys;
 use agent_tests::lab::clock;
 use agent_tests::vm::checks;
 use agent_tests::vm::initramfs::Inputs;
-use agent_tests::vm::part::Part;
 use agent_tests::vm::processor::Processor;
 use agent_tests::vm::results::{Check, Outcome, Row, Table};
 use anyhow::{Context as _, Result};
 use clap::Parser;
+use test_support::vm_part::Part;
 
 /// Boot virtual machines with several kernels, and test xbeat on them.
 #[derive(Parser)]

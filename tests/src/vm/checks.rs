@@ -9,6 +9,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use test_support::vm_part::Part;
 
 use super::config::{Node, Setup};
 use super::faults::{self, Traffic};
@@ -16,7 +17,6 @@ use super::initramfs::{Inputs, OBJECTS, TESTS};
 use super::ipvs;
 use super::nic_checks;
 use super::pair::Pair;
-use super::part::Part;
 use super::protocol::{GuestCommand, Program, TestResult};
 use super::results::{Check, Outcome, Row};
 use super::services;

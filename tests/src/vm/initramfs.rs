@@ -9,8 +9,8 @@ use std::process::Command;
 use anyhow::{Context as _, Result};
 use cpio::NewcBuilder;
 use cpio::newc::{ModeFileType, trailer};
+use test_support::vm_part::Part;
 
-use super::part::Part;
 use super::processor::Processor;
 
 /// The modules that a guest loads. A kernel may have some built in, and lack others.

@@ -16,7 +16,6 @@ pub mod json_socket;
 pub mod machine;
 mod nic_checks;
 pub mod pair;
-pub mod part;
 pub mod processor;
 pub mod protocol;
 pub mod qmp;

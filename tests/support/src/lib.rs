@@ -1,6 +1,8 @@
 //! Helpers for the tests of all packages: reporting skips, and comparing formats with those of earlier
 //! releases.
 
+pub mod vm_part;
+
 use std::fmt::Display;
 use std::fs;
 use std::path::Path;

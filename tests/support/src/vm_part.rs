@@ -1,0 +1,24 @@
+//! The parts of the VM tier, which `cargo xtask test --vm --only` selects and `xbeat-vm` runs.
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum Part {
+    /// The verifier, and the verdicts of the eBPF programs
+    Ebpf,
+    /// An agent's gate, beside other qdiscs and on a VLAN
+    Gate,
+    /// Restarts and upgrades with three NIC drivers
+    Nics,
+    /// Killed agents, panics, watchdogs, serial links and bonds
+    Failover,
+    /// Pauses, save and restore, and reverted memory snapshots
+    Snapshots,
+    /// IPVS direct routing to the standby
+    Ipvs,
+    /// A database on DRBD
+    Services,
+}
+
+impl Part {
+    /// The parts that share one boot of two machines.
+    pub const ON_PAIR: [Self; 4] = [Self::Ebpf, Self::Gate, Self::Nics, Self::Failover];
+}
