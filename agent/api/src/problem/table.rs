@@ -180,7 +180,7 @@ problems! {
     /// The agent could not load, pin or attach its eBPF programs, as in an unprivileged container. Its startup
     /// log has the cause. The node still serves, and removes its virtual IPs itself when a lease ends.
     GateUnavailable = "gate_unavailable" {} =>
-        warning("{node} runs without the gate: if its agent hangs or is killed while it serves, it keeps answering beside the next holder.")
+        info("{node} runs without the gate: if its agent hangs or is killed while it serves, it keeps answering beside the next holder.")
         .remedy("Accept that with `xdp = \"off\"` in `[runtime]`, or find the cause with $(xbeat doctor) on {node}.")
         .shared();
 

@@ -131,6 +131,19 @@ fn every_node_reports_a_missing_gate_unless_it_is_configured_off() -> Result<()>
 }
 
 #[test]
+fn a_standby_without_a_gate_fails_no_check_and_prevents_no_drill() -> Result<()> {
+    scenario(three(), |cluster| {
+        let _container = Container::new(cluster)?;
+        cluster.start_on(ALPHA)?;
+        cluster.wait_problem(ALPHA, Code::GateUnavailable)?;
+        let alpha = cluster.agent(ALPHA)?;
+        ensure!(alpha.cli(&["status"])?.contains("beta runs without the gate"));
+        alpha.cli(&["status", "--check"])?;
+        alpha.cli(&["drill", "web", "--dry"]).map(drop)
+    })
+}
+
+#[test]
 fn an_agent_in_a_time_namespace_serves_and_names_the_cause_of_its_missing_gate() -> Result<()> {
     scenario(Spec::with_witness(), |cluster| {
         let xbeat = wrap_beta(cluster, "unshare --time --monotonic 3600 --kill-child")?;
