@@ -6,7 +6,7 @@ use std::io;
 
 use agent_config::settings::Settings;
 use agent_daemon::heartbeat::ping::socket::{Family, Kind, Socket};
-use agent_services::util::nftables::{self, BaseChain, Protocol};
+use agent_services::util::nftables::{self, BaseChain, CT_INVALID, Protocol};
 use agent_services::util::program;
 use nix::errno::Errno;
 
@@ -71,7 +71,7 @@ fn read_rules(rules: &str, ports: &[u16]) -> Firewall {
 fn may_match_heartbeats(rule: &str, ports: &[u16]) -> bool {
     let is_ours = |from, to| ports.iter().any(|port| (from..=to).contains(port));
     // Conntrack never classifies a heartbeat as invalid.
-    !rule.contains("ct state invalid") && nftables::may_match(rule, Protocol::Udp, is_ours)
+    nftables::may_match_state(rule, !CT_INVALID) && nftables::may_match(rule, Protocol::Udp, is_ours)
 }
 
 /// Returns the tables that may drop connections to a TCP port, unless a rule accepts that port.
@@ -87,7 +87,7 @@ pub(super) fn tables_blocking_tcp(rules: &str, port: u16) -> Vec<String> {
 }
 
 fn may_match_connections(rule: &str, port: u16) -> bool {
-    !rule.contains("ct state invalid")
+    nftables::may_match_state(rule, !CT_INVALID)
         && nftables::may_match(rule, Protocol::Tcp, |from, to| (from..=to).contains(&port))
 }
 
@@ -223,7 +223,7 @@ pub(super) fn evaluate_pings(sockets: &PingSockets, report: &mut Report) {
 mod tests {
     #[test]
     fn rules_that_drop_outgoing_packets_are_found() {
-        let rules = "table inet f {\n chain o {\n type filter hook output priority 0; policy accept;\n ct state invalid drop\n }\n}";
+        let rules = "table inet f {\n chain o {\n type filter hook output priority 0; policy accept;\n ct state 0x1 drop\n }\n}";
         let firewall = super::read_rules(rules, &[694]);
         assert_eq!(
             (firewall.filters.len(), &*firewall.output_filters),

@@ -5,7 +5,9 @@
 
 use agent_api::problem::{Details, Problem};
 
-use super::nftables::{BaseChain, LIST_RULESET, Protocol, base_chains, is_plain_drop, may_match};
+use super::nftables::{
+    BaseChain, CT_NEW, LIST_RULESET, Protocol, base_chains, is_plain_drop, may_match, may_match_state,
+};
 use super::program::{CAPTURE_TIMEOUT, capture_output, command};
 
 /// Returns a problem for the first blocked port, or `None` if there is none or the ruleset cannot be read.
@@ -40,7 +42,7 @@ fn blocks(chain: &BaseChain<'_>, port: u16) -> bool {
 
 fn may_accept_port(rule: &str, port: u16) -> bool {
     let is_wanted = |from, to| (from..=to).contains(&port);
-    let matches_new = !rule.contains("ct state") || rule.contains("new");
+    let matches_new = may_match_state(rule, CT_NEW);
     let may_accept = ["accept", "jump ", "goto ", "vmap "].iter().any(|verdict| rule.contains(verdict));
     may_accept && matches_new && !rule.contains("\"lo\"") && may_match(rule, Protocol::Tcp, is_wanted)
 }
@@ -54,7 +56,8 @@ mod tests {
         for (rules, is_blocked) in [
             ("tcp dport 80 drop", true),
             ("iifname \"eth0\" tcp dport { 80, 443 } counter packets 0 bytes 0 reject with tcp reset", true),
-            ("iifname \"lo\" accept\nct state established,related accept\ntcp dport 80 drop", true),
+            ("iifname \"lo\" accept\nct state 0x2,0x4 accept\ntcp dport 80 drop", true),
+            ("ip saddr 10.0.0.0/8 ct state 0x8 accept\ntcp dport 80 drop", false),
             ("ip saddr 10.0.0.0/8 tcp dport 80 accept\ntcp dport 80 drop", false),
             ("ip saddr 192.0.2.1 tcp dport 80 drop", false),
             ("tcp dport 80 ct count over 20 drop", false),

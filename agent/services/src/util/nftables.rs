@@ -1,5 +1,5 @@
-//! Parses the output of `nft list ruleset`, and decides which packets a rule may match. Only the protocol and
-//! the destination port are evaluated, so the rule may match fewer.
+//! Parses the output of `nft list ruleset`, and decides which packets a rule may match. Only the protocol, the
+//! destination port and the conntrack state are evaluated, so the rule may match fewer.
 
 use std::iter;
 
@@ -87,6 +87,36 @@ pub fn may_match(rule: &str, protocol: Protocol, is_wanted: impl Fn(u16, u16) ->
     may_match_protocol(&words, protocol) && may_match_port(&words, is_wanted)
 }
 
+/// Conntrack states, as bits of `ct state`.
+pub const CT_INVALID: u8 = 0x1;
+pub const CT_NEW: u8 = 0x8;
+
+/// Returns whether the rule may match a packet in one of the conntrack `states`.
+pub fn may_match_state(rule: &str, states: u8) -> bool {
+    let Some((_, rest)) = rule.split_once("ct state ") else { return true };
+    let is_negated = rest.starts_with('!');
+    let rest = rest.trim_start_matches(['!', '=', ' ']).trim_start_matches("vmap ");
+    let operand = rest.split(if rest.starts_with('{') { '}' } else { ' ' }).next().unwrap_or_default();
+    match operand.split([' ', ',']).filter_map(parse_state).reduce(|left, right| left | right) {
+        Some(named) if is_negated => states & !named != 0,
+        Some(named) => states & named != 0,
+        // A named set may contain any state.
+        None => true,
+    }
+}
+
+/// Parses a conntrack state, given by name or by number.
+fn parse_state(word: &str) -> Option<u8> {
+    match word {
+        "invalid" => Some(CT_INVALID),
+        "established" => Some(0x2),
+        "related" => Some(0x4),
+        "new" => Some(CT_NEW),
+        "untracked" => Some(0x40),
+        _ => u8::from_str_radix(word.strip_prefix("0x")?, 16).ok(),
+    }
+}
+
 /// Returns whether the rule drops all traffic to a TCP port, from any source.
 pub(crate) fn is_plain_drop(rule: &str, port: u16) -> bool {
     let mut words = rule.split([' ', ',']).filter(|word| !word.is_empty());
@@ -156,7 +186,29 @@ fn values<'w>(words: &[&'w str]) -> Vec<&'w str> {
 
 #[cfg(test)]
 mod tests {
-    use super::{BaseChain, Protocol, base_chains, may_match};
+    use super::{BaseChain, CT_INVALID, CT_NEW, Protocol, base_chains, may_match, may_match_state};
+
+    #[test]
+    fn conntrack_states_are_read_as_nft_prints_them() {
+        for (rule, invalid, new) in [
+            ("drop", true, true),
+            ("ct state 0x1 drop", true, false),
+            ("ct state invalid drop", true, false),
+            ("ct state 0x2,0x4 meta mark 0x8 accept", false, false),
+            ("ct state 0x1,0x8 drop", true, true),
+            ("ct state { 0x8, 0x40 } tcp dport 80 accept", false, true),
+            ("ct state != 0x1 accept", false, true),
+            ("ct state ! 0x2,0x8 drop", true, false),
+            ("ct state vmap { 0x1 : drop, 0x2 : accept }", true, false),
+            ("ct state @states drop", true, true),
+        ] {
+            assert_eq!(
+                [CT_INVALID, CT_NEW].map(|state| may_match_state(rule, state)),
+                [invalid, new],
+                "{rule}"
+            );
+        }
+    }
 
     #[test]
     fn rules_belong_to_their_own_chain_and_table() {
