@@ -57,6 +57,8 @@ pub const RESTARTED_HOLDER: &str = "a restarted holder closes no gate";
 pub const UNCONFIRMED_DEFENSE: &str = "a lease suffices to defend a VIP";
 /// Two holders under a tie-break keep taking the clients from each other.
 pub const ENDLESS_DEFENSE: &str = "a VIP is defended without limit under a tie-break";
+/// A holder whose clock was paused preempts its successor.
+pub const EARLY_OUTBID: &str = "a holder outbids a higher epoch at once";
 
 const fn rule(text: &'static str, budget: u64, patches: &'static [Patch]) -> Rule {
     Rule { text, budget, patches, scenario: None }
@@ -571,6 +573,11 @@ pub const RULES: &[Rule] = &[
         "snapshots",
         "a reverted host counts as a clone",
         &[("peers/peer/duplicate.rs", "let has_continued =", "OLD BROKEN ||")],
+    ),
+    rule(
+        EARLY_OUTBID,
+        0,
+        &[("lease/candidacy.rs", "highest_epoch > self.epoch && cluster", "!BROKEN && OLD")],
     ),
     rule(UNCONFIRMED_DEFENSE, 0, &[("node/defense.rs", "let may_defend =", "OLD BROKEN ||")]),
     rule(

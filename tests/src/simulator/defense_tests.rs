@@ -1,7 +1,7 @@
-//! Tests which holders announce a VIP again when another host claims it, and how often.
+//! Tests which holder keeps a VIP that two hosts claim, and how often it announces it again.
 
 use agent_core::config::{Policy, TieBreak};
-use agent_core::{ENDLESS_DEFENSE, Event, UNCONFIRMED_DEFENSE};
+use agent_core::{EARLY_OUTBID, ENDLESS_DEFENSE, Event, UNCONFIRMED_DEFENSE};
 
 use super::directed::{ADDRESS, quiet_plan, serving};
 use super::plan::MS;
@@ -41,6 +41,23 @@ fn a_resumed_holder_does_not_defend_with_the_rest_of_its_lease() {
         world.advance(1_001 * MS);
         assert_eq!(world.served_by(), [0, 1]);
         assert_eq!(claim(&mut world, 1), defenses);
+    }
+}
+
+/// The resumed holder sees its successor's epoch in the third node's vote, but not the successor itself.
+#[test]
+fn a_resumed_holder_does_not_preempt_its_successor() {
+    for (broken, keeps_group) in [(None, true), (Some(EARLY_OUTBID), false)] {
+        let mut world = serving(quiet_plan(3, Policy::Majority), 1, |_| {}, broken);
+        world.advance(1_000 * MS);
+        world.freeze_for(0, 1_000 * MS, true);
+        (0..world.plan.links).for_each(|link| world.net.path(1, 0, link).cut = true);
+        world.advance(1_000 * MS);
+        let is_uninterrupted = (0..500).all(|_| {
+            world.run_for(MS);
+            world.served_by().contains(&1)
+        });
+        assert_eq!(is_uninterrupted, keeps_group, "{broken:?}");
     }
 }
 
