@@ -116,7 +116,8 @@ impl Candidacy {
         match cluster.other_state() {
             OtherNode::Reachable => cluster.promises.lease_expiry(self.votes) > cluster.now,
             other @ (OtherNode::Left | OtherNode::Dead | OtherNode::Fenced) => {
-                self.is_granted || two_node.may_take(other, cluster.deadtime(), cluster.now)
+                let keeps_grant = self.is_granted && !two_node.awaits_peer(cluster.now);
+                keeps_grant || two_node.may_take(other, cluster.deadtime(), cluster.now)
             }
         }
     }

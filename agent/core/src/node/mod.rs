@@ -167,13 +167,20 @@ impl Node {
             Event::RouteBids(bids) => return self.set_route_bids(&bids),
             Event::Fenced { peer, done } => self.handle_fence_result(peer, done),
             Event::FenceTimeout { longest } => self.cluster.settings.fencing.extend_timeout(longest),
-            Event::Ping { reached } => {
-                if let Some(two_node) = &mut self.cluster.promises.two_node {
-                    two_node.pinged(reached, now);
-                }
-            }
+            Event::Ping { reached } => self.handle_ping(reached, now),
         }
         self.work = Work::Everything;
+    }
+
+    fn handle_ping(&mut self, reached: Option<Instant>, now: Instant) {
+        let deadtime = self.cluster.deadtime();
+        let Some(two_node) = &mut self.cluster.promises.two_node else {
+            return;
+        };
+        if let Some(sent) = reached {
+            two_node.detect_return(sent, deadtime, self.cluster.settings.timing.initdead);
+        }
+        two_node.pinged(reached, now);
     }
 
     fn set_unreachable_groups(&mut self, groups: GroupSet, now: Instant) {

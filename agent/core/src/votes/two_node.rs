@@ -17,6 +17,9 @@ use super::log::SentLog;
 
 /// The number of response times that determine whether the ping group is slow. One of them may be an outlier.
 const RTT_SAMPLES: usize = 4;
+/// The interval at which Linux repeats an address resolution (`RETRANS_TIMER` of RFC 4861). After an outage, one
+/// neighbor can become reachable this much later than another.
+const RETRANS_TIMER: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct TwoNode {
@@ -27,6 +30,8 @@ pub(crate) struct TwoNode {
     ping_rtts: [Duration; RTT_SAMPLES],
     /// The receive time of the peer's last valid heartbeat.
     peer_seen_at: Instant,
+    /// After this node's isolation: the time from which the peer's silence counts.
+    awaits_peer_until: Instant,
 }
 
 /// The state of the other node.
@@ -49,11 +54,31 @@ impl TwoNode {
             state,
             ping_rtts: [state.typical_rtt; RTT_SAMPLES],
             peer_seen_at: Instant::ZERO,
+            awaits_peer_until: Instant::ZERO,
         }
     }
 
     pub(crate) const fn peer_seen(&mut self, now: Instant) {
         self.peer_seen_at = now;
+        self.awaits_peer_until = Instant::ZERO;
+    }
+
+    /// Starts to wait for the peer if the reply to the request sent at `sent` ends an isolation. A peer that
+    /// went silent together with the ping group has probably taken over. Call this before [`Self::pinged`].
+    pub(crate) fn detect_return(&mut self, sent: Instant, deadtime: Duration, initdead: Duration) {
+        let Some(previous) = self.state.reached else {
+            return;
+        };
+        let was_isolated = self.tie_break == TieBreak::Ping && sent.since(previous) > deadtime;
+        let was_peer_dead_before = previous >= self.peer_seen_at.after(deadtime).max(self.awaits_peer_until);
+        if was_isolated && !was_peer_dead_before {
+            self.awaits_peer_until = sent.after(initdead.min(deadtime.saturating_add(RETRANS_TIMER)));
+        }
+    }
+
+    /// Returns whether this node has returned from an isolation, and its peer's heartbeats may yet follow.
+    pub(crate) fn awaits_peer(&self, now: Instant) -> bool {
+        now < self.awaits_peer_until
     }
 
     /// Records that the ping group answered the request sent at `reached`, or none at all.
@@ -97,6 +122,7 @@ impl TwoNode {
             OtherNode::Dead => match self.tie_break {
                 TieBreak::Always => true,
                 TieBreak::Fence | TieBreak::Etcd => false,
+                TieBreak::Ping if self.awaits_peer(now) => false,
                 // The request must have been sent after the peer's last heartbeat. An earlier response does
                 // not show which node is isolated.
                 TieBreak::Ping => self

@@ -91,6 +91,60 @@ fn lease_follows_the_last_ping_reply_and_reports_its_loss() {
     assert!(lab.own_claim().held(), "it is back before the holder gave up");
 }
 
+/// Lets the ping group answer at once, until `end_ms`. Returns when node 0 began to hold the group.
+fn ping_until(lab: &mut Lab, end_ms: u64, reachable: &[u8]) -> Option<u64> {
+    let mut held_from = None;
+    for ms in (lab.now + 5..=end_ms).step_by(5) {
+        lab.feed(Event::Ping {
+            reached: Some(at(ms)),
+        });
+        lab.round(ms, reachable);
+        lab.complete_ops();
+        held_from = held_from.or(lab.own_claim().held().then_some(ms));
+    }
+    held_from
+}
+
+/// Lets node 0, the holder, reach neither its peer nor the ping group until `end_ms`.
+fn isolate_until(lab: &mut Lab, end_ms: u64) {
+    while lab.now < end_ms {
+        lab.round(lab.now + 5, &[]);
+        lab.complete_ops();
+    }
+    assert!(!lab.own_claim().held());
+}
+
+#[test]
+fn node_that_was_isolated_waits_for_its_peer_before_it_takes_over() {
+    // The first return is before the holder has given up.
+    for returns_ms in [280, 3_000] {
+        let mut lab = holding(Ping);
+        ping_until(&mut lab, 200, &[1]);
+        isolate_until(&mut lab, returns_ms);
+        let waited = ping_until(&mut lab, returns_ms + 2_000, &[]).unwrap() - returns_ms;
+        assert!((1_050..1_100).contains(&waited), "{returns_ms}: {waited}");
+    }
+}
+
+#[test]
+fn interrupted_wait_for_the_peer_restarts() {
+    let mut lab = holding(Ping);
+    ping_until(&mut lab, 200, &[1]);
+    isolate_until(&mut lab, 1_000);
+    assert_eq!(ping_until(&mut lab, 1_500, &[]), None);
+    isolate_until(&mut lab, 3_000);
+    assert_eq!(ping_until(&mut lab, 4_000, &[]), None);
+}
+
+#[test]
+fn node_whose_peer_died_before_the_ping_group_failed_does_not_wait() {
+    let mut lab = holding(Ping);
+    ping_until(&mut lab, 200, &[1]);
+    ping_until(&mut lab, 500, &[]);
+    isolate_until(&mut lab, 3_000);
+    assert!(ping_until(&mut lab, 3_020, &[]).is_some());
+}
+
 #[test]
 fn non_voter_counts_neither_as_the_peer_nor_as_a_tie_break() {
     let mut config = test_config(3);
