@@ -193,6 +193,7 @@ fn address_text(to: &Word<AddressChange>) -> &str {
         Known(AddressChange::Announced) => "was announced (gratuitous ARP or unsolicited NA)",
         Known(AddressChange::Failed) => "could not be changed",
         Known(AddressChange::Vanished) => "has disappeared from this node",
+        Known(AddressChange::Defended) => "was announced again",
         Other(word) => word,
     }
 }

@@ -83,7 +83,10 @@ words! {
     ConnectionState { Reached = "reached", Lost = "lost" }
     LineState { Open = "open", Lost = "lost" }
     InterfaceState { Up = "up", Down = "down", Gone = "gone" }
-    AddressChange { Added = "added", Deleted = "deleted", Announced = "announced", Failed = "failed", Vanished = "vanished" }
+    AddressChange {
+        Added = "added", Deleted = "deleted", Announced = "announced", Failed = "failed", Vanished = "vanished",
+        Defended = "defended"
+    }
     LeaseChange { Held = "held", Lost = "lost" }
     GateState { Open = "open", Closed = "closed" }
     NodeChange { Joined = "joined", Added = "added", Removed = "removed", Refused = "refused" }
@@ -271,6 +274,8 @@ pub enum AddressChange {
     Failed,
     /// The address was removed outside xbeat.
     Vanished,
+    /// The address was announced again, because another host had claimed it.
+    Defended,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

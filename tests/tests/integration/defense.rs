@@ -5,10 +5,12 @@ use std::time::Duration;
 
 use agent_tests::lab::echo::Echo;
 use agent_tests::lab::frame::Kind;
-use agent_tests::lab::{Cluster, Spec, TIMEOUT, clock, scenario};
+use agent_tests::lab::netns::Netns;
+use agent_tests::lab::{Cluster, Port, Spec, TIMEOUT, clock, scenario};
 use anyhow::{Result, ensure};
 
 const HOLDER: usize = 0;
+const VIRTUAL_MAC: &str = "02:00:00:00:01:64";
 /// Longer than the announcements that follow a failover.
 const BURST: Duration = Duration::from_secs(6);
 
@@ -52,8 +54,35 @@ fn expect_defense(spec: Spec) -> Result<()> {
             "{} announcements in {seconds} s",
             times.len()
         );
+        let logged = defense_lines(cluster)?;
+        ensure!(matches!(&logged[..], [only] if only.contains("02:00:00:00:77:")), "{logged:#?}");
         Ok(())
     })
+}
+
+fn defense_lines(cluster: &Cluster) -> Result<Vec<String>> {
+    Ok(cluster.agent(HOLDER)?.log().into_iter().filter(|line| line.contains("was announced again")).collect())
+}
+
+/// Creates the interface of docs/guides/virtual-mac.md, which is still down.
+fn add_virtual_mac(host: &Netns) -> Result<()> {
+    host.ip(&format!("link add vmac link eth0 address {VIRTUAL_MAC} type macvlan mode private"))?;
+    host.sysctl("ipv6/conf/vmac/disable_ipv6", "1")?;
+    let settings = [("arp_ignore", "1"), ("arp_announce", "2"), ("rp_filter", "2")];
+    settings.iter().try_for_each(|(name, value)| host.sysctl(&format!("ipv4/conf/all/{name}"), value))
+}
+
+fn start_with_virtual_mac(cluster: &mut Cluster) -> Result<()> {
+    for node in 0..cluster.spec().nodes {
+        add_virtual_mac(cluster.host(node)?)?;
+        cluster.host(node)?.ip("link set vmac up")?;
+        cluster.edit_config(node, |text| {
+            let text = text.replace("/24\"\ninterface = \"eth0\"", "/24\"\ninterface = \"vmac\"");
+            text + "probes = false\n"
+        })?;
+    }
+    cluster.start_on(HOLDER)?;
+    clock::pause(BURST)
 }
 
 #[test]
@@ -63,7 +92,31 @@ fn the_holder_answers_gratuitous_arp_at_a_limited_rate() -> Result<()> {
 
 #[test]
 fn the_holder_answers_neighbor_advertisements_at_a_limited_rate() -> Result<()> {
-    let mut segments = agent_tests::lab::Port { host: HOLDER, bridge: 0 }.ipv6().segments();
+    let mut segments = Port { host: HOLDER, bridge: 0 }.ipv6().segments();
     segments[7] = 0x100;
     expect_defense(Spec { addresses: vec![IpAddr::V6(Ipv6Addr::from(segments))], ..Spec::with_witness() })
+}
+
+#[test]
+fn the_holder_answers_a_claim_from_its_virtual_mac() -> Result<()> {
+    scenario(Spec::with_witness(), |cluster| {
+        start_with_virtual_mac(cluster)?;
+        let stranger = cluster.network().host(cluster.spec().router())?;
+        add_virtual_mac(stranger)?;
+        stranger.sysctl("ipv4/conf/vmac/arp_notify", "1")?;
+        stranger.ip(&format!("addr add {} dev vmac\nlink set vmac up", cluster.address()?))?;
+        clock::wait_until("the defense", || Ok(!defense_lines(cluster)?.is_empty()))?;
+        cluster.wait_service_from(HOLDER, TIMEOUT)
+    })
+}
+
+#[test]
+fn reflected_announcements_are_no_claim() -> Result<()> {
+    scenario(Spec::with_witness(), |cluster| {
+        let port = Port { host: HOLDER, bridge: 0 }.name();
+        cluster.network().switch().ip(&format!("link set {port} type bridge_slave hairpin on"))?;
+        start_with_virtual_mac(cluster)?;
+        ensure!(defense_lines(cluster)?.is_empty(), "the holder answers itself");
+        Ok(())
+    })
 }

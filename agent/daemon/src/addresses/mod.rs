@@ -356,9 +356,12 @@ impl AddressManager {
     /// Announces a held VIP once, without restarting its schedule.
     fn defend(&mut self, vip_index: usize) {
         let held = self.addresses.get_mut(vip_index).filter(|address| address.is_held());
-        if let (Some(address), Some(packets)) = (held, &self.packets) {
-            address.update_mac(packets.mac(address.device()));
-            address.announce(packets, &self.stats, false);
+        let (Some(vip), Some(packets)) = (held, &self.packets) else { return };
+        vip.update_mac(packets.mac(vip.device()));
+        if let Some(at) = vip.announce(packets, &self.stats, false)
+            && let Some(claimant) = self.conflicts.record_defense(vip.id, at)
+        {
+            self.queues.events.put(ThreadEvent::Defended { at, address: vip.id, claimant }, &self.stats);
         }
     }
 

@@ -2,7 +2,6 @@
 //! External changes are detected from the kernel's address list, not from the content of netlink
 //! notifications.
 
-use std::net::IpAddr;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -11,6 +10,7 @@ use agent_config::machine::is_same_subnet;
 use agent_config::settings::{AddressSettings, Settings};
 use agent_core::{AddressRef, Failure, Instant};
 use agent_kernel::net::address::{self, AssignedAddress, LOOPBACK, Placement, network};
+use agent_kernel::net::address_claims::AddressClaim;
 use agent_kernel::net::interface;
 use agent_kernel::net::packet::PacketSocket;
 use agent_kernel::net::source_routes::SourceRoute;
@@ -42,6 +42,8 @@ const RENEW_RETRY: Duration = Duration::from_secs(1);
 const LIFETIME_MARGIN: Duration = Duration::from_secs(10);
 /// The kernel counts lifetimes in seconds, so a VIP can expire this much too early.
 const LIFETIME_GRANULARITY: Duration = Duration::from_secs(1);
+/// Maximum time from an announcement until its reflection is read, which includes the pause between two reads.
+const REFLECTION_MAX: Duration = Duration::from_millis(100);
 
 /// Cached data that depends on the interface.
 struct InterfaceCache {
@@ -70,6 +72,7 @@ pub struct VirtualIp {
     prepared: Option<InterfaceCache>,
     presence: Presence,
     schedule: Option<Schedule>,
+    announced_at: Instant,
     /// Time of the next renewal, and time at which the VIP expires without one.
     renew_at: Instant,
     expires_at: Instant,
@@ -109,6 +112,7 @@ impl VirtualIp {
             prepared: None,
             presence: Presence::Absent,
             schedule: None,
+            announced_at: Instant::ZERO,
             renew_at: Instant::NEVER,
             expires_at: Instant::NEVER,
             carrier_ups: 0,
@@ -147,10 +151,12 @@ impl VirtualIp {
         self.presence == Presence::Held
     }
 
-    /// Returns whether a claim of `address` for `mac` takes clients away from this held VIP.
-    pub fn conflicts_with(&self, address: IpAddr, mac: [u8; 6]) -> bool {
-        let is_own = self.prepared.as_ref().is_some_and(|prepared| prepared.mac == Some(mac));
-        self.settings.address == address && self.is_held() && !is_own
+    /// Returns whether a claim takes clients away from this held VIP. Another host may share its MAC address,
+    /// but a network may also reflect this host's own frames.
+    pub fn conflicts_with(&self, claim: &AddressClaim, now: Instant) -> bool {
+        let has_own_mac = self.prepared.as_ref().is_some_and(|prepared| prepared.mac == Some(claim.mac));
+        let may_be_own = !claim.is_announcement || now.since(self.announced_at) < REFLECTION_MAX;
+        self.settings.address == claim.address && self.is_held() && !(has_own_mac && may_be_own)
     }
 
     /// Prepares to add the VIP. Fails if its interface is not ready.
@@ -294,8 +300,9 @@ impl VirtualIp {
                 }
             }
         }
+        self.announced_at = clock::now();
         if restart_schedule {
-            self.schedule = Some(Schedule::start(clock::now()));
+            self.schedule = Some(Schedule::start(self.announced_at));
         }
         first_sent_at
     }

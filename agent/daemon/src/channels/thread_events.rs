@@ -26,6 +26,12 @@ pub enum ThreadEvent {
         address: AddressRef,
         done: AddressChange,
     },
+    /// A virtual IP was announced again, after a claim from the MAC address `claimant`.
+    Defended {
+        at: Instant,
+        address: AddressRef,
+        claimant: [u8; 6],
+    },
     /// The precheck predicts that a virtual IP cannot be added.
     NotAddable {
         at: Instant,
@@ -110,6 +116,7 @@ impl ThreadEvent {
         match self {
             Self::Transition(transition) => transition.at,
             Self::Address { at, .. }
+            | Self::Defended { at, .. }
             | Self::NotAddable { at, .. }
             | Self::Answer { at, .. }
             | Self::PeerIdentified { at, .. }

@@ -318,6 +318,7 @@ impl MainLoop {
             ThreadEvent::PeerReport { at, node, fragment } => self.receive_fragment(*node, fragment, *at),
             ThreadEvent::Transition(_)
             | ThreadEvent::Address { .. }
+            | ThreadEvent::Defended { .. }
             | ThreadEvent::SelfFenced { .. }
             | ThreadEvent::Line { .. }
             | ThreadEvent::Ping { .. }

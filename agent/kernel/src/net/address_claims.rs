@@ -24,6 +24,15 @@ const SNAP_LEN: usize = 64;
 /// Maximum number of packets read from one socket at a time. The rest stay queued.
 const BATCH_MAX: usize = 256;
 
+/// A packet that maps an IP address to a MAC address.
+#[derive(Clone, Copy, Debug)]
+pub struct AddressClaim {
+    pub address: IpAddr,
+    pub mac: Mac,
+    /// Set for gratuitous ARP and unsolicited advertisements, which are no part of an address resolution.
+    pub is_announcement: bool,
+}
+
 #[derive(Default)]
 pub struct AddressClaims {
     arp: Option<Socket>,
@@ -61,11 +70,15 @@ impl AddressClaims {
     }
 
     /// Reads the pending claims without blocking. They may include other addresses than the requested ones.
-    pub fn pending(&self) -> impl Iterator<Item = (IpAddr, Mac)> {
-        let arp = self.arp.iter().flat_map(packets).filter_map(|packet| arp_sender(&packet));
+    pub fn pending(&self) -> impl Iterator<Item = AddressClaim> {
+        let arp = self.arp.iter().flat_map(packets).filter_map(|packet| arp_claim(&packet));
         let advertisements = self.advertisements.iter().flat_map(packets);
         let advertised = advertisements.filter_map(|message| parse_advertisement(&message));
-        arp.chain(advertised.map(|(_, address, mac)| (address, mac)))
+        arp.chain(advertised.map(|(flags, address, mac)| AddressClaim {
+            address,
+            mac,
+            is_announcement: !flags.solicited,
+        }))
     }
 }
 
@@ -76,10 +89,14 @@ fn packets(socket: &Socket) -> impl Iterator<Item = [u8; SNAP_LEN]> {
     })
 }
 
-fn arp_sender(packet: &[u8]) -> Option<(IpAddr, Mac)> {
+fn arp_claim(packet: &[u8]) -> Option<AddressClaim> {
     let arp = ArpPacketSlice::from_slice(packet).ok()?;
     let address: [u8; 4] = arp.sender_protocol_addr().try_into().ok()?;
-    Some((address.into(), arp.sender_hw_addr().try_into().ok()?))
+    Some(AddressClaim {
+        address: address.into(),
+        mac: arp.sender_hw_addr().try_into().ok()?,
+        is_announcement: arp.target_protocol_addr() == address,
+    })
 }
 
 /// Builds a filter that accepts a packet if it has the last 32 bits of one of the `addresses` at `offset`.

@@ -103,6 +103,11 @@ impl EventFormatter {
             ThreadEvent::Address { address, done, .. } => {
                 Some((self.address_event(*address, *done, None, None), Severity::Info))
             }
+            ThreadEvent::Defended { address, claimant, .. } => {
+                let mac = claimant.map(|byte| format!("{byte:02x}")).join(":");
+                let reason = Some(format!("another host claimed it from MAC address {mac}"));
+                Some((self.address_event(*address, AddressChange::Defended, reason, None), Severity::Warning))
+            }
         };
         event.into_iter().collect()
     }
