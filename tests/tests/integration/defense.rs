@@ -120,3 +120,23 @@ fn reflected_announcements_are_no_claim() -> Result<()> {
         Ok(())
     })
 }
+
+/// The peer starts behind a firewall that drops incoming heartbeats, serves too, and is then stopped.
+#[test]
+fn the_survivor_of_a_one_sided_split_announces_again() -> Result<()> {
+    scenario(Spec { runtime: "announce_refresh = \"1h\"\n".to_owned(), ..Spec::default() }, |cluster| {
+        start_with_virtual_mac(cluster)?;
+        let client = cluster.network().host(cluster.spec().nodes)?;
+        client.ip(&format!("neighbor replace {} lladdr {VIRTUAL_MAC} dev eth0", cluster.address()?))?;
+        let peer = cluster.other(HOLDER);
+        cluster.kill_agent(peer)?;
+        let port = Port { host: peer, bridge: 0 }.name();
+        cluster.network().filter(&[&format!("oifname {port} udp dport 694 drop")])?;
+        cluster.start_agent(peer)?;
+        clock::wait_until("split brain", || Ok(cluster.nodes_with_vip()?.len() == 2))?;
+        clock::pause(BURST)?;
+        cluster.wait_service_from(peer, TIMEOUT)?;
+        cluster.agent_mut(peer)?.stop(TIMEOUT)?;
+        cluster.wait_service_from(HOLDER, TIMEOUT)
+    })
+}

@@ -52,6 +52,9 @@ pub struct Node {
     groups: Groups,
     commands: Commands,
     defense: Defense,
+    /// With two nodes: the time at which a peer that does not receive this node's heartbeats has stopped
+    /// sending its own.
+    deaf_peer_ends_at: Instant,
     work: Work,
     /// The quorum state at the last full evaluation.
     had_quorum: bool,
@@ -83,6 +86,7 @@ impl Node {
             groups: Groups::new(config, now),
             commands: Commands::default(),
             defense: Defense::new(config.groups.len()),
+            deaf_peer_ends_at: Instant::NEVER,
             work: Work::Everything,
             had_quorum: false,
             was_acked: false,

@@ -1,6 +1,6 @@
 //! Processes samples of the peers' heartbeats, and runs failure detection.
 
-use crate::base::PeerSample;
+use crate::base::{Instant, PeerSample};
 use crate::votes::Cluster;
 
 use super::{Node, Work};
@@ -27,6 +27,7 @@ impl Node {
             .filter(|ack| ack.incarnation == settings.incarnation);
         let acked_sent_at = ack.and_then(|ack| promises.log.sent_at(ack.seq));
         let considered_us_dead = peer.considers_dead.contains(settings.me);
+        let accepted = peer.known.accepted;
         let outcome = peer.apply_sample(sample, acked_sent_at, settings, *now, &mut self.actions);
         if self.superseded.is_some() && sample.beat.incarnation == peer.known.incarnation {
             // This promises nothing, since the peer rejects it. It shows that this host is no replay.
@@ -56,12 +57,15 @@ impl Node {
                 two_node.peer_seen(sample.received_at);
             }
             has_changed |= configs.receive(&sample.beat, *now, &mut self.actions);
+        } else if promises.two_node.is_some() && !peer.is_reachable() && peer.known.accepted != accepted {
+            self.deaf_peer_ends_at = sample.received_at.after(peer.deadtime());
         }
         let sees_us_again = considered_us_dead && !peer.considers_dead.contains(settings.me);
         if outcome.returned || outcome.restarted || sees_us_again {
             self.outgoing.resend_diagnostics();
         }
         if outcome.returned {
+            self.deaf_peer_ends_at = Instant::NEVER;
             self.groups.schedule_announcements();
         }
         if has_changed {
@@ -70,6 +74,12 @@ impl Node {
     }
 
     pub(super) fn detect_failures(&mut self) {
+        if self.deaf_peer_ends_at <= self.cluster.now {
+            // The tie-break may have let it serve, and it has taken the clients along.
+            self.deaf_peer_ends_at = Instant::NEVER;
+            self.groups.schedule_announcements();
+            self.work = Work::Everything;
+        }
         let Cluster {
             peers, settings, now, ..
         } = &mut self.cluster;
