@@ -242,6 +242,8 @@ fn node_text(to: &Word<NodeChange>) -> &str {
         Known(NodeChange::Added) => "was added",
         Known(NodeChange::Removed) => "was removed",
         Known(NodeChange::Refused) => "may not join",
+        Known(NodeChange::Duplicated) => "runs on two hosts, and the copy must be powered off",
+        Known(NodeChange::Unique) => "no longer runs on two hosts",
         Other(word) => word,
     }
 }

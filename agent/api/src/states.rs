@@ -89,7 +89,10 @@ words! {
     }
     LeaseChange { Held = "held", Lost = "lost" }
     GateState { Open = "open", Closed = "closed" }
-    NodeChange { Joined = "joined", Added = "added", Removed = "removed", Refused = "refused" }
+    NodeChange {
+        Joined = "joined", Added = "added", Removed = "removed", Refused = "refused",
+        Duplicated = "duplicated", Unique = "unique"
+    }
     FenceChange {
         Requested = "ordered", Off = "off", Cancelled = "spared", Failed = "failed", DeviceFailed = "device_failed",
         DeviceWorks = "device_works", SelfFence = "unavoidable"
@@ -291,13 +294,17 @@ pub enum GateState {
     Closed,
 }
 
-/// A membership change of a node that the configuration file does not list.
+/// A membership change of a node that the configuration file does not list, or a conflict over a node's ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NodeChange {
     Joined,
     Added,
     Removed,
     Refused,
+    /// Two hosts use the node's ID.
+    Duplicated,
+    /// Only one does again.
+    Unique,
 }
 
 /// The progress of fencing a node, or a state change of its fence devices.

@@ -37,6 +37,7 @@ pub(super) fn format_change(change: &Change) -> String {
         Change::Quorum { has_quorum: have } => format!("quorum: {have}"),
         Change::Late { by } => format!("was {} us late", by.as_micros()),
         other @ (Change::Configuration { .. }
+        | Change::Duplicate { .. }
         | Change::SplitBrain { .. }
         | Change::Outage { .. }
         | Change::Gate { .. }

@@ -107,7 +107,11 @@ fn expect_settled(cluster: &mut Cluster) -> Result<Twin> {
     cluster.client().expect_no_loss(settled_ns)?;
     for node in 0..cluster.spec().nodes {
         ensure!(reports_duplicate(cluster, node)?, "node {node}: {:#?}", cluster.status(node)?.problems);
+        ensure!(cluster.agent(node)?.has_logged("(id 0) runs on two hosts"), "node {node} has not logged it");
     }
+    let log = cluster.agent(ORIGINAL)?.log();
+    let later: Vec<_> = log.iter().skip_while(|line| !line.contains("runs on two hosts")).collect();
+    ensure!(later.len() < 30, "the log is flooded: {later:#?}");
     Ok(twin)
 }
 
@@ -119,6 +123,9 @@ fn another_node_serves_until_the_clone_is_gone() -> Result<()> {
         cluster.network().cut(Port { host: CLONE, bridge: 0 })?;
         for node in 0..cluster.spec().nodes {
             clock::wait_until("the problem to end", || Ok(!reports_duplicate(cluster, node)?))?;
+            clock::wait_until("the log line", || {
+                Ok(cluster.agent(node)?.has_logged("no longer runs on two"))
+            })?;
         }
         cluster.wait_healthy()?;
         cluster.client().expect_no_loss(from_ns)?;

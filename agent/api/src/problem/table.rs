@@ -67,8 +67,9 @@ problems! {
 
     /// Two running hosts have the same node ID, as after a clone or a restore test. The cluster accepts only
     /// one of them, which serves only what no other node can. The problem ends about 30 s after one has stopped.
-    DuplicateNode = "duplicate_node" {} =>
-        critical("Two hosts run as {node}, so the cluster cannot rely on it.")
+    /// If the two share an IP address, `arping` for it from a third host shows both MAC addresses.
+    DuplicateNode = "duplicate_node" { address: Option<String> } =>
+        critical("Two hosts run as {node}, so the cluster cannot rely on it.< Rejected heartbeats come from {address}.>")
         .remedy("Power off the copy, or disconnect it from the cluster's networks.")
         .notifies().explains(&[ISOLATED, &[Code::GroupOnStandby, Code::StandbyServes, Code::NoRedundancy]]);
 
@@ -130,7 +131,7 @@ problems! {
     /// expired.
     NodeAddressMissing = "node_address_missing" { interface: String, address: String } =>
         warning("{node} has lost its IP address {address} on {interface}, and cannot send heartbeats there.")
-        .remedy("Restore the address: see $(ip address show {interface}) on {node}.")
+        .remedy("Restore the address, unless the host is a copy of {node}: see $(ip address show {interface}) on {node}.")
         .shared().explains(&[ISOLATED]);
 
     /// Sending heartbeats fails with EPERM, which means that a netfilter rule drops them.

@@ -169,6 +169,8 @@ pub enum Change {
     Reserved { group: GroupId, node: Option<NodeId> },
     /// The holder of the reboot lock in this node's persistent state changed.
     RebootLock { node: Option<NodeId> },
+    /// Two hosts began or ceased to use the ID of `node`, which may be this one.
+    Duplicate { node: NodeId, is_duplicated: bool },
     /// This node gained or lost quorum.
     Quorum { has_quorum: bool },
     /// The realtime thread woke up late.

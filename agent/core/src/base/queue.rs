@@ -14,8 +14,8 @@ use super::time::Instant;
 pub(crate) const PENDING_MAX: usize = 8;
 
 /// The maximum number of actions per call for a peer: two state changes, a restart, a configuration
-/// difference, and one change per link.
-const PER_PEER: usize = 4 + MAX_LINKS;
+/// difference, a duplicated ID, and one change per link.
+const PER_PEER: usize = 5 + MAX_LINKS;
 /// The maximum number of actions per call for a group, such as changes of its state and holder.
 const PER_GROUP: usize = 24;
 /// The maximum number of actions per call for a VIP: an operation, a failure, a gratuitous ARP, a defense,

@@ -3,7 +3,7 @@
 
 use agent_common::{Beat, NodeSet};
 
-use crate::base::PeerSample;
+use crate::base::{Change, PeerSample};
 use crate::votes::Identity;
 
 use super::superseded::{Superseded, is_reclaimed};
@@ -98,6 +98,12 @@ impl Node {
         }
         // Only this node's own proofs are sent, or the nodes would confirm each other for ever.
         self.outgoing.beat.duplicates = proven;
+        let changed = (duplicates - self.cluster.duplicates) | (self.cluster.duplicates - duplicates);
+        for node in changed.iter() {
+            let is_duplicated = duplicates.contains(node);
+            self.actions
+                .report(now, Change::Duplicate { node, is_duplicated });
+        }
         let before = (self.cluster.duplicates, self.cluster.identity);
         self.cluster.duplicates = duplicates;
         self.cluster.identity = self.identity();

@@ -46,7 +46,7 @@ use crate::channels::queue::Receiver;
 use crate::channels::thread_events::ThreadEvent;
 use crate::control::deadline_admission::{ADMISSION_INITIAL_DELAY, ADMISSION_RETRY_INTERVAL, Admission};
 use crate::control::events::archive;
-use crate::control::events::formatter::{EventFormatter, Severity};
+use crate::control::events::formatter::{EventFormatter, Severity, is_about_reception};
 use crate::control::events::history::History;
 use crate::control::events::maintenance::MaintenanceOrigin;
 use crate::control::heartbeat_gaps::file::HistogramFile;
@@ -372,11 +372,17 @@ impl MainLoop {
         let group = name("group");
         let node = name("node").or_else(|| name("peer"));
         match severity {
+            _ if self.is_duplicated() && is_about_reception(&event.kind) => {}
             Severity::Warning => warn!(event = kind, group, node, "{}", event.to_text()),
             Severity::Info => info!(event = kind, group, node, "{}", event.to_text()),
         }
         self.history.add(event);
         self.notify_hooks(event);
+    }
+
+    fn is_duplicated(&mut self) -> bool {
+        let own = self.context.queues.snapshots.read().nodes.get(self.context.agent.settings.me.index());
+        own.is_some_and(|view| view.is_duplicated)
     }
 
     /// Handles a request to shut down. In maintenance mode only the agent stops, and its groups keep running.

@@ -17,7 +17,7 @@ mod local;
 pub(super) mod network;
 mod nodes;
 pub mod peer_reports;
-mod rejected;
+pub(super) mod rejected;
 pub(super) mod services;
 #[cfg(test)]
 mod testing;

@@ -178,6 +178,7 @@ impl TransitionHistory {
             | Change::Vote { .. }
             | Change::Gate { .. }
             | Change::Voters { .. }
+            | Change::Duplicate { .. }
             | Change::Configuration { .. }
             | Change::Maintenance { .. }
             | Change::Reserved { .. }

@@ -8,7 +8,7 @@ use agent_api::executor::protocol::Commits;
 use agent_api::problem::Details;
 use agent_api::states::{
     AddressChange, CheckState, ConnectionsChange, FenceChange, GateState, InstanceState, InterfaceChange,
-    LeaseChange, LineState, MaintenanceChange, PingState, Word::Known,
+    LeaseChange, LineState, MaintenanceChange, NodeChange, PingState, Word::Known,
 };
 use agent_api::time::saturating_u64;
 use agent_common::{GroupId, LinkId, NodeId};
@@ -173,6 +173,13 @@ impl EventFormatter {
                 (self.maintenance_event(to, None, node), Severity::Info)
             }
             Change::Configuration { peer, differences } => self.config_event(peer, differences),
+            Change::Duplicate { node, is_duplicated } => {
+                let to = if is_duplicated { NodeChange::Duplicated } else { NodeChange::Unique };
+                let reason = (is_duplicated && node == self.settings.me)
+                    .then(|| "until then, only `xbeat events` shows the states of the peers".to_owned());
+                let kind = EventKind::node(&self.known_node_name(node)?, node, to, reason);
+                (kind, Severity::warning_if(is_duplicated))
+            }
             Change::Quorum { has_quorum } => (
                 EventKind::Agent(AgentEvent::Quorum { quorum: has_quorum }),
                 Severity::warning_if(!has_quorum),
@@ -409,6 +416,20 @@ impl EventFormatter {
     fn group_name(&self, id: GroupId) -> String {
         self.settings.group_name(id).to_owned()
     }
+}
+
+/// Returns whether an event only describes the reception of heartbeats. That changes every few seconds on a host
+/// whose clone has its IP address.
+pub(in crate::control) fn is_about_reception(event: &EventKind) -> bool {
+    let is_holder_seen_or_lost = matches!(event, EventKind::Group { from, to, .. } if from == to);
+    is_holder_seen_or_lost
+        || matches!(
+            event,
+            EventKind::Peer { .. }
+                | EventKind::Link { .. }
+                | EventKind::Late(_)
+                | EventKind::Agent(AgentEvent::Quorum { .. })
+        )
 }
 
 /// Returns whether an event from the services thread is logged as a warning.

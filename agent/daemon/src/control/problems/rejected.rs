@@ -29,6 +29,16 @@ pub(super) fn detect(status: &Status) -> Vec<Problem> {
     incompatible.chain(check_unknown_senders(status)).collect()
 }
 
+/// Builds the problem of a node ID that two hosts use. The replay window rejects the heartbeats of one of them.
+pub(in crate::control) fn duplicate_node(node: &str, status: &Status) -> Problem {
+    let outdated = Reject::ALL.iter().filter(|reason| reason.is_outdated() && **reason != Reject::Duplicate);
+    let address = outdated
+        .filter_map(|reason| status.last_refused.get(reason.label()))
+        .find(|last| !is_old(last) && last.node.as_ref().is_none_or(|sender| sender == node))
+        .map(|last| last.sender.clone());
+    Details::DuplicateNode { address }.on(node)
+}
+
 pub(super) fn is_incompatible(node: &NodeStatus, status: &Status) -> bool {
     incompatible_senders(status).contains_key(&node.name)
 }
@@ -142,6 +152,34 @@ mod tests {
             ),
             (|status| reject(status, Reject::Screen, Some("beta"), MINUTE), Code::NodeDown, "beta is down"),
         ]);
+    }
+
+    #[test]
+    fn a_superseded_host_does_not_blame_the_release_of_its_peers() {
+        let mut status = healthy();
+        kill(&mut status.nodes[1]);
+        status.nodes[1].last_seen = None;
+        status.nodes[1].version = None;
+        status.nodes[1].heartbeats = 100;
+        assert!(is_incompatible(&status.nodes[1], &status));
+        status.groups[0].reason_code = Some(Known(Reason::Superseded));
+        assert!(!is_incompatible(&status.nodes[1], &status));
+    }
+
+    #[test]
+    fn a_duplicate_node_is_named_with_the_source_of_its_rejected_heartbeats() {
+        for (reason, sender, ago, is_named) in [
+            (Reject::Incarnation, None, Duration::ZERO, true),
+            (Reject::TooOld, Some("beta"), Duration::ZERO, true),
+            (Reject::Incarnation, Some("gamma"), Duration::ZERO, false),
+            (Reject::Incarnation, None, MINUTE, false),
+            (Reject::Screen, None, Duration::ZERO, false),
+        ] {
+            let mut status = healthy();
+            reject(&mut status, reason, sender, ago);
+            let text = duplicate_node("beta", &status).to_string();
+            assert_eq!(text.contains("10.0.0.2"), is_named, "{reason:?} {sender:?}: {text}");
+        }
     }
 
     #[test]

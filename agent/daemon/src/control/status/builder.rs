@@ -59,7 +59,9 @@ impl StatusInputs<'_> {
         found.extend(settings.links.iter().filter_map(|link| self.send_problem(link)));
         found.extend(bgp::problems(self));
         let duplicated = NodeId::all().zip(&self.snapshot.nodes).filter(|(_, view)| view.is_duplicated);
-        found.extend(duplicated.map(|(id, _)| Details::DuplicateNode {}.on(settings.node_name(id))));
+        found.extend(
+            duplicated.map(|(id, _)| problems::rejected::duplicate_node(settings.node_name(id), status)),
+        );
         found.extend(problems::network::gate(settings, status));
         found.extend(problems::network::probe_ports(&self.agent.stats, settings, status));
         let network_problems = problems::network::from_stats(&self.agent.stats, settings, self.now);
