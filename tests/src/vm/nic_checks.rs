@@ -52,6 +52,14 @@ fn stop_both(pair: &mut Pair) -> Result<()> {
     Node::BOTH.into_iter().try_for_each(|node| pair.on(node).run(GuestCommand::Stop))
 }
 
+/// Kills the holder's agent, and then stops both. After a failure, one of them may not be running.
+fn kill_holder_and_stop(pair: &mut Pair, gated: Traffic) -> Result<String> {
+    let result = faults::killed(pair, DEFAULTS, gated);
+    let [alpha, beta] = Node::BOTH.map(|node| pair.on(node).run(GuestCommand::Stop));
+    let summary = result?;
+    alpha.and(beta).map(|()| summary)
+}
+
 fn bring_up(pair: &mut Pair) -> Result<()> {
     for node in Node::BOTH {
         exec(pair, node, &format!("ip address add {}/24 dev {INTERFACE}", node.address()))?;
@@ -157,9 +165,7 @@ pub(super) fn with_ingress_qdisc(pair: &mut Pair) -> Result<String> {
     )?;
     let holder = start_both(pair)?;
     let gate = pair.status(holder)?.gate().to_owned();
-    let result =
-        faults::killed(pair, DEFAULTS, if gate == "kernel" { Traffic::All } else { Traffic::Answers });
-    stop_both(pair)?;
+    let result = kill_holder_and_stop(pair, if gate == "kernel" { Traffic::All } else { Traffic::Answers });
     exec_on_both(pair, &["tc qdisc del dev eth0 ingress"])?;
     Ok(format!("gate in the {gate}; {}", result?))
 }
@@ -172,9 +178,7 @@ pub(super) fn after_deleted_qdisc(pair: &mut Pair) -> Result<String> {
         Ok((exec(pair, holder, "tc filter show dev eth0 egress")?.contains("xbeat") == had_filter)
             .then_some(()))
     })?;
-    let result = faults::killed(pair, DEFAULTS, Traffic::All);
-    stop_both(pair)?;
-    result
+    kill_holder_and_stop(pair, Traffic::All)
 }
 
 pub(super) fn on_vlan(pair: &mut Pair) -> Result<String> {
@@ -185,8 +189,7 @@ pub(super) fn on_vlan(pair: &mut Pair) -> Result<String> {
     )?;
     bring_up(pair)?;
     start_both(pair)?;
-    let result = faults::killed(pair, DEFAULTS, Traffic::All);
-    stop_both(pair)?;
+    let result = kill_holder_and_stop(pair, Traffic::All);
     exec_on_both(pair, &["ip link del eth0", "ip link set trunk down", "ip link set trunk name eth0"])?;
     bring_up(pair)?;
     result
