@@ -249,13 +249,17 @@ pub(super) fn gate_in_vlan(pair: &mut Pair) -> Result<String> {
 /// Waits until the other node serves, and checks in its events that it declared `lost` dead in time.
 fn wait_for_failover(pair: &mut Pair, lost: Node, since_ns: u64) -> Result<Failover> {
     let survivor = lost.peer();
-    poll_until("a failover", FAILOVER_TIMEOUT, || Ok(pair.status(survivor)?.serves().then_some(())))?;
-    let events: Vec<Value> = pair.on(survivor).query(GuestCommand::Events { since_ns })?;
+    let serving = [("event", "group"), ("group", GROUP), ("to", "serving")];
+    // The status can show a failover before its events have arrived.
+    let events = poll_until("a failover", FAILOVER_TIMEOUT, || {
+        let events: Vec<Value> = pair.on(survivor).query(GuestCommand::Events { since_ns })?;
+        Ok(events.iter().any(|event| has_fields(event, &serving)).then_some(events))
+    })?;
     let find = |fields: &[(&str, &str)]| {
         events.iter().find(|event| has_fields(event, fields)).with_context(|| format!("no event {fields:?}"))
     };
     let dead = find(&[("event", "peer"), ("peer", lost.name()), ("to", "dead")])?;
-    let served = find(&[("event", "group"), ("group", GROUP), ("to", "serving")])?;
+    let served = find(&serving)?;
     let silent_ms = dead.get("silent_ms").and_then(Value::as_u64).context("the event has no silent_ms")?;
     let served_ns = served.get("t_ns").and_then(Value::as_u64).context("the event has no t_ns")?;
     let deadtime_ms = DEADTIME.as_millis() as u64;
