@@ -173,13 +173,7 @@ impl EventFormatter {
                 (self.maintenance_event(to, None, node), Severity::Info)
             }
             Change::Configuration { peer, differences } => self.config_event(peer, differences),
-            Change::Duplicate { node, is_duplicated } => {
-                let to = if is_duplicated { NodeChange::Duplicated } else { NodeChange::Unique };
-                let reason = (is_duplicated && node == self.settings.me)
-                    .then(|| "until then, only `xbeat events` shows the states of the peers".to_owned());
-                let kind = EventKind::node(&self.known_node_name(node)?, node, to, reason);
-                (kind, Severity::warning_if(is_duplicated))
-            }
+            Change::Duplicate { node, is_duplicated } => self.duplicate_event(node, is_duplicated)?,
             Change::Quorum { has_quorum } => (
                 EventKind::Agent(AgentEvent::Quorum { quorum: has_quorum }),
                 Severity::warning_if(!has_quorum),
@@ -189,6 +183,14 @@ impl EventFormatter {
                 Severity::Info,
             ),
         })
+    }
+
+    fn duplicate_event(&self, node: NodeId, is_duplicated: bool) -> Option<(EventKind, Severity)> {
+        let to = if is_duplicated { NodeChange::Duplicated } else { NodeChange::Unique };
+        let reason = (is_duplicated && node == self.settings.me)
+            .then(|| "until then, only `xbeat events` shows the states of the peers".to_owned());
+        let kind = EventKind::node(&self.known_node_name(node)?, node, to, reason);
+        Some((kind, Severity::warning_if(is_duplicated)))
     }
 
     fn link_event(
