@@ -196,6 +196,7 @@ fn address_text(to: &Word<AddressChange>) -> &str {
         Known(AddressChange::Announced) => "was announced (gratuitous ARP or unsolicited NA)",
         Known(AddressChange::Failed) => "could not be changed",
         Known(AddressChange::Vanished) => "has disappeared from this node",
+        Known(AddressChange::Defended) => "was announced again",
         Other(word) => word,
     }
 }
@@ -244,6 +245,8 @@ fn node_text(to: &Word<NodeChange>) -> &str {
         Known(NodeChange::Added) => "was added",
         Known(NodeChange::Removed) => "was removed",
         Known(NodeChange::Refused) => "may not join",
+        Known(NodeChange::Duplicated) => "runs on two hosts, and the copy must be powered off",
+        Known(NodeChange::Unique) => "no longer runs on two hosts",
         Other(word) => word,
     }
 }

@@ -84,10 +84,16 @@ words! {
     ConnectionState { Reached = "reached", Lost = "lost" }
     LineState { Open = "open", Lost = "lost" }
     InterfaceState { Up = "up", Down = "down", Gone = "gone" }
-    AddressChange { Added = "added", Deleted = "deleted", Announced = "announced", Failed = "failed", Vanished = "vanished" }
+    AddressChange {
+        Added = "added", Deleted = "deleted", Announced = "announced", Failed = "failed", Vanished = "vanished",
+        Defended = "defended"
+    }
     LeaseChange { Held = "held", Lost = "lost" }
     GateState { Open = "open", Closed = "closed" }
-    NodeChange { Joined = "joined", Added = "added", Removed = "removed", Refused = "refused" }
+    NodeChange {
+        Joined = "joined", Added = "added", Removed = "removed", Refused = "refused",
+        Duplicated = "duplicated", Unique = "unique"
+    }
     FenceChange {
         Requested = "ordered", Off = "off", Cancelled = "spared", Failed = "failed", DeviceFailed = "device_failed",
         DeviceWorks = "device_works", SelfFence = "unavoidable"
@@ -273,6 +279,8 @@ pub enum AddressChange {
     Failed,
     /// The address was removed outside xbeat.
     Vanished,
+    /// The address was announced again, because another host had claimed it.
+    Defended,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -288,13 +296,17 @@ pub enum GateState {
     Closed,
 }
 
-/// A membership change of a node that the configuration file does not list.
+/// A membership change of a node that the configuration file does not list, or a conflict over a node's ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NodeChange {
     Joined,
     Added,
     Removed,
     Refused,
+    /// Two hosts use the node's ID.
+    Duplicated,
+    /// Only one does again.
+    Unique,
 }
 
 /// The progress of fencing a node, or a state change of its fence devices.

@@ -52,6 +52,9 @@ pub struct Node {
     groups: Groups,
     commands: Commands,
     defense: Defense,
+    /// With two nodes: the time at which a peer that does not receive this node's heartbeats has stopped
+    /// sending its own.
+    deaf_peer_ends_at: Instant,
     work: Work,
     /// The quorum state at the last full evaluation.
     had_quorum: bool,
@@ -83,6 +86,7 @@ impl Node {
             groups: Groups::new(config, now),
             commands: Commands::default(),
             defense: Defense::new(config.groups.len()),
+            deaf_peer_ends_at: Instant::NEVER,
             work: Work::Everything,
             had_quorum: false,
             was_acked: false,
@@ -169,13 +173,20 @@ impl Node {
             Event::RouteBids(bids) => return self.set_route_bids(&bids),
             Event::Fenced { peer, done } => self.handle_fence_result(peer, done),
             Event::FenceTimeout { longest } => self.cluster.settings.fencing.extend_timeout(longest),
-            Event::Ping { reached } => {
-                if let Some(two_node) = &mut self.cluster.promises.two_node {
-                    two_node.pinged(reached, now);
-                }
-            }
+            Event::Ping { reached } => self.handle_ping(reached, now),
         }
         self.work = Work::Everything;
+    }
+
+    fn handle_ping(&mut self, reached: Option<Instant>, now: Instant) {
+        let deadtime = self.cluster.deadtime();
+        let Some(two_node) = &mut self.cluster.promises.two_node else {
+            return;
+        };
+        if let Some(sent) = reached {
+            two_node.detect_return(sent, deadtime, self.cluster.settings.timing.initdead);
+        }
+        two_node.pinged(reached, now);
     }
 
     fn set_unreachable_groups(&mut self, groups: GroupSet, now: Instant) {

@@ -195,6 +195,7 @@ impl Recorder {
             | Change::Configuration { .. }
             | Change::Reserved { .. }
             | Change::RebootLock { .. }
+            | Change::Duplicate { .. }
             | Change::Quorum { .. } => Vec::new(),
         }
     }

@@ -8,7 +8,7 @@ use agent_api::executor::protocol::Commits;
 use agent_api::problem::Details;
 use agent_api::states::{
     AddressChange, CheckState, ConnectionsChange, FenceChange, GateState, InstanceState, InterfaceChange,
-    LeaseChange, LineState, MaintenanceChange, PingState, Word::Known,
+    LeaseChange, LineState, MaintenanceChange, NodeChange, PingState, Word::Known,
 };
 use agent_api::time::saturating_u64;
 use agent_common::{GroupId, LinkId, NodeId};
@@ -105,6 +105,11 @@ impl EventFormatter {
             ThreadEvent::Address { address, done, .. } => {
                 Some((self.address_event(*address, *done, None, None), Severity::Info))
             }
+            ThreadEvent::Defended { address, claimant, .. } => {
+                let mac = claimant.map(|byte| format!("{byte:02x}")).join(":");
+                let reason = Some(format!("another host claimed it from MAC address {mac}"));
+                Some((self.address_event(*address, AddressChange::Defended, reason, None), Severity::Warning))
+            }
         };
         event.into_iter().collect()
     }
@@ -171,6 +176,7 @@ impl EventFormatter {
                 (self.maintenance_event(to, None, node), Severity::Info)
             }
             Change::Configuration { peer, differences } => self.config_event(peer, differences),
+            Change::Duplicate { node, is_duplicated } => self.duplicate_event(node, is_duplicated)?,
             Change::Quorum { has_quorum } => (
                 EventKind::Agent(AgentEvent::Quorum { quorum: has_quorum }),
                 Severity::warning_if(!has_quorum),
@@ -180,6 +186,14 @@ impl EventFormatter {
                 Severity::Info,
             ),
         })
+    }
+
+    fn duplicate_event(&self, node: NodeId, is_duplicated: bool) -> Option<(EventKind, Severity)> {
+        let to = if is_duplicated { NodeChange::Duplicated } else { NodeChange::Unique };
+        let reason = (is_duplicated && node == self.settings.me)
+            .then(|| "until then, only `xbeat events` shows the states of the peers".to_owned());
+        let kind = EventKind::node(&self.known_node_name(node)?, node, to, reason);
+        Some((kind, Severity::warning_if(is_duplicated)))
     }
 
     fn link_event(
@@ -393,6 +407,20 @@ impl EventFormatter {
     fn group_name(&self, id: GroupId) -> String {
         self.settings.group_name(id).to_owned()
     }
+}
+
+/// Returns whether an event only describes the reception of heartbeats. That changes every few seconds on a host
+/// whose clone has its IP address.
+pub(in crate::control) fn is_about_reception(event: &EventKind) -> bool {
+    let is_holder_seen_or_lost = matches!(event, EventKind::Group { from, to, .. } if from == to);
+    is_holder_seen_or_lost
+        || matches!(
+            event,
+            EventKind::Peer { .. }
+                | EventKind::Link { .. }
+                | EventKind::Late(_)
+                | EventKind::Agent(AgentEvent::Quorum { .. })
+        )
 }
 
 /// Returns whether an event from the services thread is logged as a warning.

@@ -62,7 +62,9 @@ impl StatusInputs<'_> {
             settings.known_nodes().filter_map(|(id, node)| Some(self.missing_report(id)?.on(&node.name))),
         );
         let duplicated = NodeId::all().zip(&self.snapshot.nodes).filter(|(_, view)| view.is_duplicated);
-        found.extend(duplicated.map(|(id, _)| Details::DuplicateNode {}.on(settings.node_name(id))));
+        found.extend(
+            duplicated.map(|(id, _)| problems::rejected::duplicate_node(settings.node_name(id), status)),
+        );
         found.extend(problems::network::gate(settings, status));
         found.extend(problems::network::probe_ports(&self.agent.stats, settings, status));
         let network_problems = problems::network::from_stats(&self.agent.stats, settings, self.now);
