@@ -70,6 +70,7 @@ mod replication;
 mod report;
 #[cfg(test)]
 mod report_tests;
+mod reporting;
 mod reports;
 mod rolling_restart;
 mod run;

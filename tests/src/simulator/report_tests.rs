@@ -11,7 +11,7 @@ use agent_core::reports::Accuracy;
 
 use super::directed::{CONVERGENCE_TIME, quiet_plan};
 use super::plan::{MS, nanos};
-use super::reports::Reporting;
+use super::reporting::Reporting;
 use super::world::{RunOptions, World};
 use crate::rng::Rng;
 

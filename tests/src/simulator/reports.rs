@@ -3,7 +3,6 @@
 //! After the faults, every node must have each peer's current report and the same history, and no node may send
 //! datagrams any more. Each downtime is compared with the true one.
 
-use std::ops::Range;
 use std::time::Duration;
 
 use agent_common::{Cause, Datagram, NodeId, NodeSet};
@@ -17,50 +16,11 @@ use agent_core::{Change, Event, Instant, LeaseReason, PeerState, Snapshot, Trans
 use super::packet::{GROUPS, NODES};
 use super::plan::{MS, nanos};
 use super::report::Invariant;
+use super::reporting::{Process, Service};
 use super::world::World;
-use crate::rng::Rng;
 
 /// Number of heartbeats per group within which the exchange must end. A restarted node is sent all facts again.
 const QUIET_HEARTBEATS: u64 = 2000;
-
-/// The state of all nodes' control threads.
-pub(super) struct Reporting {
-    processes: Vec<Option<Process>>,
-    /// By node: what its previous agents have left.
-    remains: Vec<Remains>,
-    /// By group: the periods in which clients were truly served, in the order of their starts.
-    services: Vec<Vec<Service>>,
-    /// A separate generator, so that reports do not change the random sequence of the rest of the run.
-    rng: Rng,
-    last_datagram_at: u64,
-}
-
-struct Process {
-    reports: Reports,
-    own: NodeReport,
-    recorders: Vec<Recorder>,
-    has_datagram: bool,
-    in_maintenance: bool,
-    /// By peer: the send time of its last datagram.
-    received_ns: [u64; NODES],
-}
-
-#[derive(Clone, Default)]
-struct Remains {
-    /// The event log, by group.
-    log: Vec<Vec<Fact>>,
-    boots: u32,
-    carried: Vec<(NodeId, NodeReport)>,
-}
-
-/// A period in true time, in which a node had the VIP and an open gate.
-#[derive(Clone, Debug)]
-struct Service {
-    node: u8,
-    epoch: u64,
-    period: Range<u64>,
-    is_open: bool,
-}
 
 /// A simulated holder knows only what the core tells it, and its clients can always reach it.
 struct CoreOnly {
@@ -102,45 +62,6 @@ impl Environment for CoreOnly {
 
     fn interruption(&self, _began: Instant) -> Fault {
         Fault::default()
-    }
-}
-
-impl Reporting {
-    pub(super) fn new(seed: u64) -> Self {
-        Self {
-            processes: (0..NODES).map(|_| None).collect(),
-            remains: vec![Remains::default(); NODES],
-            services: vec![Vec::new(); GROUPS],
-            rng: Rng::new(seed),
-            last_datagram_at: 0,
-        }
-    }
-
-    pub(super) fn record_sent(&mut self, node: u8, now: u64) {
-        self.last_datagram_at = now;
-        self.process(node).into_iter().for_each(|process| process.has_datagram = false);
-    }
-
-    fn process(&mut self, node: u8) -> Option<&mut Process> {
-        self.processes.get_mut(usize::from(node))?.as_mut()
-    }
-}
-
-impl Process {
-    fn history(&self, group: usize) -> Vec<Entry> {
-        entries(self.reports.facts(&group.to_string()), self.recorders[group].holder())
-    }
-
-    /// Returns what the event log says about a group.
-    fn log(&self, group: usize, now: WallTime) -> Vec<Fact> {
-        let finished = self.history(group).into_iter().filter_map(|entry| {
-            let lease = agent_core::reports::LeaseId { epoch: *entry.epochs.start(), node: entry.from };
-            let why = Why::Sentence(entry.why.cause(), String::new());
-            Some(Fact::from_entry(lease, entry.to, [entry.at?, now], why, entry.downtime))
-        });
-        let held =
-            self.recorders[group].holder().map(|lease| Fact { lease: lease.clone(), kind: FactKind::Held });
-        finished.chain(held).collect()
     }
 }
 

@@ -19,7 +19,7 @@ use super::packet::{NODES, Packet};
 use super::ping_scores::PingScores;
 use super::plan::{MS, NodeList, Plan, ScenarioKind, US, nanos};
 use super::report::{Invariant, Violation};
-use super::reports::Reporting;
+use super::reporting::Reporting;
 use super::write_history::History;
 
 /// A run that needs more events than this is considered endless.

@@ -1,0 +1,87 @@
+//! The state of the simulated control threads, which `reports` runs.
+
+use std::ops::Range;
+
+use agent_common::NodeId;
+use agent_core::reports::{Entry, Fact, FactKind, NodeReport, Recorder, Reports, WallTime, Why, entries};
+
+use super::packet::{GROUPS, NODES};
+use crate::rng::Rng;
+
+/// The state of all nodes' control threads.
+pub(super) struct Reporting {
+    pub(super) processes: Vec<Option<Process>>,
+    /// By node: what its previous agents have left.
+    pub(super) remains: Vec<Remains>,
+    /// By group: the periods in which clients were truly served, in the order of their starts.
+    pub(super) services: Vec<Vec<Service>>,
+    /// A separate generator, so that reports do not change the random sequence of the rest of the run.
+    pub(super) rng: Rng,
+    pub(super) last_datagram_at: u64,
+}
+
+pub(super) struct Process {
+    pub(super) reports: Reports,
+    pub(super) own: NodeReport,
+    pub(super) recorders: Vec<Recorder>,
+    pub(super) has_datagram: bool,
+    pub(super) in_maintenance: bool,
+    /// By peer: the send time of its last datagram.
+    pub(super) received_ns: [u64; NODES],
+}
+
+#[derive(Clone, Default)]
+pub(super) struct Remains {
+    /// The event log, by group.
+    pub(super) log: Vec<Vec<Fact>>,
+    pub(super) boots: u32,
+    pub(super) carried: Vec<(NodeId, NodeReport)>,
+}
+
+/// A period in true time, in which a node had the VIP and an open gate.
+#[derive(Clone, Debug)]
+pub(super) struct Service {
+    pub(super) node: u8,
+    pub(super) epoch: u64,
+    pub(super) period: Range<u64>,
+    pub(super) is_open: bool,
+}
+
+impl Reporting {
+    pub(super) fn new(seed: u64) -> Self {
+        Self {
+            processes: (0..NODES).map(|_| None).collect(),
+            remains: vec![Remains::default(); NODES],
+            services: vec![Vec::new(); GROUPS],
+            rng: Rng::new(seed),
+            last_datagram_at: 0,
+        }
+    }
+
+    pub(super) fn record_sent(&mut self, node: u8, now: u64) {
+        self.last_datagram_at = now;
+        self.process(node).into_iter().for_each(|process| process.has_datagram = false);
+    }
+
+    pub(super) fn process(&mut self, node: u8) -> Option<&mut Process> {
+        self.processes.get_mut(usize::from(node))?.as_mut()
+    }
+}
+
+impl Process {
+    pub(super) fn history(&self, group: usize) -> Vec<Entry> {
+        entries(self.reports.facts(&group.to_string()), self.recorders[group].holder())
+    }
+
+    /// Returns what the event log says about a group.
+    pub(super) fn log(&self, group: usize, now: WallTime) -> Vec<Fact> {
+        let finished = self.history(group).into_iter().filter_map(|entry| {
+            let lease = agent_core::reports::LeaseId { epoch: *entry.epochs.start(), node: entry.from };
+            let why = Why::Sentence(entry.why.cause(), String::new());
+            Some(Fact::from_entry(lease, entry.to, [entry.at?, now], why, entry.downtime))
+        });
+        let held =
+            self.recorders[group].holder().map(|lease| Fact { lease: lease.clone(), kind: FactKind::Held });
+        finished.chain(held).collect()
+    }
+}
