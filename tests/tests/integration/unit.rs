@@ -147,3 +147,25 @@ fn wait_property(systemd: &Systemd, name: &str, value: &str) -> Result<()> {
         Ok((property(systemd, name)? == value).then_some(()))
     })
 }
+
+#[test]
+fn status_shows_the_newest_log_lines_of_an_agent_that_cannot_start() -> Result<()> {
+    if privileged::skip() {
+        return Ok(());
+    }
+    let systemd = Systemd::boot()?;
+    install(&systemd, &[ALONE, WEB].concat())?;
+    // Earlier runs fill more than the 20 lines that `status` reads.
+    while systemd.exec(&["journalctl", "-q", "_SYSTEMD_UNIT=xbeat.service"])?.lines().count() <= 20 {
+        systemd.exec(&["systemctl", "start", "xbeat"])?;
+        wait_serving(&systemd)?;
+        systemd.exec(&["systemctl", "stop", "xbeat"])?;
+    }
+    systemd.exec(&["sh", "-c", "echo mistake >/etc/xbeat/keys.toml; ! systemctl start xbeat"])?;
+    let mut printed = String::new();
+    let found = clock::wait_until("the error in `xbeat status`", || {
+        printed = String::from_utf8(systemd.run(&["xbeat", "status"])?.stderr)?;
+        Ok(printed.lines().any(|line| line.starts_with("xbeat.service: ") && line.contains("keys.toml")))
+    });
+    found.context(printed)
+}
