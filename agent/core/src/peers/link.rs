@@ -100,6 +100,9 @@ impl Link {
             if was_silent && before == LinkState::Late {
                 self.frames_at_fault = sample.frames.saturating_sub(1);
             }
+            if self.at.is_some_and(|before| at > before.after(timing.deadtime)) {
+                self.loss.resume(sample, at);
+            }
             self.frames = sample.frames;
             self.loss.record(sample, at);
             self.round_trip.arrived(at, sample.sent_ns);

@@ -145,3 +145,18 @@ fn marginal_link_does_not_flap() {
         );
     }
 }
+
+#[test]
+fn a_gap_counts_as_loss_unless_the_link_was_dead() {
+    for (missed, expected_ppm) in [(2, 400_000), (300, 0)] {
+        let mut link = Link::default();
+        for (frames, seq) in [(1, 1), (2, 2 + missed), (3, 3 + missed)] {
+            let sample = LinkSample {
+                seq,
+                ..frame(at(10 * seq), frames)
+            };
+            link.update(&sample, at(10 * seq), TIMING);
+        }
+        assert_eq!(link.view().loss_ppm, expected_ppm, "{missed} missed");
+    }
+}

@@ -34,6 +34,17 @@ impl LossWindow {
         *self = Self::default();
     }
 
+    /// Restarts the window at the link's current counters, because the link was dead. That is an outage, and
+    /// says nothing about the quality of the link now.
+    pub(crate) fn resume(&mut self, link: &LinkSample, at: Instant) {
+        self.reset();
+        self.push(Mark {
+            at,
+            seq: link.seq,
+            frames: link.frames,
+        });
+    }
+
     /// Records the link's current counters.
     pub(crate) fn record(&mut self, link: &LinkSample, at: Instant) {
         if self.len == 0 {
