@@ -44,7 +44,7 @@ argument_specs:
         description: The name of the package, or a file on the control node.
         type: str
       xbeat_version:
-        description: The exact version that every node gets.
+        description: The version that every node gets, or a series such as "0.4".
         type: str
       xbeat_own_variables:
         description: Variables of the playbook whose names look like typos of the role's.

@@ -4,8 +4,9 @@
     is_apt: "{{ ansible_facts.pkg_mgr == 'apt' }}"
     is_file: "{{ '/' in xbeat_package }}"
     path: /var/cache/{{ xbeat_package | basename }}
-    # Without a package release, any one will do.
-    wanted: "{{ xbeat_version }}{{ '' if '-' in xbeat_version | string else '-*' }}"
+    # A series such as 0.3 matches 0.3.1, but not 0.30.0. Without a package release, any one will do.
+    version: "{{ xbeat_version | string | regex_replace('^([0-9]+([.][0-9]+)?)[.]?$', '\\1.*') }}"
+    wanted: "{{ version }}{{ '' if '-' in version else '-*' }}"
   when: not xbeat__is_user and ansible_facts.pkg_mgr in ['apt', 'dnf', 'dnf5']
   block:
     - name: Send the package
@@ -36,7 +37,7 @@
 
     - name: Install it with dnf
       ansible.builtin.dnf:
-        name: "{{ path if is_file else xbeat_package ~ ('-' ~ xbeat_version if xbeat_version else '') }}"
+        name: "{{ path if is_file else xbeat_package ~ ('-' ~ version if xbeat_version else '') }}"
         update_cache: "{{ not is_file }}"
         disable_gpg_check: "{{ is_file }}"
         allow_downgrade: true

@@ -19,6 +19,7 @@ const REPACK: &str = "dpkg-deb --raw-extract \"$0\" next
     sed -i \"s/^Version: .*/Version: $1-1/\" next/DEBIAN/control
     strip -o next/usr/sbin/xbeat \"$2\"; ln -f next/usr/sbin/xbeat next/usr/bin/xbeat
     dpkg-deb -Znone --build next www/xbeat_$1.deb; rm -r next";
+const SERIES: [&str; 3] = ["0.3.2", "0.3.10", "0.30.0"];
 const HEALTH: &str = "touch /var/www/html/health; systemctl start nginx";
 
 /// Returns the file whose name is in the first line of a code block.
@@ -76,6 +77,22 @@ impl Site {
             ensure!(found == expected, "`{line}` prints {found}");
             Ok(())
         })
+    }
+
+    /// Makes Ansible use dnf on all machines.
+    fn pose_as_fedora(&self) -> Result<()> {
+        self.lab.machines.iter().try_for_each(|machine| machine.exec(&["sh", "-ec", AS_FEDORA]).map(drop))?;
+        let as_fedora = "  pre_tasks: [set_fact: {pkg_mgr: dnf, cacheable: true}, set_fact: {ansible_pkg_mgr: dnf, cacheable: true}]\n";
+        self.lab.write("site.yml", &(file("site.yml")? + as_fedora))
+    }
+
+    /// Installs the series 0.3 from a repository with [`SERIES`]. `query` prints the installed version.
+    fn install_series(&self, query: &str) -> Result<()> {
+        self.publish("old")?;
+        self.lab.write("group_vars/all.yml", "xbeat_version: \"0.3\"")?;
+        self.play("")?.expect_success()?;
+        self.expect_on_all(query, "0.3.10-1")?;
+        self.play("")?.expect_no_change()
     }
 
     /// The first standby loads the new health check, and could no longer take over.
@@ -151,9 +168,7 @@ fn dnf_installs_only_what_the_pinned_key_has_signed() -> Result<()> {
         return Ok(());
     }
     let site = Site::new("ansible")?;
-    site.lab.machines.iter().try_for_each(|machine| machine.exec(&["sh", "-ec", AS_FEDORA]).map(drop))?;
-    let as_fedora = "  pre_tasks: [set_fact: {pkg_mgr: dnf, cacheable: true}, set_fact: {ansible_pkg_mgr: dnf, cacheable: true}]\n";
-    site.lab.write("site.yml", &(file("site.yml")? + as_fedora))?;
+    site.pose_as_fedora()?;
     site.publisher.run(RPM, &[&package()?, "1".as_ref()])?;
     site.publish("new")?;
     site.play("")?.expect_error("signature")?;
@@ -167,6 +182,30 @@ fn dnf_installs_only_what_the_pinned_key_has_signed() -> Result<()> {
     site.play(&upgrade)?.expect_success()?;
     site.expect_on_all("rpm -q --qf '%{RELEASE}' xbeat", "2")?;
     site.play(&upgrade)?.expect_no_change()
+}
+
+#[test]
+fn apt_installs_the_newest_version_of_a_series() -> Result<()> {
+    if privileged::skip() {
+        return Ok(());
+    }
+    let site = Site::new("ansible")?;
+    SERIES.iter().try_for_each(|version| site.add_package(version, &xbeat_binary()?))?;
+    site.install_series("dpkg-query -W -f '${Version}' xbeat")
+}
+
+#[test]
+fn dnf_installs_the_newest_version_of_a_series() -> Result<()> {
+    if privileged::skip() {
+        return Ok(());
+    }
+    let site = Site::new("ansible")?;
+    site.pose_as_fedora()?;
+    for version in SERIES {
+        let build = RPM.replace("s/^Release:", &format!("s/^Version: .*/Version: {version}/; s/^Release:"));
+        site.publisher.run(&build, &[&package()?, "1".as_ref()])?;
+    }
+    site.install_series("rpm -q --qf '%{VERSION}-%{RELEASE}' xbeat")
 }
 
 #[test]
