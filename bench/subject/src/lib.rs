@@ -201,6 +201,7 @@ fn config(nodes: u8) -> Option<Config> {
                 addresses: 1,
                 services: ServicesKind::None,
                 has_required_check: false,
+                has_single_path: true,
             })
             .collect(),
         shared: Vec::new(),

@@ -398,6 +398,7 @@ impl Plan {
                 addresses: 1,
                 services: self.services(),
                 has_required_check: false,
+                has_single_path: true,
             }
         });
         Config {

@@ -270,4 +270,6 @@ pub struct GroupConfig {
     pub services: ServicesKind,
     /// True if a node must pass a health check to serve the group.
     pub has_required_check: bool,
+    /// True if all clients depend on the same interface or probe port, so that its loss cuts off all of them.
+    pub has_single_path: bool,
 }

@@ -91,6 +91,7 @@ pub(crate) struct Group {
     pub(crate) eligible_nodes: NodeSet,
     pub(crate) auto_failback: bool,
     pub(crate) services: ServicesKind,
+    pub(crate) has_single_path: bool,
 }
 
 impl Group {
@@ -106,6 +107,7 @@ impl Group {
                 eligible_nodes,
                 auto_failback: group.auto_failback,
                 services: group.services,
+                has_single_path: group.has_single_path,
             }
         })
     }

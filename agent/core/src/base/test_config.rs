@@ -58,6 +58,7 @@ pub(crate) fn config_with_groups(nodes: u8, groups: u8) -> Config {
                 addresses: 1,
                 services: ServicesKind::None,
                 has_required_check: false,
+                has_single_path: true,
             })
             .collect(),
         shared: vec![],

@@ -27,11 +27,17 @@ impl Lease {
         if is_for_candidate && self.reservation.commit.is_saved {
             flags |= Claim::RESERVED;
         }
+        // The peer would take `Serving` as evidence of a split brain.
+        let is_returning = self.phase == LeasePhase::Holding && self.split_brain.was_offline(cluster.now);
         Claim {
             epoch,
             candidate: candidate.map_or(0, NodeId::raw),
             flags,
-            progress: self.progress(local),
+            progress: if is_returning {
+                Progress::Starting
+            } else {
+                self.progress(local)
+            },
             nodes: self.node_list(me, local),
         }
     }

@@ -152,6 +152,7 @@ impl Lease {
         self.wake_by(self.candidacy.raises_epoch_at(self.highest_epoch, cluster));
         self.wake_by(self.switchover.failback_delay.ends_at(cluster.now));
         self.wake_by(self.switchover.carrier_loss.next_wakeup);
+        self.wake_by(self.split_brain.next_wakeup(cluster.now));
         self.wake_by(reset_at);
         self.write_gate(GateActor::Agent, group.id, cluster.now, out);
     }

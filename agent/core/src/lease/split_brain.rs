@@ -1,12 +1,16 @@
 //! Detects and resolves split brain in a two-node cluster. Without a third vote, both nodes can serve a group
 //! during a partition. When it heals, each node determines whether that happened, and whether it keeps the
 //! group.
+//!
+//! A node whose cable is pulled keeps its lease with `tie_break = "always"`, but serves no client. That is no
+//! split brain, and neither are the moments from its new carrier to the peer's next heartbeat.
 
 use core::time::Duration;
 
 use agent_common::{Claim, Progress};
 
-use crate::base::{ActionQueue, Change, Instant, SplitBrain};
+use crate::base::{ActionQueue, Carrier, Change, Instant, SplitBrain};
+use crate::peers::Peer;
 use crate::votes::Cluster;
 
 use super::GroupContext;
@@ -15,6 +19,8 @@ use super::candidacy::epoch_ms;
 /// The time for which a node advertises a split brain. The peer may receive the flag only after this node has
 /// released the group.
 const ADVERTISE_FOR: Duration = Duration::from_secs(10);
+/// The time by which Linux may delay the report of a carrier loss (`net/core/link_watch.c`).
+const LINKWATCH_DELAY: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct SplitBrainDetector {
@@ -23,6 +29,8 @@ pub(crate) struct SplitBrainDetector {
     since: Option<Instant>,
     /// The peer's incarnation at that time, or 0 if it had never been seen.
     other_incarnation: u64,
+    /// The time until which an open gate does not count as service: a deadtime after the carrier has returned.
+    offline_until: Instant,
     advertise_until: Instant,
     /// The most recent split brain.
     pub(crate) last: Option<SplitBrain>,
@@ -47,12 +55,13 @@ impl SplitBrainDetector {
             if self.since.is_none() {
                 self.other_incarnation = cluster.other_voter().map_or(0, |other| other.known.incarnation);
             }
-            self.since = if serves {
-                self.since.or(Some(cluster.now))
-            } else {
-                None
-            };
+            self.track_carrier(context);
+            let start = (cluster.now >= self.offline_until).then_some(cluster.now);
+            self.since = self.since.or(start).filter(|_| serves);
             return;
+        }
+        if cluster.other_voter().is_some_and(Peer::table_is_known) {
+            self.offline_until = Instant::ZERO;
         }
         let (Some(since), Some(other)) = (self.since, cluster.other_voter()) else {
             return;
@@ -61,7 +70,9 @@ impl SplitBrainDetector {
             return;
         }
         self.since = None;
-        if saw_other_holder || shows_service(&other.claim(context.group.id)) {
+        let claim = other.claim(context.group.id);
+        let is_only_starting = claim.held() && claim.progress == Progress::Starting;
+        if saw_other_holder && !is_only_starting || shows_service(&claim) {
             let lasted = cluster.now.since(since);
             self.advertise_until = cluster.now.after(ADVERTISE_FOR);
             self.last = Some(SplitBrain {
@@ -74,6 +85,32 @@ impl SplitBrainDetector {
                 lasted,
             };
             out.report(cluster.now, change);
+        }
+    }
+
+    fn track_carrier(&mut self, context: &GroupContext<'_>) {
+        let now = context.cluster.now;
+        if context.local.carrier == Carrier::Up || !context.group.has_single_path {
+            self.offline_until = self.offline_until.min(now.after(context.cluster.deadtime()));
+            return;
+        }
+        if self.offline_until <= now {
+            self.since = self.since.filter(|since| now.since(*since) > LINKWATCH_DELAY);
+        }
+        self.offline_until = Instant::NEVER;
+    }
+
+    /// Returns whether this node has served no client since it lost its peer, for lack of a carrier.
+    pub(super) fn was_offline(&self, now: Instant) -> bool {
+        self.since.is_none() && now < self.offline_until
+    }
+
+    /// Returns the time at which [`Self::was_offline`] changes without further events.
+    pub(super) fn next_wakeup(&self, now: Instant) -> Instant {
+        if self.was_offline(now) {
+            self.offline_until
+        } else {
+            Instant::NEVER
         }
     }
 

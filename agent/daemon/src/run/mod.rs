@@ -11,6 +11,7 @@ mod threads;
 
 pub use crate::run::session::run;
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -388,12 +389,14 @@ fn group_config(group: &GroupSettings, me: NodeId) -> config::GroupConfig {
     } else {
         ServicesKind::Ordinary
     };
+    let interfaces: BTreeSet<_> = group.addresses.iter().map(|address| &address.interface).collect();
     config::GroupConfig {
         prefer: group.prefer.clone(),
         auto_failback: group.auto_failback,
         addresses: u8::try_from(group.addresses.len()).unwrap_or(u8::MAX),
         services,
         has_required_check: local.checks.iter().any(|check| check.mode == CheckMode::Require),
+        has_single_path: interfaces.len() + usize::from(group.probe_port.is_some()) <= 1,
     }
 }
 

@@ -165,6 +165,7 @@ fn core_config(settings: &Settings, incarnation: u64, services: ServicesKind) ->
                 addresses: u8::try_from(group.addresses.len()).unwrap(),
                 services,
                 has_required_check: false,
+                has_single_path: true,
             })
             .collect(),
         shared: Vec::new(),

@@ -5,7 +5,7 @@ use core::time::Duration;
 use std::format;
 use std::vec::Vec;
 
-use agent_common::{Claim, LinkId, NodeSet, Progress};
+use agent_common::{Claim, GroupSet, LinkId, NodeSet, Progress};
 
 use super::lab::{HELD, Lab};
 use crate::base::TieBreak::{Always, Fence, Ping};
@@ -295,6 +295,48 @@ fn split_brain_is_detected_when_the_partition_heals() {
         assert_eq!(lab.own_claim().held(), flags != HELD, "{case}");
         lab.run_for(11_000, &[1]);
         assert!(!lab.own_claim().had_split_brain(), "the peer knows it by now");
+    }
+}
+
+/// Node 0 loses its peer at 100 ms, and its carrier for two seconds. Then it receives the peer's claim.
+#[test]
+fn time_without_a_carrier_is_no_split_brain() {
+    for (case, has_single_path, unplugged_ms, healed_after_ms, is_split_brain) in [
+        ("the cable was pulled", true, 100, 20, false),
+        ("the kernel reported that late", true, 1_000, 20, false),
+        ("it had served alone before", true, 3_000, 20, true),
+        ("it served alone afterwards", true, 100, 500, true),
+        ("it has a VIP on another interface", false, 100, 20, true),
+    ] {
+        let mut config = test_config(2);
+        config.quorum.policy = Policy::TwoNode(Always);
+        config.groups[0].has_single_path = has_single_path;
+        let mut lab = Lab::holding(&config, &[1]);
+        lab.run(unplugged_ms, &[]);
+        lab.feed(Event::NoCarrier { groups: GroupSet(1) });
+        for _ in 0..20 {
+            lab.run_for(100, &[]);
+            lab.complete_ops();
+        }
+        lab.feed(Event::NoCarrier {
+            groups: GroupSet::EMPTY,
+        });
+        lab.run_for(healed_after_ms, &[]);
+        let own = lab.own_claim();
+        assert!(own.held(), "{case}");
+        assert_eq!(
+            own.progress == Progress::Serving,
+            is_split_brain,
+            "the peer's evidence: {case}"
+        );
+        lab.claim(1, own.epoch + 257, 1, HELD);
+        lab.votes = false;
+        lab.run_for(20, &[1]);
+        assert_eq!(
+            lab.view().groups[0].split_brain.is_some(),
+            is_split_brain,
+            "{case}"
+        );
     }
 }
 
