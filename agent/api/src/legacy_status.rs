@@ -1,13 +1,9 @@
 //! Derives `problem_details` from the status of a 0.3.0 agent, which sends only text. The CLI may talk to
 //! such an agent during an upgrade.
 
-use agent_common::Progress;
-
 use crate::problem::{Details, Problem};
 use crate::problem_status::ProblemStatus;
-use crate::states::Word::Known;
 use crate::status::{GroupStatus, Status};
-use crate::verdict::Served;
 
 impl Status {
     /// Adds the problems that the CLI filters for, unless the agent has sent its own.
@@ -21,8 +17,14 @@ impl Status {
             let (up, down): (Vec<String>, Vec<String>) =
                 voters.iter().cloned().partition(|node| self.is_node_up(node));
             found.push(
-                Details::NoQuorum { votes: up.len() as u64, voters: voters.len() as u64, down, last: None }
-                    .on(&self.node),
+                Details::NoQuorum {
+                    votes: up.len() as u64,
+                    voters: voters.len() as u64,
+                    down,
+                    last: None,
+                    tie_break: None,
+                }
+                .on(&self.node),
             );
         }
         for node in self.nodes.iter().filter(|node| !node.joined) {
@@ -45,17 +47,9 @@ impl Status {
     }
 
     fn derive_group_problems(&self, group: &GroupStatus) -> Vec<Problem> {
-        let is_starting = group.progress == Some(Known(Progress::Starting));
-        let state = match (self.serves(group), &group.holder) {
-            (Served::Yes, Some(holder)) if self.maintenance => Some(Details::GroupUnchecked {}.on(holder)),
-            (Served::Yes, _) => None,
-            (Served::Unknown, _) => Some(Details::GroupUnknown {}.into()),
-            (Served::No, Some(holder)) if is_starting => Some(
-                Details::GroupStalled { state: "starting".to_owned(), lasted_ms: group.progress_time }
-                    .on(holder),
-            ),
-            (Served::No, _) => Some(Details::GroupUnserved { reason: None }.into()),
-        };
+        let unchecked = group.holder.as_ref().filter(|_| self.maintenance);
+        let unchecked = unchecked.map(|holder| Details::GroupUnchecked {}.on(holder));
+        let state = self.not_running(group, false).or(unchecked);
         let failing = group.failing.iter().map(|node| Details::GroupFailing {}.on(node));
         let probes = group
             .probe_failures

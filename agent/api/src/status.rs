@@ -329,6 +329,12 @@ pub struct GroupStatus {
     /// Whether clients depend on the holder's agent, for BGP or a probe port.
     #[serde(skip)]
     pub needs_agent: bool,
+    /// The nodes that may serve the group.
+    #[serde(skip)]
+    pub eligible: Vec<String>,
+    /// Whether a peer votes for a node that it can reach and this node cannot. That node may hold the group.
+    #[serde(skip)]
+    pub has_hidden_candidate: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -496,6 +502,9 @@ pub struct PingStatus {
     /// Time added to this node's deadtime because this group breaks ties and replies slowly.
     #[serde(default)]
     pub deadtime_longer_ms: u64,
+    /// Whether the group is the tie-break of a two-node cluster.
+    #[serde(skip)]
+    pub breaks_tie: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

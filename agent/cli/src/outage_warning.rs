@@ -78,8 +78,7 @@ fn stays_down(status: &Status) -> Option<String> {
     if status.maintenance {
         return None;
     }
-    let down = status.groups.iter().filter(|group| status.serves(group) == Served::No);
-    let names: Vec<&str> = down.map(|group| group.name.as_str()).collect();
+    let names = status.groups_where(|served| served == Served::No);
     (!names.is_empty()).then(|| {
         format!(
             "{} would stay unserved, since xbeat starts nothing in maintenance mode. See `xbeat status`",
@@ -275,7 +274,8 @@ mod tests {
     #[test]
     fn maintenance_warns_about_unserved_groups() {
         assert_eq!(stays_down(&status_with(&NAMES, Some("beta"))), None);
-        let mut down = status_with(&NAMES, None);
+        let mut down = Status { problems: vec!["not served".to_owned()], ..status_with(&NAMES, None) };
+        down.derive_problem_details();
         let warning = stays_down(&down).unwrap();
         assert!(warning.starts_with("web and database would stay unserved"), "{warning}");
         down.maintenance = true;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use agent_tests::lab::agent::xbeat_binary;
 use agent_tests::lab::connections::{IdleClient, Service};
-use agent_tests::lab::{Cluster, Port, Spec, TIMEOUT, clock, scenario};
+use agent_tests::lab::{Cluster, Code, Nodes as _, PingSpec, Policy, Port, Spec, TIMEOUT, clock, scenario};
 use anyhow::{Context as _, Result, ensure};
 use serde_json::json;
 
@@ -165,4 +165,60 @@ fn a_new_network_causes_no_restart_loop() -> Result<()> {
         ensure!(count <= allowed, "{count} restarts have failed");
         Ok(())
     })
+}
+
+#[test]
+fn a_lone_node_of_a_pair_names_its_silent_gateway() -> Result<()> {
+    let gateway = PingSpec { bridge: 0, ipv6: false, deadtime: Duration::from_millis(800) };
+    scenario(Spec { policy: Policy::TwoNodePing, pings: vec![gateway], ..Spec::default() }, |cluster| {
+        cluster.start_on(ALPHA)?;
+        cluster.agent_mut(BETA)?.stop(TIMEOUT)?;
+        let gateway = Port { host: cluster.spec().router(), bridge: 0 };
+        cluster.network().cut(gateway)?;
+        cluster.wait_status(ALPHA, "the gateway as the cause of the outage", |status| {
+            let is_named = status.problems.first()?.contains(&gateway.ipv4().to_string());
+            let is_cause = status.problem_details.first()?.is(Code::TieBreakUnreachable);
+            (is_named && is_cause && status.verdict() == "web is NOT SERVED, 2 problems").then_some(())
+        })
+    })
+}
+
+#[test]
+fn a_node_that_only_misses_the_holder_does_not_report_an_outage() -> Result<()> {
+    scenario(Spec::with_witness(), |cluster| {
+        cluster.start_on(ALPHA)?;
+        let alpha = Port { host: ALPHA, bridge: 0 }.ipv4();
+        cluster
+            .host(BETA)?
+            .nft(&drop_heartbeats("output").replace("udp dport", &format!("ip daddr {alpha} udp dport")))?;
+        let beta = Port { host: BETA, bridge: 0 }.ipv4();
+        cluster
+            .host(ALPHA)?
+            .nft(&drop_heartbeats("output").replace("udp dport", &format!("ip daddr {beta} udp dport")))?;
+        let verdict = cluster.wait_status(BETA, "beta to lose the holder", |status| {
+            status.groups[0].holder.is_none().then(|| status.verdict())
+        })?;
+        ensure!(verdict.starts_with("unknown whether web is served"), "{verdict}");
+        cluster.wait_service_from(ALPHA, TIMEOUT)
+    })
+}
+
+/// With `tie_break = "always"`, an unplugged node holds the group, whether or not it did before.
+#[test]
+fn a_pulled_cable_is_neither_an_outage_nor_a_split_brain() -> Result<()> {
+    for unplugged in [ALPHA, BETA] {
+        scenario(Spec::default(), |cluster| {
+            cluster.start_on(ALPHA)?;
+            let port = Port { host: unplugged, bridge: 0 };
+            cluster.network().cut(port)?;
+            cluster.wait_group(unplugged, "the group to fail", |group| {
+                group.holder.is_some() && !group.is_running()
+            })?;
+            expect_cause(cluster, unplugged, "interface_no_carrier", "unknown whether web is served")?;
+            cluster.wait_service_from(cluster.other(unplugged), TIMEOUT)?;
+            cluster.network().heal(port)?;
+            wait_healthy(cluster)
+        })?;
+    }
+    Ok(())
 }

@@ -19,6 +19,7 @@ const ISOLATED: &[Code] = &[
     Code::NodeDeaf,
     Code::LinkDown,
     Code::SplitBrainPossible,
+    Code::TieBreakUnreachable,
 ];
 /// The effects of a failed interface.
 const OFFLINE: &[Code] = &[Code::NodeAddressMissing, Code::HeartbeatsNotSent, Code::VipNotAdded];
@@ -209,11 +210,18 @@ problems! {
     HeartbeatsRejected = "heartbeats_rejected" { count: u64, sender: Option<String>, reason: String, advice: Sentence } =>
         warning("{count} heartbeats were rejected<, the last from {sender}> ({reason}): {advice}.");
 
+    /// With `tie_break = "ping"`, a node of a pair serves only while its peer or the ping group answers, even
+    /// if the peer was stopped cleanly. The ping group is usually the gateway. A witness removes this dependency.
+    TieBreakUnreachable = "tie_break_unreachable" { targets: Vec<String>, ping: String, down: Option<String> } =>
+        warning("No ping reply from {targets} ({ping}), without which {reporters} cannot serve alone.< {down} is down or unreachable too.>")
+        .remedy("Check that host, and the network of {reporters}.< Or run $(systemctl start xbeat) on {down}.>")
+        .explains(&[&[Code::NoQuorum, Code::GroupUnserved, Code::NoRedundancy]]);
+
     /// This node cannot reach a majority of the voters, and serves nothing. It cannot distinguish failed
     /// peers from a network partition. If the peers are permanently lost, shrink the cluster as
     /// `docs/nodes.md` describes.
-    NoQuorum = "no_quorum" { votes: u64, voters: u64, down: Vec<String>, last: Option<String> } =>
-        critical("Quorum lost: {node} has only {votes} of {voters} votes, and serves nothing.< Down or unreachable: {down}.>")
+    NoQuorum = "no_quorum" { votes: u64, voters: u64, down: Vec<String>, last: Option<String>, tie_break: Option<String> } =>
+        critical("Quorum lost: {node} has only {votes} of {voters} votes, and serves nothing.< Down or unreachable: {down}.>< It may not take over, because {tie_break}.>")
         .remedy("Check the network of {node}.< If it works, start the other nodes: $(systemctl start xbeat) on {last}.>")
         .notifies().costs(Membership)
         .explains(&[&[Code::NodeDown, Code::NodeStopped, Code::NodeNeverHeard, Code::GroupUnknown]]);
@@ -258,7 +266,7 @@ problems! {
     SplitBrainPossible = "split_brain_possible" { silent_ms: Option<Duration> } =>
         warning("{node} is down or unreachable< ({silent_ms})>. If it is still running, both nodes serve (split brain).")
         .remedy("Check the link and the machine, then run $(systemctl status xbeat) on {node}.")
-        .notifies().costs(Membership).explains(&[&[Code::NoRedundancy]]);
+        .notifies().costs(Membership).explains(&[&[Code::NoRedundancy, Code::GroupUnknown]]);
 
     /// The agent left the cluster cleanly. After 30 minutes this becomes `node_down`.
     NodeStopped = "node_stopped" { silent_ms: Option<Duration> } =>
@@ -924,12 +932,13 @@ problems! {
         critical("{group} is not served: it has been {state} on {node} for {lasted_ms}.").costs(Service);
 
     /// This node has quorum, and no node holds the group's lease.
-    GroupUnserved = "group_unserved" { reason: Option<String> } =>
-        critical("No node serves {group}.< On {reporters}: {reason}.>").remedy("See $(xbeat why).").notifies().costs(Service);
+    GroupUnserved = "group_unserved" { reason: Option<String>, down: Vec<String> } =>
+        critical("No node serves {group}.< On {reporters}: {reason}.>< Down or unreachable: {down}.>")
+        .remedy("See $(xbeat why).").notifies().costs(Service);
 
     /// Another node may serve the group, but this node receives no heartbeats from it.
     GroupUnknown = "group_unknown" {} =>
-        warning("This node cannot determine which node serves {group}.").remedy("Run $(xbeat status) on a node with quorum.").costs(Service);
+        warning("This node cannot determine which node serves {group}.").remedy("Run $(xbeat status) on a node that reaches the others.").costs(Service);
 
     /// The holder has the lease, but nothing checks the services: in maintenance mode, or without an executor.
     GroupUnchecked = "group_unchecked" {} =>

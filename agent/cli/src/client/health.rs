@@ -278,7 +278,11 @@ mod tests {
         assert_eq!(find_regression(&status(&[]), &upgraded, &new), None);
         new.groups[0].prefer.truncate(1);
         new.nodes[2].joined = true;
-        for now in [failing, down, status(&[Details::GroupUnserved { reason: None }.in_group("new")])] {
+        for now in [
+            failing,
+            down,
+            status(&[Details::GroupUnserved { reason: None, down: Vec::new() }.in_group("new")]),
+        ] {
             assert_eq!(find_regression(&status(&[]), &now, &new), None);
         }
     }

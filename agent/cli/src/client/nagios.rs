@@ -7,6 +7,7 @@ use std::process::ExitCode;
 use agent_api::problem::{Code, Severity};
 use agent_api::problem_status::ProblemStatus;
 use agent_api::status::{GroupStatus, Status};
+use agent_api::verdict::Served;
 
 use crate::client::Agent;
 use crate::print::{self, Exit, Failure};
@@ -44,13 +45,16 @@ pub(crate) fn check(config: &Path, socket: Option<PathBuf>) -> ExitCode {
 }
 
 fn evaluate_status(status: &Status) -> (Verdict, String) {
-    let unserved = groups_with(status, |problem| problem.severity() == Severity::Critical);
-    let unknown = groups_with(status, |problem| problem.is(Code::GroupUnknown));
-    let unchecked = groups_with(status, |problem| problem.is(Code::GroupUnchecked));
+    let unserved = status.groups_where(Served::is_outage);
+    let unknown = status.groups_where(|served| served == Served::Unknown);
+    let unchecked = status.groups_where(|served| served == Served::Unchecked);
+    // A node without quorum may be the only one that is cut off.
+    let is_critical =
+        |problem: &ProblemStatus| problem.severity() == Severity::Critical && !problem.is(Code::NoQuorum);
     let problems = status.problems.as_slice();
     let (verdict, text) = if !unserved.is_empty() {
         (Verdict::Critical, format!("not served: {}; {}", unserved.join(", "), summarize(problems)))
-    } else if status.problem_details.iter().any(|problem| problem.is(Code::DuplicateNode)) {
+    } else if status.problem_details.iter().any(is_critical) {
         (Verdict::Critical, summarize(problems))
     } else if !unknown.is_empty() {
         (
@@ -69,22 +73,6 @@ fn evaluate_status(status: &Status) -> (Verdict, String) {
         perfdata += &format!(" unchecked={};0", unchecked.len());
     }
     (verdict, format!("{} | {perfdata}", on_one_line(&text)))
-}
-
-/// Returns the groups that have a problem which matches `is_wanted`.
-fn groups_with(status: &Status, is_wanted: fn(&ProblemStatus) -> bool) -> Vec<&str> {
-    let wanted: Vec<&String> = status
-        .problem_details
-        .iter()
-        .filter(|problem| is_wanted(problem))
-        .flat_map(|problem| &problem.subject.group)
-        .collect();
-    status
-        .groups
-        .iter()
-        .filter(|group| wanted.contains(&&group.name))
-        .map(|group| group.name.as_str())
-        .collect()
 }
 
 fn evaluate_failure(failure: &Failure) -> (Verdict, String) {
@@ -118,6 +106,7 @@ fn on_one_line(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use agent_api::problem::Details;
     use agent_api::states::Word::Known;
     use agent_common::Progress;
 
@@ -195,5 +184,16 @@ mod tests {
         ] {
             assert_eq!(evaluate_failure(&Failure::new(exit, "x\n")), (verdict, "x".to_owned()), "{exit:?}");
         }
+    }
+
+    #[test]
+    fn a_critical_problem_of_a_standby_is_not_counted_as_unserved() {
+        let ahead = Details::ReplicaAhead { local: "2".into(), primary: "1".into(), holder: "alpha".into() };
+        let mut status = status(Some("alpha"), Progress::Serving, &["ahead"]);
+        status.problem_details.push(ProblemStatus::new(&ahead.on("beta").in_group("web"), None));
+        assert_eq!(
+            evaluate_status(&status),
+            (Verdict::Critical, "ahead | problems=1;0 unserved=0;;0".to_owned())
+        );
     }
 }

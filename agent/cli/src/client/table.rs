@@ -81,7 +81,7 @@ fn node_row(status: &Status, node: &NodeStatus) -> [String; 6] {
         (true, true) => " (removed)",
     };
     name += if node.witness { " (witness)" } else { "" };
-    let mut state = node.state.to_string();
+    let mut state = node_state(node).to_owned();
     if !status.pings.is_empty() {
         let _ = write!(state, ", reaches {} of {}", node.score, status.pings.len());
     }
@@ -89,6 +89,11 @@ fn node_row(status: &Status, node: &NodeStatus) -> [String; 6] {
     let version = node.version.clone().unwrap_or_else(|| "-".to_owned());
     let links = node.links.iter().map(describe_link).collect::<Vec<_>>().join(", ");
     [name, state, stop_impact(status, node), last_seen, version, links]
+}
+
+/// Returns the state of a node for people, who distinguish a clean stop from a failure.
+pub(crate) fn node_state(node: &NodeStatus) -> &str {
+    if node.stopped && node.state == Known(PeerState::Dead) { "stopped" } else { &node.state }
 }
 
 /// Describes what happens to the groups if `node` stops now.
@@ -126,11 +131,6 @@ fn write_groups(status: &Status, out: &mut String) {
 }
 
 fn group_row(status: &Status, group: &GroupStatus) -> [String; 6] {
-    let holder = match (status.verdict_on(group), &group.holder) {
-        (Served::Unknown, Some(holder)) => format!("{holder} (not checked)"),
-        (Served::Unknown, None) => "?".to_owned(),
-        (Served::Yes | Served::No, _) => served_by(group),
-    };
     let standbys = if status.serves(group) == Served::Unknown {
         "?".to_owned()
     } else if group.ready.is_empty() {
@@ -140,7 +140,14 @@ fn group_row(status: &Status, group: &GroupStatus) -> [String; 6] {
     };
     let mut addresses = group.addresses.clone();
     addresses.extend(group.probe_port.map(|port| format!("probe port {port}")));
-    [group.name.clone(), holder, standbys, local_state(group), lease(group), addresses.join(", ")]
+    [
+        group.name.clone(),
+        served_by(status, group),
+        standbys,
+        local_state(group),
+        lease(group),
+        addresses.join(", "),
+    ]
 }
 
 /// Writes the recent failovers and switchovers. Groups with the same nodes and the same cause share a line.
@@ -184,9 +191,17 @@ pub(crate) fn describe_transition(transition: &GroupTransition) -> String {
 }
 
 /// Returns the node that serves the group, or the holder's progress if it does not serve yet.
-pub(crate) fn served_by(group: &GroupStatus) -> String {
-    let Some(holder) = &group.holder else {
-        return "nobody".to_owned();
+pub(crate) fn served_by(status: &Status, group: &GroupStatus) -> String {
+    let holder = match (status.serves(group), &group.holder) {
+        (Served::Unknown, _) => return "?".to_owned(),
+        (_, None) => return "nobody".to_owned(),
+        (Served::No, Some(holder)) if group.is_running() => {
+            return format!("nobody: unreachable on {holder}");
+        }
+        (Served::Unwritable, Some(holder)) => return format!("{holder} (not writable)"),
+        (Served::Unchecked, Some(holder)) => return format!("{holder} (not checked)"),
+        (Served::MaybeUnreachable, Some(holder)) => return format!("{holder} (may be unreachable)"),
+        (Served::Yes | Served::No, Some(holder)) => holder,
     };
     let time = group.progress_time.map_or_else(String::new, |time| format!(" for {}", span(time)));
     let connections = match group.connections {
@@ -222,8 +237,9 @@ fn local_state(group: &GroupStatus) -> String {
 
 /// Writes one line per group, followed by the recent service failures.
 fn write_services(status: &Status, out: &mut String) {
-    let groups: Vec<(&GroupStatus, &ServicesStatus)> =
-        status.groups.iter().filter_map(|group| Some((group, group.services.as_ref()?))).collect();
+    let groups = status.groups.iter().filter_map(|group| Some((group, group.services.as_ref()?)));
+    // A group may have only checks.
+    let groups: Vec<_> = groups.filter(|(_, services)| !services.list.is_empty()).collect();
     if groups.is_empty() {
         return;
     }
@@ -305,7 +321,7 @@ fn database_row(status: &Status, group: &GroupStatus, database: &DatabaseStatus)
 fn summarize_sync_set(status: &Status, group: &GroupStatus, database: &DatabaseStatus) -> &'static str {
     if database.replicas().next().is_none() {
         "none"
-    } else if status.serves(group) != Served::Yes || status.maintenance {
+    } else if !group.is_running() || status.maintenance {
         "?"
     } else if group.reserved_for.is_some() {
         "none is in sync"
@@ -585,6 +601,15 @@ mod tests {
     }
 
     #[test]
+    fn a_group_with_only_checks_has_no_row_of_services() {
+        let services = ServicesStatus { state: Known(ServicesState::Running), ..ServicesStatus::default() };
+        let web = GroupStatus { services: Some(services), ..GroupStatus::default() };
+        let mut out = String::new();
+        write_services(&Status { groups: vec![web], ..Status::default() }, &mut out);
+        assert_eq!(out, "");
+    }
+
+    #[test]
     fn the_holder_is_shown_with_its_connections() {
         for (connections, expected) in [
             (None, "alpha"),
@@ -593,7 +618,8 @@ mod tests {
             (Some(812), "alpha (812 connections)"),
         ] {
             let holder = Some("alpha".to_owned());
-            assert_eq!(served_by(&GroupStatus { holder, connections, ..GroupStatus::default() }), expected);
+            let group = GroupStatus { holder, connections, ..GroupStatus::default() };
+            assert_eq!(served_by(&Status::default(), &group), expected);
         }
     }
 

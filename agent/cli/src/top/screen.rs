@@ -1,10 +1,13 @@
-//! Draws the screen of `xbeat top`: a header, the nodes with their links, the groups, the ping groups, and as
-//! many recent events as fit. It is designed for 80 x 24. Rows that do not fit are counted.
+//! Draws the screen of `xbeat top`: a header, the verdict and the problems, the nodes with their links, the
+//! groups, the ping groups, and as many recent events as fit.
+//!
+//! It is designed for 80 x 24. Rows that do not fit are counted.
 
 use std::collections::VecDeque;
 
 use agent_api::states::Word::Known;
 use agent_api::status::{GroupStatus, LinkStatus, NodeStatus, Status};
+use agent_api::verdict::Served;
 use agent_core::PeerState;
 use agent_core::config::GateKind;
 use ratatui::Frame;
@@ -15,14 +18,14 @@ use ratatui::text::{Line, Span, Text};
 use ratatui::widgets::{Row, Table};
 
 use crate::client::live::Update;
-use crate::client::table::{lease, stop_impact, votes};
+use crate::client::table::{lease, node_state, stop_impact, votes};
 
 const MAX_EVENTS: usize = 200;
 /// Minimum height of the event list.
 const MIN_EVENT_LINES: u16 = 4;
 
-/// Maximum height of the problem list.
-const MAX_PROBLEM_LINES: u16 = 4;
+/// Height of the problem list beyond which no further problem is shown. The first one is always complete.
+const MAX_PROBLEM_LINES: usize = 3;
 
 const WARNING: Style = Style::new().yellow();
 const ALARM: Style = Style::new().red().bold();
@@ -58,20 +61,32 @@ impl Screen {
         };
         let nodes: Vec<Row<'_>> = status.nodes.iter().flat_map(|node| node_rows(status, node)).collect();
         let groups: Vec<Row<'_>> = status.groups.iter().map(group_row).collect();
-        let problems: Vec<Line<'_>> =
-            status.problems.iter().map(|line| Line::styled(line.as_str(), WARNING)).collect();
-        let problems_height = u16::try_from(problems.len()).unwrap_or(u16::MAX).min(MAX_PROBLEM_LINES);
+        let problems = problems(status, frame.area().width);
+        let problems_height = u16::try_from(problems.len()).unwrap_or(u16::MAX);
         let pings_height = u16::from(!status.pings.is_empty());
-        // The height that remains after the header, the footer and the other sections.
-        let room = frame.area().height.saturating_sub(2 + pings_height + problems_height + MIN_EVENT_LINES);
+        // The height that remains after the header, the verdict, the footer and the other sections.
+        let room = frame
+            .area()
+            .height
+            .saturating_sub(3 + pings_height + MIN_EVENT_LINES)
+            .saturating_sub(problems_height);
         // Each table also has a title row and a blank line.
         let height = |rows: usize| u16::try_from(rows).unwrap_or(u16::MAX).saturating_add(2);
         let groups_height = height(groups.len()).min(room / 2);
         let nodes_height = height(nodes.len()).min(room.saturating_sub(groups_height));
-        let heights = [1, nodes_height, groups_height, problems_height, pings_height].map(Length);
-        let [header_area, nodes_area, groups_area, problems_area, pings_area, events, footer_area] =
-            Layout::vertical(heights.into_iter().chain([Min(1), Length(1)])).areas(frame.area());
+        let heights = [1, 1, problems_height, nodes_height, groups_height, pings_height].map(Length);
+        let [
+            header_area,
+            verdict_area,
+            problems_area,
+            nodes_area,
+            groups_area,
+            pings_area,
+            events,
+            footer_area,
+        ] = Layout::vertical(heights.into_iter().chain([Min(1), Length(1)])).areas(frame.area());
         frame.render_widget(self.header(status), header_area);
+        frame.render_widget(self.verdict(status), verdict_area);
         let titles = ["NODE", "STATE", "SEEN", "VERSION", "LINK", "STATE", "LOSS", "RTT"];
         let widths = [Min(10), Length(7), Length(10), Length(7), Length(16), Length(7), Length(7), Length(9)];
         table(frame, nodes_area, titles, widths, nodes);
@@ -113,6 +128,19 @@ impl Screen {
         spans.into()
     }
 
+    /// Returns the headline of `xbeat status`. That of an agent which no longer answers is outdated.
+    fn verdict(&self, status: &Status) -> Line<'static> {
+        if self.no_answer.is_some() {
+            return Line::styled("unknown whether clients are served: the agent does not answer", ALARM);
+        }
+        let style = match status.serves_all() {
+            Served::No | Served::Unwritable => ALARM,
+            Served::Yes if status.problems.is_empty() => Style::new().green(),
+            Served::Yes | Served::MaybeUnreachable | Served::Unchecked | Served::Unknown => WARNING,
+        };
+        Line::styled(status.verdict(), style)
+    }
+
     /// Draws the events, with the newest at the bottom.
     fn events(&self, frame: &mut Frame<'_>, area: Rect) {
         let room = usize::from(area.height.saturating_sub(1));
@@ -123,6 +151,32 @@ impl Screen {
             area,
         );
     }
+}
+
+/// Returns the most urgent problems, each with its whole remedy. The verdict has the number of all.
+fn problems(status: &Status, width: u16) -> Vec<Line<'static>> {
+    let mut lines = Vec::new();
+    for problem in &status.problems {
+        let wrapped = wrap(problem, usize::from(width));
+        if !lines.is_empty() && lines.len() + wrapped.len() > MAX_PROBLEM_LINES {
+            break;
+        }
+        lines.extend(wrapped.into_iter().map(|line| Line::styled(line, WARNING)));
+    }
+    lines
+}
+
+/// Breaks a list item between words.
+fn wrap(text: &str, width: usize) -> Vec<String> {
+    let mut lines: Vec<String> = Vec::new();
+    for word in text.split_whitespace() {
+        match lines.last_mut() {
+            Some(line) if line.chars().count() + word.chars().count() < width => line.extend([" ", word]),
+            Some(_) => lines.push(format!("  {word}")),
+            None => lines.push(format!("- {word}")),
+        }
+    }
+    lines
 }
 
 /// Draws a table. If not all rows fit, the last line counts the rest.
@@ -160,8 +214,12 @@ fn node_rows<'a>(status: &Status, node: &'a NodeStatus) -> Vec<Row<'a>> {
         (false, Some(ms)) => format!("{} s", ms / 1_000),
     };
     let version = node.version.as_deref().unwrap_or("-");
-    let mut first =
-        vec![format!("{}{role}", node.name).into(), state(&node.state), last_seen.into(), version.into()];
+    let mut first = vec![
+        format!("{}{role}", node.name).into(),
+        state(node_state(node)),
+        last_seen.into(),
+        version.into(),
+    ];
     let mut links = node.links.iter().map(link_cells);
     first.extend(links.next().into_iter().flatten());
     let more = links.map(|link| Row::new([""; 4].map(Span::from).into_iter().chain(link)));

@@ -25,7 +25,7 @@ reasons! {
         NoQuorum = "this node reaches too few voters (no quorum)",
         TieBreak = "the tie-break has not decided for this node yet",
         SendFailed = "no link can send heartbeats",
-        HeldElsewhere = "another node serves it",
+        HeldElsewhere = "another node holds it, or is taking it over",
         PinnedElsewhere = "`xbeat takeover` has pinned it to another node",
         OtherPreferred = "a node that comes first in `prefer` is starting, and takes it",
         ClaimsUnknown = "another node has not reported yet whether it holds the group",
@@ -37,7 +37,7 @@ reasons! {
         NoCarrier = "a carrier, BGP session or probe port is missing here",
         Duplicate = "another host uses this node's ID",
         Superseded = "the cluster knows a later state of this node, as after a clone or a restore",
-        Campaigning = "this node is taking it over from its holder",
+        Campaigning = "this node has requested it, and waits for votes",
         NotEligible = "this node never serves it: it is not in its `prefer`",
         /// The hold-off after a start is still running.
         HeldOff = "this node has just started, and must wait a moment before it may vote",
@@ -50,7 +50,7 @@ reasons! {
         Standby = "on standby: served here only if no other node can",
         Maintenance = "decisions are suspended for maintenance",
         /// The delay lets a better candidate campaign first.
-        Waiting = "waiting for its turn",
+        Waiting = "this node is about to request it",
         Unhealthy = "its services or a health check fail here",
         NotCleanlyStopped = "its services may still run here, and are stopped first",
         /// Exclusive services must not start without a working watchdog.
@@ -61,6 +61,48 @@ reasons! {
         /// Also used if too few peers know the latest membership.
         MembershipChanging = "this node is not a voter, or the set of voters is changing",
         MembershipUnknown = "this node does not know the voters yet: too few nodes are reachable",
+    }
+}
+
+impl Reason {
+    /// Returns whether this can be the cause of an outage. The others are steps of an election or a
+    /// switchover, or say nothing about the nodes that could serve.
+    pub const fn is_cause(self) -> bool {
+        match self {
+            Self::Joining
+            | Self::Leaving
+            | Self::NoQuorum
+            | Self::TieBreak
+            | Self::SendFailed
+            | Self::ClaimsUnknown
+            | Self::Failed
+            | Self::NoCarrier
+            | Self::Duplicate
+            | Self::Superseded
+            | Self::HeldOff
+            | Self::HolderInGrace
+            | Self::Reserved
+            | Self::Maintenance
+            | Self::Unhealthy
+            | Self::NotCleanlyStopped
+            | Self::NoWatchdog
+            | Self::MightRunElsewhere
+            | Self::MembershipChanging
+            | Self::MembershipUnknown => true,
+            Self::HeldElsewhere
+            | Self::PinnedElsewhere
+            | Self::OtherPreferred
+            | Self::Preempted
+            | Self::Failback
+            | Self::Takeover
+            | Self::Connectivity
+            | Self::Campaigning
+            | Self::NotEligible
+            | Self::VoteElsewhere
+            | Self::LeaseLost
+            | Self::Standby
+            | Self::Waiting => false,
+        }
     }
 }
 

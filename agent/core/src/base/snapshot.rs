@@ -247,6 +247,8 @@ pub struct GroupView {
     pub reserved_for: Option<NodeId>,
     /// The node for which so many peers have reserved the group that this node cannot win it.
     pub reserved_elsewhere: Option<NodeId>,
+    /// True if there is no known holder, but a peer votes for a node that it can reach and this node cannot.
+    pub has_hidden_candidate: bool,
     /// True if only this node has the group's latest data.
     pub has_newest_data: bool,
     /// The latest [`ServicesReport::sync_set_version`](super::ServicesReport) of this node that a majority

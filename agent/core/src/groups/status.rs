@@ -204,6 +204,7 @@ impl GroupEntry {
             votes: self.votes(cluster),
             reserved_for: self.reserved_for(cluster),
             reserved_elsewhere: self.reserved_elsewhere(cluster),
+            has_hidden_candidate: holder.is_none() && self.has_hidden_candidate(cluster),
             has_newest_data: self.lease.has_newest_data(me),
             committed_version: self.lease.sync_set.committed_version(&local),
             is_switchover_pending: self.lease.switchover.is_preparing(),
@@ -214,6 +215,19 @@ impl GroupEntry {
     fn reserved_elsewhere(&self, cluster: &Cluster) -> Option<NodeId> {
         let by_list = || self.lease.sync_set.reserved_elsewhere(&self.group, cluster);
         self.claims.reserved_elsewhere(cluster).or_else(by_list)
+    }
+
+    /// Returns whether a peer votes for a node that it can reach and this node cannot.
+    fn has_hidden_candidate(&self, cluster: &Cluster) -> bool {
+        cluster.peers.iter().filter(|peer| peer.is_alive()).any(|voter| {
+            let candidate = voter
+                .claim(self.group.id)
+                .vote()
+                .and_then(|node| cluster.peer(node));
+            candidate.is_some_and(|candidate| {
+                !candidate.is_reachable() && !voter.considers_dead.contains(candidate.id())
+            })
+        })
     }
 
     pub(crate) const fn persistent_state(&self) -> PersistentGroupState {

@@ -24,6 +24,7 @@ mod testing;
 
 use agent_api::problem::{Code, Problem};
 use agent_api::status::Status;
+use agent_api::verdict::Served;
 
 /// Fills in the problems, commands and alarms of `status`, and returns this node's own problems.
 ///
@@ -47,8 +48,8 @@ pub(super) fn fill_in(status: &mut Status, observed: Vec<Problem>, reported: Vec
     let refuting = all.iter().filter(|problem| problem.code() == Code::PortsAdmitOnlyClients);
     let refuted: Vec<_> = refuting.map(|problem| problem.subject.clone()).collect();
     all.retain(|problem| problem.code() != Code::PortUnreachable || !refuted.contains(&problem.subject));
-    status.alarms = alarms::select(&all, &status.node);
-    causes::list(all, status);
+    causes::list(all.clone(), status);
+    status.alarms = alarms::select(&all, &status.node, &status.groups_where(Served::is_outage));
     own
 }
 

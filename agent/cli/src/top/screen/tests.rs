@@ -56,7 +56,26 @@ fn an_unresponsive_agent_is_flagged_and_its_last_status_stays() {
     screen.update(Update::NoAnswer("no agent answers on /run/xbeat/xbeat.sock".to_owned()));
     let (text, _) = drawn(&screen, 80, 24);
     assert!(
-        ["NO ANSWER", "no agent answers", "10.0.0.100/24"].iter().all(|words| text.contains(words)),
+        ["NO ANSWER", "unknown whether", "no agent answers", "10.0.0.100/24"]
+            .iter()
+            .all(|words| text.contains(words)),
         "{text}"
     );
+}
+
+#[test]
+fn the_verdict_and_the_whole_first_problem_are_shown() {
+    let screen = screen(1);
+    let status = screen.status.as_ref().unwrap();
+    let (text, _) = drawn(&screen, 80, 24);
+    assert_eq!(text.lines().nth(1), Some(&*status.verdict()));
+    assert!(text.split_whitespace().collect::<Vec<_>>().join(" ").contains(&status.problems[0]), "{text}");
+}
+
+#[test]
+fn a_stopped_node_is_not_called_dead() {
+    let mut screen = screen(1);
+    screen.status.as_mut().unwrap().nodes[2].stopped = true;
+    let (text, _) = drawn(&screen, 80, 40);
+    assert!(text.contains("gamma (w)  stopped"), "{text}");
 }

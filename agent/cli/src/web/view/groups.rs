@@ -34,15 +34,16 @@ pub(super) fn row(status: &Status, group: &GroupStatus, now: Duration) -> Row {
 }
 
 fn holder(status: &Status, group: &GroupStatus) -> (Health, String) {
-    let holder = group.holder.as_deref().unwrap_or("nobody");
-    match status.verdict_on(group) {
-        Served::Yes if group.may_also_serve.is_empty() => (Health::Good, format!("served by {holder}")),
-        Served::Yes => (Health::Warning, format!("served by {}", served_by(group))),
-        Served::No => (Health::Bad, served_by(group)),
-        Served::Unknown if group.holder.is_some() => {
-            (Health::Unknown, format!("held by {holder}, not checked"))
+    let by = served_by(status, group);
+    match (status.serves(group), &group.holder) {
+        (Served::Yes, Some(holder)) if group.may_also_serve.is_empty() => {
+            (Health::Good, format!("served by {holder}"))
         }
-        Served::Unknown => (Health::Unknown, format!("{} cannot determine who serves it", status.node)),
+        (Served::Yes | Served::MaybeUnreachable, _) => (Health::Warning, format!("served by {by}")),
+        (Served::Unchecked, _) => (Health::Unknown, format!("held by {by}")),
+        (Served::Unknown, _) => (Health::Unknown, format!("{} cannot determine who serves it", status.node)),
+        (Served::Unwritable, _) => (Health::Bad, format!("held by {by}")),
+        (Served::No, _) => (Health::Bad, by),
     }
 }
 

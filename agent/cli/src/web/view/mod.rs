@@ -8,7 +8,6 @@ mod transitions;
 
 use std::time::Duration;
 
-use agent_api::problem::Code;
 use agent_api::status::{GroupStatus, Status};
 use agent_api::verdict::Served;
 use serde::Serialize;
@@ -160,17 +159,11 @@ fn capitalize(text: &str) -> String {
 }
 
 fn overall_health(status: &Status) -> Health {
-    let is_any = |served| status.groups.iter().any(|group| status.verdict_on(group) == served);
-    let is_unwritable =
-        status.groups.iter().any(|group| status.has_problem(Code::DatabaseUnwritable, Some(&group.name)));
-    if is_any(Served::No) || is_unwritable {
-        Health::Bad
-    } else if is_any(Served::Unknown) {
-        Health::Unknown
-    } else if status.problems.is_empty() {
-        Health::Good
-    } else {
-        Health::Warning
+    match status.serves_all() {
+        Served::No | Served::Unwritable => Health::Bad,
+        Served::Unknown | Served::Unchecked => Health::Unknown,
+        Served::Yes if status.problems.is_empty() => Health::Good,
+        Served::Yes | Served::MaybeUnreachable => Health::Warning,
     }
 }
 
@@ -202,6 +195,8 @@ mod tests {
         assert_eq!(overall_health(&status), Health::Bad);
         status.groups[0].holder = None;
         status.quorum = false;
+        status.problem_details.clear();
+        status.derive_problem_details();
         assert_eq!(overall_health(&status), Health::Unknown);
         status.groups.clear();
         assert_eq!(overall_health(&status), Health::Warning);

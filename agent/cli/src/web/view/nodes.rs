@@ -8,7 +8,7 @@ use agent_api::status::{InterfaceStatus, LinkStatus, NodeStatus, Status};
 use agent_core::{LinkState, PeerState};
 
 use super::{Fact, Health, Item, Row, Time};
-use crate::client::table::stop_impact;
+use crate::client::table::{node_state, stop_impact};
 
 /// Lower packet loss is not shown.
 const MIN_LOSS: f64 = 0.01;
@@ -22,25 +22,23 @@ pub(super) fn row(status: &Status, node: &NodeStatus, now: Duration) -> Row {
         (false, false, false) => None,
     };
     let is_up = is_own || node.state == Known(PeerState::Up);
-    let (mark, word) = state(node);
+    let word = node_state(node);
     let (state, time) = match node.last_seen {
         _ if is_up => (word.to_owned(), None),
         None => (format!("{word}, never seen"), None),
         Some(age) => (format!("{word}, last seen"), Some(Time::past(now, age))),
     };
     let facts = facts(status, node, is_own);
-    Row { name: node.name.clone(), role, mark, state, time, facts }
+    Row { name: node.name.clone(), role, mark: health(node), state, time, facts }
 }
 
-fn state(node: &NodeStatus) -> (Health, &str) {
+fn health(node: &NodeStatus) -> Health {
     match &node.state {
-        Known(PeerState::Up) => (Health::Good, "up"),
-        Known(PeerState::Late) => (Health::Warning, "late"),
-        Known(PeerState::Leaving) => (Health::Warning, "leaving"),
-        Known(PeerState::Dead) if node.stopped => (Health::Warning, "stopped"),
-        Known(PeerState::Dead) => (Health::Bad, "dead"),
-        Known(PeerState::Unknown) => (Health::Unknown, "unknown"),
-        Other(word) => (Health::Unknown, word),
+        Known(PeerState::Up) => Health::Good,
+        Known(PeerState::Late | PeerState::Leaving) => Health::Warning,
+        Known(PeerState::Dead) if node.stopped => Health::Warning,
+        Known(PeerState::Dead) => Health::Bad,
+        Known(PeerState::Unknown) | Other(_) => Health::Unknown,
     }
 }
 

@@ -584,3 +584,18 @@ fn time_that_goes_backwards_is_clamped() {
     assert!(lab.node.poll_timeout() > at(100));
     assert!(lab.view().at >= at(100));
 }
+
+#[test]
+fn a_vote_for_an_unreachable_node_hints_at_a_holder_until_the_voter_loses_it_too() {
+    let mut lab = Lab::new(&test_config(3));
+    lab.claim(1, 257, 1, HELD);
+    lab.claim(2, 257, 1, 0);
+    lab.run(100, &[1, 2]);
+    assert!(!lab.view().groups[0].has_hidden_candidate);
+    lab.run(300, &[2]);
+    let view = lab.view().groups[0];
+    assert_eq!((view.holder, view.has_hidden_candidate), (None, true));
+    lab.beat(2).dead_nodes = Some(NodeSet(0b10));
+    lab.run(320, &[2]);
+    assert!(!lab.view().groups[0].has_hidden_candidate);
+}

@@ -4,12 +4,13 @@ use agent_api::notifications::{Alarm, AlarmKind};
 use agent_api::problem::{Notify, Problem, Severity, Subject};
 use agent_api::states::Word::Known;
 
-pub(super) fn select(problems: &[Problem], me: &str) -> Vec<Alarm> {
+/// `unserved` are the groups whose clients have no service.
+pub(super) fn select(problems: &[Problem], me: &str, unserved: &[&str]) -> Vec<Alarm> {
     if problems.iter().any(|problem| problem.notify() == Notify::MutesAll) {
         return Vec::new();
     }
     let mut alarms = Vec::new();
-    for (kind, name) in problems.iter().flat_map(|problem| raised_by(problem, me)) {
+    for (kind, name) in problems.iter().flat_map(|problem| raised_by(problem, me, unserved)) {
         let alarm = Alarm { kind: Known(kind), name };
         if !alarms.contains(&alarm) {
             alarms.push(alarm);
@@ -18,14 +19,19 @@ pub(super) fn select(problems: &[Problem], me: &str) -> Vec<Alarm> {
     alarms
 }
 
-fn raised_by(problem: &Problem, me: &str) -> Vec<(AlarmKind, String)> {
+fn raised_by(problem: &Problem, me: &str, unserved: &[&str]) -> Vec<(AlarmKind, String)> {
     match (problem.notify(), &problem.subject) {
         (Notify::Local(name), _) if problem.reporters.iter().any(|node| node == me) => {
             vec![(AlarmKind::Here, problem.fill(name).into())]
         }
-        // Raising both avoids a new notification for the group's remaining problems once it is served again.
-        (Notify::Cluster, Subject { group: Some(group), .. }) if problem.severity == Severity::Critical => {
-            vec![(AlarmKind::Unserved, group.clone()), (AlarmKind::Group, group.clone())]
+        // The first alarm notifies even if the group has one already. The second avoids a new notification for
+        // the group's remaining problems afterwards.
+        (Notify::Cluster, Subject { group: Some(group), node }) if problem.severity == Severity::Critical => {
+            let urgent = match node {
+                Some(node) if !unserved.contains(&group.as_str()) => (AlarmKind::Node, node.clone()),
+                Some(_) | None => (AlarmKind::Unserved, group.clone()),
+            };
+            vec![urgent, (AlarmKind::Group, group.clone())]
         }
         (Notify::Cluster, Subject { group: Some(group), .. }) => vec![(AlarmKind::Group, group.clone())],
         (Notify::Cluster, Subject { node: Some(node), .. }) => vec![(AlarmKind::Node, node.clone())],
@@ -40,7 +46,10 @@ mod tests {
     use super::*;
 
     fn alarms(problems: &[Problem]) -> Vec<String> {
-        select(problems, "alpha").iter().map(|alarm| format!("{} {}", alarm.kind, alarm.name)).collect()
+        select(problems, "alpha", &["web"])
+            .iter()
+            .map(|alarm| format!("{} {}", alarm.kind, alarm.name))
+            .collect()
     }
 
     fn reported_by(node: &str, details: Details) -> Problem {

@@ -3,8 +3,10 @@
 use std::cmp::Reverse;
 
 use agent_api::problem::{Details, Problem};
+use agent_api::states::{PingState, Word::Known};
 use agent_api::status::{NodeStatus, Status};
 use agent_api::time::span;
+use agent_core::Reason;
 
 use super::{network, rejected};
 
@@ -25,6 +27,7 @@ pub(super) fn detect(status: &Status) -> Vec<Problem> {
     if !status.quorum && (knows_voters || status.voters.waits_for.is_none()) {
         found.push(no_quorum(status));
     }
+    found.extend(tie_break_unreachable(status));
     if let Some(waits_for) = status.voters.waits_for.clone() {
         found.push(match status.voters.change.clone() {
             Some(change) => Details::VotersChanging { change, waits_for }.into(),
@@ -37,17 +40,30 @@ pub(super) fn detect(status: &Status) -> Vec<Problem> {
     found
 }
 
+/// The problem has no subject, since it explains effects on either node.
+fn tie_break_unreachable(status: &Status) -> Option<Problem> {
+    let ping = status.pings.iter().find(|ping| ping.breaks_tie && ping.state == Known(PingState::Dead))?;
+    let details = Details::TieBreakUnreachable {
+        targets: ping.targets.iter().map(|target| target.address.clone()).collect(),
+        ping: ping.name.clone(),
+        down: status.voters.names.iter().find(|node| !status.is_node_up(node)).cloned(),
+    };
+    Some(Problem::from(details).blame(&status.node))
+}
+
 fn no_quorum(status: &Status) -> Problem {
     let voters = status.nodes.iter().filter(|node| status.voters.names.contains(&node.name));
     let (up, mut down): (Vec<&NodeStatus>, Vec<&NodeStatus>) =
         voters.partition(|node| status.is_node_up(&node.name) && !node.considers_us_dead);
     down.sort_by_key(|node| Reverse(node.last_seen));
     let last = down.last().map(|node| node.name.clone());
+    let undecided = status.groups.iter().find(|group| group.reason_code == Some(Known(Reason::TieBreak)));
     let details = Details::NoQuorum {
         votes: up.len() as u64,
         voters: status.voters.names.len() as u64,
         down: down.iter().map(|node| with_downtime(node)).collect(),
         last: last.clone(),
+        tie_break: undecided.and_then(|group| group.reason.clone()),
     };
     let problem = details.on(&status.node);
     let rejected = down.iter().find(|node| rejected::reason(node, status).is_some());
@@ -68,7 +84,8 @@ fn with_downtime(node: &NodeStatus) -> String {
 mod tests {
     use agent_api::problem::Code;
 
-    use crate::control::problems::testing::{MINUTE, assert_raised, diagnose, healthy, kill};
+    use super::{Known, Reason};
+    use crate::control::problems::testing::{MINUTE, assert_first, assert_raised, diagnose, healthy, kill};
 
     #[test]
     fn each_fault_is_reported_as_the_top_problem() {
@@ -128,5 +145,15 @@ mod tests {
         status.groups.clear();
         status.node = "gamma".to_owned();
         assert_eq!(diagnose(status, Vec::new()).problems, [""; 0]);
+    }
+
+    #[test]
+    fn a_pair_without_quorum_names_its_tie_break() {
+        let mut status = healthy();
+        status.quorum = false;
+        status.groups[0].holder = None;
+        status.groups[0].reason_code = Some(Known(Reason::TieBreak));
+        status.groups[0].reason = Some("etcd has not granted its vote".to_owned());
+        assert_first(&diagnose(status, Vec::new()), Code::NoQuorum, "because etcd has not granted its vote.");
     }
 }

@@ -5,23 +5,19 @@ use std::time::Duration;
 
 use agent_api::problem::{Code, Details, Problem};
 use agent_api::states::DeviceState;
-use agent_api::states::Word::{Known, Other};
+use agent_api::states::Word::Known;
 use agent_api::status::{GroupStatus, MissingAddress, Status};
-use agent_api::verdict::Served;
-use agent_common::Progress;
 use agent_core::PeerState::{Late, Leaving, Up};
+
+use super::network;
 
 /// Time for which a past split brain stays reported, so that it is seen on the next working day.
 const SPLIT_BRAIN_RETENTION: Duration = Duration::from_secs(24 * 3600);
-/// Downtime that a switchover may cause before it triggers a notification.
-const SWITCHOVER_GRACE: Duration = Duration::from_secs(300);
-/// The same limit for a service restart on the same node.
-const RESTART_GRACE: Duration = Duration::from_secs(30);
 
 pub(super) fn detect(status: &Status) -> Vec<Problem> {
     let mut found = Vec::new();
     for group in &status.groups {
-        let mut problems = Vec::from_iter(unserved(group, status));
+        let mut problems = Vec::from_iter(status.not_running(group, network::is_isolated(status)));
         problems.extend(awaited_nodes(group, status));
         problems.extend(reserved(group, status));
         problems.extend(lacks_agent(group, status));
@@ -42,54 +38,13 @@ pub(super) fn unchecked<'p>(status: &Status, known: impl Iterator<Item = &'p Pro
     let executor_down = known.filter(|problem| problem.code() == Code::ExecutorDown);
     let unmonitored: Vec<&String> =
         executor_down.filter_map(|problem| problem.subject.node.as_ref()).collect();
-    let served = status.groups.iter().filter(|group| status.serves(group) == Served::Yes);
+    let served = status.groups.iter().filter(|group| group.is_running());
     let problems = served.filter_map(|group| {
         let holder = group.holder.as_ref()?;
         let is_unchecked = status.maintenance || group.has_services && unmonitored.contains(&holder);
         is_unchecked.then(|| Details::GroupUnchecked {}.on(holder).in_group(&group.name))
     });
     problems.collect()
-}
-
-fn unserved(group: &GroupStatus, status: &Status) -> Option<Problem> {
-    let Some(holder) = &group.holder else {
-        let is_unknown = status.serves(group) == Served::Unknown;
-        let details = if is_unknown {
-            Details::GroupUnknown {}
-        } else {
-            Details::GroupUnserved { reason: group.reason.clone() }
-        };
-        return Some(details.into());
-    };
-    let progress = group.progress.as_ref()?;
-    let state = progress.to_string();
-    let details = match (progress, group.progress_time.filter(|duration| *duration < grace_period(group))) {
-        (Known(Progress::Serving), _) => return None,
-        (Known(Progress::Failed), _) => Details::GroupFailed {},
-        (Known(Progress::Stuck), _) => Details::GroupStuck {},
-        (Known(Progress::Starting | Progress::Stopping | Progress::Waiting), Some(lasted_ms)) => {
-            Details::GroupInTransition { state, lasted_ms }
-        }
-        (Known(Progress::Starting | Progress::Stopping | Progress::Waiting) | Other(_), _) => {
-            Details::GroupStalled { state, lasted_ms: group.progress_time }
-        }
-    };
-    let problem = details.on(holder);
-    Some(match group.may_run.first() {
-        Some(previous_holder) => problem.blame(previous_holder),
-        None => problem,
-    })
-}
-
-/// Returns how long a group may be starting or stopping before that triggers a notification. A failover
-/// always triggers one.
-fn grace_period(group: &GroupStatus) -> Duration {
-    let is_recent = group.last_transition_time.is_some_and(|ago| ago < SWITCHOVER_GRACE);
-    match group.last_transition.as_ref().filter(|_| is_recent) {
-        Some(last) if last.is_failure() => Duration::ZERO,
-        Some(_) => SWITCHOVER_GRACE,
-        None => RESTART_GRACE,
-    }
 }
 
 /// Returns a problem for each node that may still run the group's exclusive services.
@@ -146,7 +101,7 @@ fn lacks_agent(group: &GroupStatus, status: &Status) -> Option<Problem> {
 /// determine which nodes are on standby.
 fn last_resorts(group: &GroupStatus, status: &Status) -> Vec<Problem> {
     let failing = group.failing.iter().map(|node| Details::GroupFailing {}.on(node));
-    let is_served = status.quorum && status.serves(group) == Served::Yes;
+    let is_served = status.quorum && group.is_running();
     let standby = group
         .standby
         .iter()
@@ -167,7 +122,7 @@ fn last_resorts(group: &GroupStatus, status: &Status) -> Vec<Problem> {
 }
 
 fn no_redundancy(group: &GroupStatus, status: &Status) -> Vec<Problem> {
-    if status.maintenance || status.serves(group) != Served::Yes {
+    if status.maintenance || !group.is_running() {
         return Vec::new();
     }
     let mut by_reason: BTreeMap<(&String, Option<&String>), Vec<String>> = BTreeMap::new();
@@ -229,12 +184,17 @@ fn check_this_node(group: &GroupStatus) -> Vec<Details> {
 #[cfg(test)]
 mod tests {
     use agent_api::services::{ExecutorStatus, FenceStatus};
+    use agent_api::states::InterfaceState;
     use agent_api::status::{SplitBrainStatus, StopImpact};
     use agent_api::transitions::GroupTransition;
-    use agent_common::Cause;
+    use agent_api::verdict::Served;
+    use agent_common::{Cause, Progress};
+    use agent_core::Reason;
 
     use super::*;
-    use crate::control::problems::testing::{MINUTE, assert_raised, diagnose, healthy, kill, names};
+    use crate::control::problems::testing::{
+        MINUTE, assert_first, assert_raised, diagnose, healthy, kill, names,
+    };
 
     fn progress(status: &mut Status, progress: Progress, duration: Duration) {
         status.groups[0].progress = Some(Known(progress));
@@ -285,7 +245,7 @@ mod tests {
             status.quorum = has_quorum;
             status.groups[0].needs_agent = needs_agent;
             let status = diagnose(status, Vec::new());
-            assert_eq!(status.verdict_on(&status.groups[0]), expected, "{:?}", status.problems);
+            assert_eq!(status.serves(&status.groups[0]), expected, "{:?}", status.problems);
             assert_eq!(status.has_problem(Code::GroupNeedsAgent, Some("web")), expected == Served::No);
             assert!(status.has_problem(Code::HolderDownInMaintenance, Some("web")), "{:?}", status.problems);
         }
@@ -455,6 +415,78 @@ mod tests {
             let status = diagnose(status, Vec::new());
             assert!(status.has_problem(code, Some("web")));
             assert_eq!(status.verdict(), "unknown whether web is served, 1 problem");
+        }
+    }
+
+    #[test]
+    fn an_unserved_group_names_a_cause_and_no_step_of_the_election() {
+        for (reason, expected) in [
+            (Reason::NoWatchdog, "No node serves web. On alpha: the watchdog"),
+            (Reason::Campaigning, "No node serves web. Down or unreachable: beta."),
+            (Reason::Waiting, "No node serves web. Down or unreachable: beta."),
+            (Reason::NotEligible, "No node serves web. Down or unreachable: beta."),
+        ] {
+            let mut status = healthy();
+            kill(&mut status.nodes[1]);
+            let web = &mut status.groups[0];
+            web.holder = None;
+            web.eligible = names(["beta"]);
+            web.reason = Some(reason.text().to_owned());
+            web.reason_code = Some(Known(reason));
+            assert_first(&diagnose(status, Vec::new()), Code::GroupUnserved, expected);
+        }
+    }
+
+    #[test]
+    fn a_failed_holder_of_a_pair_reports_an_outage_unless_it_is_cut_off() {
+        for (interface, expected) in
+            [(InterfaceState::Up, Served::No), (InterfaceState::Down, Served::Unknown)]
+        {
+            let mut status = healthy();
+            status.nodes.truncate(2);
+            kill(&mut status.nodes[1]);
+            progress(&mut status, Progress::Failed, MINUTE);
+            status.groups[0].may_also_serve = names(["beta"]);
+            status.interfaces[0].state = Known(interface);
+            assert_eq!(diagnose(status.clone(), Vec::new()).serves_all(), expected);
+            status.groups[0].holder = None;
+            status.groups[0].eligible = names(["alpha", "beta"]);
+            assert_eq!(
+                diagnose(status, Vec::new()).serves_all(),
+                expected,
+                "after it has released the group"
+            );
+        }
+    }
+
+    #[test]
+    fn an_offline_interface_may_cut_off_a_probe_port() {
+        for (node, probe_port, expected) in [
+            ("alpha", Some(8080), Served::MaybeUnreachable),
+            ("beta", Some(8080), Served::Yes),
+            ("alpha", None, Served::Yes),
+        ] {
+            let mut status = healthy();
+            status.groups[0].probe_port = probe_port;
+            let offline = Details::InterfaceNoCarrier { interface: "eth1".to_owned() }.on(node);
+            assert_eq!(diagnose(status, vec![offline]).serves_all(), expected, "{node} {probe_port:?}");
+        }
+    }
+
+    #[test]
+    fn a_critical_problem_of_a_standby_is_no_outage() {
+        let ahead = Details::ReplicaAhead { local: "2".into(), primary: "1".into(), holder: "alpha".into() };
+        let unwritable =
+            Details::DatabaseUnwritable { database: "pg".into(), reason: "full".into(), cause: None };
+        for (problem, expected, first_alarm) in [
+            (ahead.on("beta"), Served::Yes, "node beta"),
+            (unwritable.clone().on("beta"), Served::Yes, "node beta"),
+            (unwritable.on("alpha"), Served::Unwritable, "unserved web"),
+        ] {
+            let status = diagnose(healthy(), vec![problem.in_group("web")]);
+            assert_eq!(status.serves_all(), expected, "{:?}", status.problems);
+            let alarms = status.alarms.iter().map(|alarm| format!("{} {}", alarm.kind, alarm.name));
+            assert_eq!(alarms.collect::<Vec<_>>(), [first_alarm, "group web"]);
         }
     }
 }

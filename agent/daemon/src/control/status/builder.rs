@@ -383,6 +383,8 @@ impl StatusInputs<'_> {
             alerts_missing_clients: group.alert_missing_clients,
             has_services: !group.services.services.is_empty() || !group.services.checks.is_empty(),
             needs_agent: group.is_routed() || group.probe_port.is_some(),
+            eligible: group.prefer.iter().copied().map(name).collect(),
+            has_hidden_candidate: view.has_hidden_candidate,
         }
     }
 
@@ -460,7 +462,8 @@ impl StatusInputs<'_> {
             state: Known(view.state),
             rtt: view.rtt,
         });
-        let breaks_tie = settings.tie_break_ping == Some(index);
+        let policy = settings.quorum.effective_policy(self.snapshot.voters.membership);
+        let breaks_tie = settings.tie_break_ping == Some(index) && policy == Policy::TwoNode(TieBreak::Ping);
         let extension = self.view(settings.me).deadtime.saturating_sub(settings.timing.deadtime);
         Some(PingStatus {
             name: ping.name.clone(),
@@ -468,6 +471,7 @@ impl StatusInputs<'_> {
             last_reply: view.last_reply.map(|at| self.now.since(at)),
             targets: targets.collect(),
             deadtime_longer_ms: if breaks_tie { saturating_u64(extension.as_millis()) } else { 0 },
+            breaks_tie,
         })
     }
 }

@@ -31,7 +31,7 @@ use crate::control::status::inputs::{AgentInfo, StatusInputs};
 use crate::control::transitions::{OutageTotals, TransitionHistory};
 
 /// All metrics in output order, each with its name (without the `xbeat_` prefix), type and help text.
-const METRICS: [(&str, MetricType, &str); 88] = [
+const METRICS: [(&str, MetricType, &str); 89] = [
     ("heartbeats_sent", Counter, "Frames passed to the kernel, one per destination"),
     ("heartbeats_send_failed", Counter, "Frames that the kernel refused to send"),
     ("heartbeats_received", Counter, "Heartbeats newer than all received before"),
@@ -85,6 +85,7 @@ const METRICS: [(&str, MetricType, &str); 88] = [
     ("group_state", Gauge, "1 for the state that the group is in on this node"),
     ("group_owner", Gauge, "1 for the node that holds the group in this node's view"),
     ("group_served", Gauge, "1 when clients are served, by any node; absent while this node cannot know it"),
+    ("group_unchecked", Gauge, "1 while the holder runs the group, but nothing checks its services"),
     (
         "address_ready",
         Gauge,
@@ -342,11 +343,11 @@ fn groups(status: &Status, scrape: &mut Scrape) {
             let is_holder = group.holder.as_ref() == Some(&node.name);
             scrape.gauge("group_owner", &[label, ("owner", &node.name)], is_holder);
         }
-        match status.verdict_on(group) {
-            Served::Yes => scrape.gauge("group_served", &[label], true),
-            Served::No => scrape.gauge("group_served", &[label], false),
-            Served::Unknown => {}
+        let served = status.serves(group);
+        if served != Served::Unknown {
+            scrape.gauge("group_served", &[label], !served.is_outage());
         }
+        scrape.gauge("group_unchecked", &[label], served == Served::Unchecked);
         if let Some(connections) = group.connections {
             scrape.gauge("connections", &[label], connections as f64);
         }

@@ -179,6 +179,7 @@ fn snapshot() -> Snapshot {
         watchdog_wait: None,
         reserved_for: Some(node(1)),
         reserved_elsewhere: None,
+        has_hidden_candidate: false,
         has_newest_data: false,
         committed_version: 0,
         is_switchover_pending: false,
