@@ -4,9 +4,10 @@
     is_apt: "{{ ansible_facts.pkg_mgr == 'apt' }}"
     is_file: "{{ '/' in xbeat_package }}"
     path: /var/cache/{{ xbeat_package | basename }}
-    # A series such as 0.3 matches 0.3.1, but not 0.30.0. Without a package release, any one will do.
+    # A series such as 0.3 matches 0.3.1, but not 0.30.0.
     version: "{{ xbeat_version | string | regex_replace('^([0-9]+([.][0-9]+)?)[.]?$', '\\1.*') }}"
-    wanted: "{{ version }}{{ '' if '-' in version else '-*' }}"
+    # Without a package release, any one will do. apt accepts no other wildcard before a final one.
+    wanted: "{{ version }}{{ '' if '-' in version or '*' in version else '-*' }}"
   when: not xbeat__is_user and ansible_facts.pkg_mgr in ['apt', 'dnf', 'dnf5']
   block:
     - name: Send the package
