@@ -1,11 +1,27 @@
-# Prometheus alerts for xbeat. Severity "page" is urgent, and "ticket" can wait for working hours.
-# The paging rules aggregate over the cluster, so one fault pages once.
-# XbeatProblem covers every problem of `xbeat status`, and keeps its severity: "critical" or "warning". Route either on those two or
-# on "page" and "ticket", whose rules name the group or the node, and add what only Prometheus can see.
+# Prometheus alerts for xbeat. Route on one of two sets; each covers every group that is not served:
+# - XbeatProblem, with severity "critical" or "warning", has every problem of `xbeat status`.
+# - The other alerts name the group or the node. Severity "page" is urgent, and "ticket" can wait for working hours.
+#   The paging rules aggregate over the cluster, so one fault pages once.
 # alerts_test.yaml tests them: `promtool test rules alerts_test.yaml`.
 groups:
   - name: xbeat
     rules:
+      # No node reports that the group is served: unknown counts as down. One node suffices, since Prometheus may
+      # not reach the holder. Agents before 0.5.0 may lack both metrics, and then only name the holder.
+      - record: cluster_group:xbeat_not_served:group
+        expr: |
+          group by (cluster, group) (xbeat_group_state)
+          unless on (cluster, group) (
+            xbeat_group_served == 1
+            or (xbeat_group_owner == 1 unless on (cluster, node, group) (xbeat_group_served or xbeat_group_unchecked))
+          )
+
+      # After decommissioning a cluster, silence its two alerts for an hour.
+      - record: cluster:xbeat_silent:group
+        expr: |
+          group by (cluster) (last_over_time(xbeat_quorum[1h]))
+          unless group by (cluster) (xbeat_quorum)
+
       - alert: XbeatProblem
         expr: max by (cluster, code, severity) (xbeat_problem{severity!="info"}) > 0
         for: 30s
@@ -13,16 +29,22 @@ groups:
           summary: "Cluster {{ $labels.cluster }} has the problem {{ $labels.code }}"
           action: "Run `xbeat status` on any node, and `xbeat explain {{ $labels.code }}`."
 
-      # If Prometheus cannot reach the holder, the other nodes still report it in xbeat_group_owner.
-      - alert: XbeatGroupNotServed
-        expr: |
-          max by (cluster, group) (xbeat_group_state{state="serving"}) == 0
-          unless max by (cluster, group) (xbeat_group_owner) == 1
-        for: 10s
-        labels: { severity: page }
+      # This also fires if the problem's code keeps changing, or if no node knows the state of the group.
+      - alert: XbeatProblem
+        expr: cluster_group:xbeat_not_served:group
+        for: 30s
+        labels: { severity: critical, code: group_not_served }
         annotations:
           summary: "No node of cluster {{ $labels.cluster }} serves the group {{ $labels.group }}"
           action: "Run `xbeat status` on the nodes of the group."
+
+      - alert: XbeatProblem
+        expr: cluster:xbeat_silent:group
+        for: 30s
+        labels: { severity: critical, code: cluster_silent }
+        annotations:
+          summary: "No agent of cluster {{ $labels.cluster }} answers Prometheus"
+          action: "Check whether the nodes are up, then check `metrics.listen` and the network path to it."
 
       # Allow time for a database to start.
       - alert: XbeatGroupNotStarted
@@ -34,6 +56,20 @@ groups:
         annotations:
           summary: "{{ $labels.node }} holds the group {{ $labels.group }} of cluster {{ $labels.cluster }}, but is not serving it"
           action: "Run `xbeat status` there to see what it is waiting for."
+
+      # A start is left to the previous alert, unless it keeps failing and starting again.
+      - alert: XbeatGroupNotServed
+        expr: |
+          cluster_group:xbeat_not_served:group
+          unless on (cluster, group) ALERTS{alertname="XbeatGroupNotStarted", alertstate="firing"}
+          unless on (cluster, group) (
+            ALERTS{alertname="XbeatGroupNotStarted"} unless on (cluster, group) cluster_group:xbeat_not_served:group offset 2m
+          )
+        for: 10s
+        labels: { severity: page }
+        annotations:
+          summary: "No node of cluster {{ $labels.cluster }} serves the group {{ $labels.group }}"
+          action: "Run `xbeat status` on the nodes of the group."
 
       - alert: XbeatGroupServedTwice
         expr: |
@@ -66,11 +102,8 @@ groups:
           summary: "Cluster {{ $labels.cluster }} has no quorum and serves nothing"
           action: "Too many nodes are dead or cut off: run `xbeat status` on each."
 
-      # After decommissioning a cluster, silence this alert for an hour.
       - alert: XbeatClusterSilent
-        expr: |
-          group by (cluster) (last_over_time(xbeat_quorum[1h]))
-          unless group by (cluster) (xbeat_quorum)
+        expr: cluster:xbeat_silent:group
         for: 30s
         labels: { severity: page }
         annotations:

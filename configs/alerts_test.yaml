@@ -11,9 +11,12 @@ tests:
       - { series: 'xbeat_group_state{cluster="west",node="beta",group="web",state="serving"}', values: 0x30 }
       - { series: 'xbeat_group_state{cluster="east",node="alpha",group="web",state="serving"}', values: 1x30 }
       - { series: 'xbeat_group_state{cluster="east",node="beta",group="web",state="serving"}', values: 0x30 }
+      - { series: 'xbeat_group_served{cluster="west",node="alpha",group="web"}', values: 1x30 }
+      - { series: 'xbeat_group_served{cluster="east",node="alpha",group="web"}', values: 1x30 }
       - { series: 'xbeat_quorum{cluster="west",node="alpha"}', values: 1x30 }
       - { series: 'xbeat_quorum{cluster="east",node="alpha"}', values: 1x30 }
     alert_rule_test:
+      - { alertname: XbeatProblem, eval_time: 2m }
       - { alertname: XbeatGroupServedTwice, eval_time: 2m }
       - { alertname: XbeatGroupNotServed, eval_time: 2m }
       - { alertname: XbeatNoQuorum, eval_time: 2m }
@@ -51,6 +54,74 @@ tests:
             exp_annotations:
               summary: alpha holds the group web of cluster west, but is not serving it
               action: "Run `xbeat status` there to see what it is waiting for."
+
+  - name: a holder whose service is dead pages on both routes
+    interval: 10s
+    input_series:
+      - { series: 'xbeat_group_state{cluster="west",node="alpha",group="web",state="serving"}', values: 1x30 }
+      - { series: 'xbeat_group_owner{cluster="west",node="alpha",group="web",owner="alpha"}', values: 1x30 }
+      - { series: 'xbeat_group_served{cluster="west",node="alpha",group="web"}', values: 0x30 }
+    promql_expr_test:
+      - expr: count by (alertname, severity) (ALERTS{alertstate="firing"})
+        eval_time: 1m
+        exp_samples:
+          - { labels: '{alertname="XbeatGroupNotServed",severity="page"}', value: 1 }
+          - { labels: '{alertname="XbeatProblem",severity="critical"}', value: 1 }
+
+  - name: so does a holder that cannot know whether clients are served
+    interval: 10s
+    input_series:
+      - { series: 'xbeat_group_state{cluster="west",node="alpha",group="web",state="serving"}', values: 1x30 }
+      - { series: 'xbeat_group_owner{cluster="west",node="alpha",group="web",owner="alpha"}', values: 1x30 }
+      - { series: 'xbeat_group_unchecked{cluster="west",node="alpha",group="web"}', values: 0x30 }
+    promql_expr_test:
+      - expr: count by (alertname, severity) (ALERTS{alertstate="firing"})
+        eval_time: 1m
+        exp_samples:
+          - { labels: '{alertname="XbeatGroupNotServed",severity="page"}', value: 1 }
+          - { labels: '{alertname="XbeatProblem",severity="critical"}', value: 1 }
+
+  - name: 0.4.0 omits xbeat_group_served in maintenance mode, which is no outage
+    interval: 10s
+    input_series:
+      - { series: 'xbeat_group_state{cluster="west",node="alpha",group="web",state="serving"}', values: 1x30 }
+      - { series: 'xbeat_group_owner{cluster="west",node="alpha",group="web",owner="alpha"}', values: 1x30 }
+    promql_expr_test:
+      - expr: count by (alertname, severity) (ALERTS{alertstate="firing"})
+        eval_time: 1m
+        exp_samples: []
+
+  - name: a slow start pages once, after a minute
+    interval: 10s
+    input_series:
+      - { series: 'xbeat_group_state{cluster="west",node="alpha",group="web",state="serving"}', values: 0x30 }
+      - { series: 'xbeat_group_owner{cluster="west",node="alpha",group="web",owner="alpha"}', values: 1x30 }
+      - { series: 'xbeat_group_served{cluster="west",node="alpha",group="web"}', values: 0x30 }
+    promql_expr_test:
+      - expr: count by (alertname, severity) (ALERTS{alertstate="firing"})
+        eval_time: 50s
+        exp_samples:
+          - { labels: '{alertname="XbeatProblem",severity="critical"}', value: 1 }
+      - expr: count by (alertname, severity) (ALERTS{alertstate="firing"})
+        eval_time: 4m
+        exp_samples:
+          - { labels: '{alertname="XbeatGroupNotStarted",severity="page"}', value: 1 }
+          - { labels: '{alertname="XbeatProblem",severity="critical"}', value: 1 }
+
+  - name: a start that fails on each node in turn pages, too
+    interval: 10s
+    input_series:
+      - { series: 'xbeat_group_state{cluster="west",node="alpha",group="web",state="serving"}', values: 0x30 }
+      - { series: 'xbeat_group_state{cluster="west",node="beta",group="web",state="serving"}', values: 0x30 }
+      - { series: 'xbeat_group_owner{cluster="west",node="alpha",group="web",owner="alpha"}', values: 1x3 0x3 1x3 0x3 1x3 0x3 }
+      - { series: 'xbeat_group_owner{cluster="west",node="alpha",group="web",owner="beta"}', values: 0x3 1x3 0x3 1x3 0x3 1x3 }
+      - { series: 'xbeat_group_served{cluster="west",node="alpha",group="web"}', values: 0x30 }
+    promql_expr_test:
+      - expr: count by (alertname, severity) (ALERTS{alertstate="firing"})
+        eval_time: 3m
+        exp_samples:
+          - { labels: '{alertname="XbeatGroupNotServed",severity="page"}', value: 1 }
+          - { labels: '{alertname="XbeatProblem",severity="critical"}', value: 1 }
 
   - name: two servers in one cluster
     interval: 10s
@@ -98,6 +169,7 @@ tests:
       - { series: 'xbeat_quorum{cluster="west",node="beta"}', values: 1x30 }
       - { series: 'xbeat_quorum{cluster="west",node="gamma"}', values: 1x30 }
       - { series: 'xbeat_group_state{cluster="west",node="beta",group="web",state="serving"}', values: 1x30 }
+      - { series: 'xbeat_group_served{cluster="west",node="beta",group="web"}', values: 1x30 }
     alert_rule_test:
       - alertname: XbeatNodeDead
         eval_time: 2m
@@ -131,6 +203,13 @@ tests:
         eval_time: 2m
         exp_alerts:
           - exp_labels: { severity: page, cluster: west }
+            exp_annotations:
+              summary: No agent of cluster west answers Prometheus
+              action: Check whether the nodes are up, then check `metrics.listen` and the network path to it.
+      - alertname: XbeatProblem
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: { severity: critical, code: cluster_silent, cluster: west }
             exp_annotations:
               summary: No agent of cluster west answers Prometheus
               action: Check whether the nodes are up, then check `metrics.listen` and the network path to it.

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "tests")]
 
 mod access;
+mod alerts;
 mod ansible;
 mod attach;
 mod checks;

@@ -69,6 +69,8 @@ pub(crate) enum Need {
     Mdbook,
     /// Tests the Prometheus alerts
     Promtool,
+    /// The Prometheus server, for the test of the alerts with real agents
+    Prometheus,
     /// Lints the GitHub workflows
     Actionlint,
     /// Ansible and its linter, for the role
@@ -103,7 +105,8 @@ enum Source {
     Image(&'static Image),
     Tool(&'static Tool),
     Python(&'static python::Environment),
-    Promtool,
+    /// A program of Debian's Prometheus package.
+    Prometheus(&'static str),
     Peers,
     Routers,
     Musl(Arch),
@@ -130,7 +133,8 @@ impl Need {
             Self::Nextest => Source::Tool(&tools::NEXTEST),
             Self::Deny => Source::Tool(&tools::DENY),
             Self::Mdbook => Source::Tool(&tools::MDBOOK),
-            Self::Promtool => Source::Promtool,
+            Self::Promtool => Source::Prometheus(tools::PROMTOOL),
+            Self::Prometheus => Source::Prometheus("prometheus"),
             Self::Actionlint => Source::Tool(&tools::ACTIONLINT),
             Self::Ansible => Source::Python(&python::ANSIBLE),
             Self::AnsibleOldest => Source::Python(&python::ANSIBLE_OLDEST),
@@ -159,7 +163,7 @@ impl Need {
             Source::Image(image) => image.ensure(workspace),
             Source::Tool(tool) => tool.ensure(workspace),
             Source::Python(environment) => environment.ensure(workspace),
-            Source::Promtool => tools::promtool(workspace),
+            Source::Prometheus(program) => tools::prometheus(workspace, program),
             Source::Peers => competitors::ensure(workspace).map(PathBuf::from),
             Source::Routers => routers::ensure(workspace).map(PathBuf::from),
             Source::Musl(processor) => Ok(StaticTarget::ensure(workspace, processor)?.name.into()),
@@ -177,9 +181,9 @@ impl Need {
             Source::Image(image) => image.pending(workspace),
             Source::Tool(tool) => tool.pending(workspace),
             Source::Python(environment) => environment.pending(workspace),
-            Source::Promtool => {
-                tools::find_promtool(workspace).is_none().then(|| "in target/tools: promtool".to_owned())
-            }
+            Source::Prometheus(program) => tools::find_prometheus(workspace, program)
+                .is_none()
+                .then(|| format!("in target/tools: {program}")),
             Source::Peers => on_machine(competitors::missing()),
             Source::Routers => on_machine(routers::missing()),
             Source::Musl(_) => {

@@ -157,23 +157,31 @@ impl Tool {
     }
 }
 
-pub(super) fn find_promtool(workspace: &Workspace) -> Option<PathBuf> {
-    let own = workspace.tools().join("bin/promtool");
-    if shell::is_executable(&own) { Some(own) } else { shell::find_program("promtool") }
+pub(super) const PROMTOOL: &str = "promtool";
+
+/// Finds `prometheus` or `promtool`. Tests look for the server only in the tools directory.
+pub(super) fn find_prometheus(workspace: &Workspace, program: &str) -> Option<PathBuf> {
+    let own = workspace.tools().join("bin").join(program);
+    if shell::is_executable(&own) {
+        return Some(own);
+    }
+    shell::find_program(program).filter(|_| program == PROMTOOL)
 }
 
-/// Finds or unpacks Prometheus's rule checker. Its package also brings a server that would start, so it is not installed.
-pub(super) fn promtool(workspace: &Workspace) -> Result<PathBuf> {
-    if let Some(found) = find_promtool(workspace) {
+/// Finds or unpacks a program of Prometheus. Its package would start a server, so it is not installed.
+pub(super) fn prometheus(workspace: &Workspace, program: &str) -> Result<PathBuf> {
+    if let Some(found) = find_prometheus(workspace, program) {
         return Ok(found);
     }
+    let own = workspace.tools().join("bin").join(program);
     if !apt::is_available() {
-        bail!("this system has no apt-get: install promtool");
+        bail!("this system has no apt-get: install {program} as {}", own.display());
     }
-    let (own, unpacked) = (workspace.tools().join("bin/promtool"), workspace.tools().join("prometheus"));
+    let unpacked = workspace.tools().join("prometheus");
     apt::unpack("prometheus", &unpacked)?;
     fs::create_dir_all(workspace.tools().join("bin"))?;
-    fs::rename(unpacked.join("usr/bin/promtool"), &own).context("the package has no promtool")?;
+    fs::rename(unpacked.join("usr/bin").join(program), &own)
+        .with_context(|| format!("the package has no {program}"))?;
     fs::remove_dir_all(&unpacked)?;
     Ok(own)
 }

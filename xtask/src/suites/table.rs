@@ -11,8 +11,8 @@ use super::{
 use crate::old_releases::{LAST, V0_3};
 use crate::setup::Need::{
     Ansible, AnsibleNewest, AnsibleOldest, BpfLinker, Browser, Databases, EbpfRust, Haproxy, Mariadb11, Musl,
-    Mysql, NetTools, Packagers, Peers, Pgbackrest, Postgresql17, Repositories, Routers, Services, Valkey,
-    Web,
+    Mysql, NetTools, Packagers, Peers, Pgbackrest, Postgresql17, Prometheus, Repositories, Routers, Services,
+    Valkey, Web,
 };
 
 const AGENTS: &[Prerequisite] = &[Root, Installed(NetTools), Agent];
@@ -769,6 +769,19 @@ pub(crate) static SUITES: &[Suite] = &[
             "tests/tests/integration/push.rs",
         ],
         seconds: 110,
+    },
+    Suite {
+        name: "alerts",
+        about: "A real Prometheus with the shipped rules, through outages and harmless faults",
+        tier: Tier::All,
+        work: Tests(Percent(15), &["integration::alerts"]),
+        needs: &[Root, Installed(NetTools), Installed(Prometheus), Agent],
+        guards: &[
+            "configs/alerts.yaml",
+            "agent/api/src/verdict.rs",
+            "agent/daemon/src/control/status/metrics.rs",
+        ],
+        seconds: 70,
     },
     Suite {
         name: "mixed-push",
