@@ -62,6 +62,7 @@ mod redis_restart;
 mod redis_upgrade;
 mod release;
 mod release_databases;
+mod release_outputs;
 mod reload;
 mod replay;
 mod replica;

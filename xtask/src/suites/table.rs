@@ -392,6 +392,15 @@ pub(crate) static SUITES: &[Suite] = &[
         seconds: 45,
     },
     Suite {
+        name: "outputs",
+        about: "The metrics and the status of the last release and of this one, in the same cluster states",
+        tier: Tier::Ci,
+        work: Tests(Percent(25), &["integration::release_outputs"]),
+        needs: &[Root, Installed(NetTools), Agent, Release(LAST)],
+        guards: &["agent/daemon/src/control/status/", "agent/daemon/src/control/problems", "agent/api/"],
+        seconds: 90,
+    },
+    Suite {
         name: "why",
         about: "Twenty faults, and the cause and outage that each node reports",
         tier: Tier::Ci,
@@ -798,7 +807,12 @@ pub(crate) static SUITES: &[Suite] = &[
         tier: Tier::All,
         work: Tests(
             Percent(50),
-            &["integration::mariadb_upgrade::v0_3", "integration::push::v0_3", "integration::release::v0_3"],
+            &[
+                "integration::mariadb_upgrade::v0_3",
+                "integration::push::v0_3",
+                "integration::release::v0_3",
+                "integration::release_outputs::v0_3",
+            ],
         ),
         needs: &[Root, Installed(NetTools), Installed(Databases), Installed(Services), Agent, Release(V0_3)],
         guards: &[
