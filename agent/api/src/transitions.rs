@@ -48,7 +48,7 @@ pub const ADMIN_DOWN: u32 = 1;
 /// Returns one sentence, without a full stop. `is_pair` is set in a two-node cluster.
 ///
 /// The detail of [`Cause::OneWayLink`] is the user who ran the drill, if it was one. That of [`Cause::Link`] is
-/// the order in which the peers became unreachable, unless they did so together.
+/// the silent tie-break, or the order in which the peers became unreachable, unless they did so together.
 fn sentence(details: &CauseDetails, from: &str, to: Option<&str>, is_pair: bool) -> String {
     let next = to.filter(|to| *to != from);
     let detail = &details.detail;

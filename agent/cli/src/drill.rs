@@ -19,7 +19,6 @@ use agent_api::request::{RebootStep, Request};
 use agent_api::states::Word::Known;
 use agent_api::status::{GroupStatus, Status};
 use agent_api::transitions::GroupTransition;
-use agent_api::verdict::Served;
 use agent_core::reports::Accuracy;
 use agent_core::{Instant, RELEASE};
 use agent_kernel::clock;
@@ -339,7 +338,7 @@ impl ActiveDrill<'_> {
                 return Ok(found);
             }
             let status = self.agent.status()?;
-            if status.groups.iter().any(|known| known.name == group && status.serves(known) != Served::Yes) {
+            if status.groups.iter().any(|known| known.name == group && !known.is_running()) {
                 deadline = limit.min(clock::now().after(OUTAGE_REPORT_TIMEOUT));
             }
             park_timeout(POLL_INTERVAL);

@@ -9,14 +9,14 @@ use agent_common::{Cause, Datagram, NodeId, NodeSet};
 use agent_core::config::{Policy, Timing};
 use agent_core::reports::{
     Accuracy, Attributed, CauseDetails, Entry, Environment, Fact, FactKind, Fault, NodeReport, Recorder,
-    Reports, WallTime, Why, entries,
+    Reports, WallTime,
 };
 use agent_core::{Change, Event, Instant, LeaseReason, PeerState, Snapshot, Transition};
 
-use super::packet::{GROUPS, NODES};
+use super::packet::NODES;
 use super::plan::{MS, nanos};
 use super::report::Invariant;
-use super::reporting::{Process, Service};
+use super::reporting::{Process, Remains, Service};
 use super::world::World;
 
 /// Number of heartbeats per group within which the exchange must end. A restarted node is sent all facts again.

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "tests")]
 
 mod access;
+mod alerts;
 mod ansible;
 mod attach;
 mod checks;
@@ -61,6 +62,7 @@ mod redis_restart;
 mod redis_upgrade;
 mod release;
 mod release_databases;
+mod release_outputs;
 mod reload;
 mod replay;
 mod replica;

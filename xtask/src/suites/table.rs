@@ -11,8 +11,8 @@ use super::{
 use crate::old_releases::{LAST, V0_3};
 use crate::setup::Need::{
     Ansible, AnsibleNewest, AnsibleOldest, BpfLinker, Browser, Databases, EbpfRust, Haproxy, Mariadb11, Musl,
-    Mysql, NetTools, Packagers, Peers, Pgbackrest, Postgresql17, Repositories, Routers, Services, Valkey,
-    Web,
+    Mysql, NetTools, Packagers, Peers, Pgbackrest, Postgresql17, Prometheus, Repositories, Routers, Services,
+    Valkey, Web,
 };
 
 const AGENTS: &[Prerequisite] = &[Root, Installed(NetTools), Agent];
@@ -390,6 +390,15 @@ pub(crate) static SUITES: &[Suite] = &[
             "docs/postgresql.md",
         ],
         seconds: 45,
+    },
+    Suite {
+        name: "outputs",
+        about: "The metrics and the status of the last release and of this one, in the same cluster states",
+        tier: Tier::Ci,
+        work: Tests(Percent(25), &["integration::release_outputs"]),
+        needs: &[Root, Installed(NetTools), Agent, Release(LAST)],
+        guards: &["agent/daemon/src/control/status/", "agent/daemon/src/control/problems", "agent/api/"],
+        seconds: 90,
     },
     Suite {
         name: "why",
@@ -771,6 +780,19 @@ pub(crate) static SUITES: &[Suite] = &[
         seconds: 110,
     },
     Suite {
+        name: "alerts",
+        about: "A real Prometheus with the shipped rules, through outages and harmless faults",
+        tier: Tier::All,
+        work: Tests(Percent(15), &["integration::alerts"]),
+        needs: &[Root, Installed(NetTools), Installed(Prometheus), Agent],
+        guards: &[
+            "configs/alerts.yaml",
+            "agent/api/src/verdict.rs",
+            "agent/daemon/src/control/status/metrics.rs",
+        ],
+        seconds: 70,
+    },
+    Suite {
         name: "mixed-push",
         about: "`push` to a node with the last release, and to a witness without root",
         tier: Tier::All,
@@ -785,7 +807,12 @@ pub(crate) static SUITES: &[Suite] = &[
         tier: Tier::All,
         work: Tests(
             Percent(50),
-            &["integration::mariadb_upgrade::v0_3", "integration::push::v0_3", "integration::release::v0_3"],
+            &[
+                "integration::mariadb_upgrade::v0_3",
+                "integration::push::v0_3",
+                "integration::release::v0_3",
+                "integration::release_outputs::v0_3",
+            ],
         ),
         needs: &[Root, Installed(NetTools), Installed(Databases), Installed(Services), Agent, Release(V0_3)],
         guards: &[

@@ -207,6 +207,7 @@ impl Change {
             | Self::Maintenance { .. }
             | Self::RebootLock { .. }
             | Self::Quorum { .. }
+            | Self::Duplicate { .. }
             | Self::Late { .. } => None,
         }
     }

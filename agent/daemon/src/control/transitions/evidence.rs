@@ -375,6 +375,11 @@ impl Evidence {
         if let Some(details) = self.carrier_loss_cause(at, context) {
             return details;
         }
+        let tie_break = context.settings.tie_break_ping.and_then(|index| context.settings.pings.get(index));
+        if let Some(ping) = tie_break.filter(|_| reason == LeaseReason::PingLost) {
+            let targets = Vec::from_iter(ping.targets.iter().map(ToString::to_string)).join(", ");
+            return CauseDetails::with_detail(Cause::Link, format!("{targets} stopped answering pings"));
+        }
         let peer_recovered = self.peers.values().filter_map(|peer| peer.recovered_at).any(is_recent);
         if reason == LeaseReason::Preempted && peer_recovered {
             return CauseDetails::new(Cause::Link);
