@@ -17,6 +17,8 @@ pub struct BgpSettings {
     pub routers: Vec<RouterSettings>,
     /// The proposed hold time. A router may choose a shorter one.
     pub hold_time: Duration,
+    /// Time for which a holder outbids a route whose withdrawal is not confirmed.
+    pub bid_time: Duration,
     /// Time for which a holder keeps a group that it cannot announce.
     pub grace: Duration,
     /// Number of AS path hops by which a new holder's route is shorter than the previous holder's.

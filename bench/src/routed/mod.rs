@@ -15,6 +15,8 @@ use crate::rig;
 
 const KEEPALIVE_MS: u64 = 20;
 const DEADTIME_MS: u64 = 100;
+/// Lets each run start from a bid of 0 as soon as the previous holder is back.
+const BGP: &str = "as = 65100\nbid_time = '0s'";
 
 #[derive(clap::Args)]
 pub struct Options {

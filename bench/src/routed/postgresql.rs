@@ -4,11 +4,12 @@ use std::time::Duration;
 
 use agent_tests::lab::machines::{Machines, NODES, SERVERS};
 use agent_tests::lab::postgresql::{self, ADDRESS, Databases, Settings, Writers};
+use agent_tests::lab::routed::Routing;
 use agent_tests::lab::{TIMEOUT, clock};
 use anyhow::{Context as _, Result};
 use serde_json::Value;
 
-use super::{DEADTIME_MS, KEEPALIVE_MS};
+use super::{BGP, DEADTIME_MS, KEEPALIVE_MS};
 use crate::progress::Progress;
 use crate::report::{Report, Summary};
 
@@ -28,8 +29,8 @@ pub(super) fn run(count: usize) -> Result<Report> {
          longest time after the fault in which no new connection committed, in milliseconds. Behind the spine, one \
          client connects for a row every 30 ms, and another writes as fast as it can."
     ));
-    let machines =
-        Machines::boot_with([Some("databases"), Some("databases"), None], Some(postgresql::routing()))?;
+    let routing = Routing { bgp: BGP, ..postgresql::routing() };
+    let machines = Machines::boot_with([Some("databases"), Some("databases"), None], Some(routing))?;
     let settings = Settings { synchronous: true, keepalive_ms: KEEPALIVE_MS, deadtime_ms: DEADTIME_MS };
     let mut databases = Databases::single_on(machines, settings, SERVERS.len())?;
     databases.join()?;

@@ -9,7 +9,7 @@ use agent_tests::lab::{Spec, clock};
 use anyhow::{Context as _, Result};
 use serde_json::Value;
 
-use super::{DEADTIME_MS, KEEPALIVE_MS, keepalived};
+use super::{BGP, DEADTIME_MS, KEEPALIVE_MS, keepalived};
 use crate::progress::Progress;
 use crate::report::{Report, Summary};
 use crate::stalls::Stalls;
@@ -87,7 +87,7 @@ fn for_each(setups: &mut [Setup], step: impl Fn(&mut Setup) -> Result<()>) -> Re
 
 impl Setup {
     fn xbeat(label: &'static str, software: Software) -> Result<Self> {
-        let mut setup = Self::new(label, Routing { software, ..Routing::default() })?;
+        let mut setup = Self::new(label, Routing { software, bgp: BGP, ..Routing::default() })?;
         (0..setup.racks.cluster.spec().nodes).try_for_each(|node| setup.racks.cluster.start_agent(node))?;
         Ok(setup)
     }

@@ -69,6 +69,7 @@ mod repository;
 mod restart;
 mod restores;
 mod routed;
+mod routed_bids;
 mod routed_sessions;
 mod scenarios;
 mod security;

@@ -20,8 +20,9 @@ fn ipv6_spec() -> Spec {
     Spec { addresses: vec![VIP_6], ..spec() }
 }
 
+/// The bid falls as soon as the previous holder is back. `routed_bids` tests `bid_time`.
 pub(crate) fn bird() -> Routing {
-    Routing { bgp: "as = 65100\nhold_time = '600s'", ..Routing::default() }
+    Routing { bgp: "as = 65100\nhold_time = '600s'\nbid_time = '0s'", ..Routing::default() }
 }
 
 pub(crate) fn frr() -> Routing {
@@ -29,7 +30,7 @@ pub(crate) fn frr() -> Routing {
 }
 
 /// Injects a fault, and waits until another node serves all clients. Returns that node.
-fn fail_over(racks: &Racks, fault: Fault, old: usize) -> Result<usize> {
+pub(crate) fn fail_over(racks: &Racks, fault: Fault, old: usize) -> Result<usize> {
     let from_ns = clock::now_ns();
     racks.inject(fault, old)?;
     let new = clock::wait_for(&format!("a new holder for all clients after {fault:?}"), TIMEOUT, || {
@@ -123,7 +124,7 @@ fn two_nodes_die_in_turn_within_one_hold_time() -> Result<()> {
 fn the_bid_returns_to_zero_after_the_old_holders_hold_time() -> Result<()> {
     // The default, which is also how long a bid outlasts the hold time.
     let spec = Spec { initdead: Duration::from_secs(2), ..spec() };
-    scenario(spec, Routing { bgp: "as = 65100\nhold_time = '9s'", ..bird() }, |racks| {
+    scenario(spec, Routing { bgp: "as = 65100\nhold_time = '9s'\nbid_time = '0s'", ..bird() }, |racks| {
         let old = racks.start()?;
         // As during a rolling change, the next holder's hold time is not the one that counts.
         racks.cluster.edit_config(1 - old, |text| text.replace("'9s'", "'3s'"))?;

@@ -328,7 +328,7 @@ fn restart_servers(racks: &Racks, holder: usize) -> Result<()> {
 
 #[test]
 fn an_upgrade_a_reload_and_a_rollback_keep_the_session() -> Result<()> {
-    scenario(spec(), bird(), |racks| {
+    scenario(spec(), Routing { bgp: "as = 65100\nhold_time = '600s'", ..bird() }, |racks| {
         let binary = racks.cluster.scratch().root().join("xbeat");
         replace_binary(&binary, &fs::read(last_release()?)?)?;
         for node in SERVERS {

@@ -298,6 +298,15 @@ pub(crate) static SUITES: &[Suite] = &[
         seconds: 60,
     },
     Suite {
+        name: "routed-networks",
+        about: "Routed virtual IPs beyond the end of the bid",
+        tier: Tier::Ci,
+        work: Tests(Percent(35), &["integration::routed_bids"]),
+        needs: &[Root, Installed(NetTools), Installed(Routers), Agent],
+        guards: &["agent/daemon/src/bgp/", "docs/guides/routed.md", "tests/tests/integration/routed.rs"],
+        seconds: 60,
+    },
+    Suite {
         name: "scenarios-vip",
         about: "The scenario matrix for a plain virtual IP, beside keepalived",
         tier: Tier::Ci,

@@ -120,8 +120,8 @@ problems! {
         .remedy("Enable that address family on the router. If {node} has no address of that family, set `next_hop` in [bgp] to an address that leads to {node}.")
         .shared().notifies_locally("route to {group}").explains(&[CANNOT_RUN]);
 
-    /// There were too many failovers within one hold time, so the holder's routes are no better than those of a
-    /// previous holder. This ends when the routers drop the stale routes.
+    /// There were too many failovers within `bid_time`, so the holder's routes are no better than those of a
+    /// previous holder. This ends when that node is back, or after `bid_time`. Failovers still work.
     BgpBidExhausted = "bgp_bid_exhausted" {} =>
         warning("Routers may send clients of {group} to a previous holder instead of {node}, until their hold time ends.")
         .remedy("To find the cause of the failovers, run $(xbeat why {group}).").shared();

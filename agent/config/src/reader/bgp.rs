@@ -13,8 +13,17 @@ use crate::reader::section::{At, ListItem, Section};
 use crate::settings::{GroupSettings, Settings};
 use crate::value;
 
-const KEYS: &[&str] =
-    &["as", "routers", "router_id", "hold_time", "grace", "prepend", "communities", "password_file"];
+const KEYS: &[&str] = &[
+    "as",
+    "routers",
+    "router_id",
+    "hold_time",
+    "bid_time",
+    "grace",
+    "prepend",
+    "communities",
+    "password_file",
+];
 const ROUTER_KEYS: &[&str] = &["address", "port", "as", "source", "next_hop", "password_file"];
 const ROUTERS_EXAMPLE: &str = "{ alpha = [\"10.1.0.1\"], beta = [\"10.2.0.1\"] }";
 
@@ -28,6 +37,9 @@ const DEFAULT_HOLD_TIME: Duration = Duration::from_secs(9);
 /// RFC 4271, section 4.2.
 const HOLD_TIME_MIN: Duration = Duration::from_secs(3);
 const INTERVAL_MAX: Duration = Duration::from_secs(600);
+/// Longer than the default hold times between routers: 240 s in BIRD, and 180 s in FRR.
+const DEFAULT_BID_TIME: Duration = Duration::from_secs(600);
+const BID_TIME_MAX: Duration = Duration::from_secs(3600);
 /// Long enough to reconnect after a router has reset the session.
 const DEFAULT_GRACE: Duration = Duration::from_secs(2);
 /// In a five-stage Clos network, a route gains four hops on its way to the previous holder's rack.
@@ -113,6 +125,9 @@ pub(super) fn bgp(
         router_id: Ipv4Addr::UNSPECIFIED,
         routers: Vec::new(),
         hold_time: hold_time(&section),
+        bid_time: section
+            .duration("bid_time", Duration::ZERO..=BID_TIME_MAX)
+            .map_or(DEFAULT_BID_TIME, |at| at.value),
         grace: section.duration("grace", Duration::ZERO..=INTERVAL_MAX).map_or(DEFAULT_GRACE, |at| at.value),
         prepend: u8::try_from(prepend).unwrap_or_default(),
         communities: Vec::new(),

@@ -27,6 +27,7 @@ fn each_node_gets_its_own_routers_and_the_defaults() {
     let own_address = beta.links[0].network().unwrap().cast.address_of(beta.me);
     let bgp = beta.bgp.unwrap();
     assert_eq!((bgp.asn, bgp.hold_time, bgp.prepend), (65100, Duration::from_secs(9), 5));
+    assert_eq!(bgp.bid_time, Duration::from_secs(600));
     assert_eq!(Some(IpAddr::from(bgp.router_id)), own_address);
     assert_eq!(bgp.routers.iter().map(ToString::to_string).collect::<Vec<_>>(), ["10.2.0.1"]);
     let witness = settings("[bgp]\nas = 1\nrouters = [\"10.1.0.1\"]", "gamma");
@@ -39,10 +40,12 @@ fn all_options_are_read() {
         as = { alpha = 4200000001, beta = 65102 }
         router_id = { alpha = "1.1.1.1" }
         password_file = "common"
+        bid_time = "20min"
         communities = ["65000:2", "no-export", "4200000000:1:2", "4200000000:1:2"]
         routers = ["fe80::1%eth0", { address = "fd00::1", port = 1179, as = 7, source = "fd00::2", next_hop = "10.1.0.2", password_file = "/own" }]"#;
     let bgp = settings(text, "alpha").bgp.unwrap();
     assert_eq!((bgp.asn, bgp.router_id), (4_200_000_001, Ipv4Addr::new(1, 1, 1, 1)));
+    assert_eq!(bgp.bid_time, Duration::from_secs(1200));
     assert_eq!(bgp.communities, [0xFDE8_0002, 0xFFFF_FF01]);
     assert_eq!(bgp.large_communities, [[4_200_000_000, 1, 2]]);
     let [first, second] = bgp.routers.as_slice() else { panic!("{:?}", bgp.routers) };

@@ -4,35 +4,42 @@
 //! A dead node's route stays until its router's hold timer expires. So each node reports in its heartbeats the
 //! highest bid that routers may still have from it, and the holder bids one more than all the others. A wrong
 //! bid costs only time: traffic that reaches a previous holder is dropped by its gate.
+//!
+//! A node knows only what its own routers have. If they fail or are cut off, the next routers keep the route for
+//! their own hold time, which `bid_time` must cover:
+//!
+//! | the previous holder | its route is outbid |
+//! |---|---|
+//! | has withdrawn it, with all heartbeat links working | until its routers have acknowledged that |
+//! | has shut down cleanly | until its own hold time has passed |
+//! | is silent, or has lost a session without a NOTIFICATION | for `bid_time`, or until it has a new session |
+//! | had a dead heartbeat link before the withdrawal | for `bid_time`: see [`UnconfirmedBids`] |
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use agent_common::{Bid, GroupId, GroupSet, RouteBids};
+use agent_common::{Bid, GroupId, GroupSet, NodeId, RouteBids};
 use agent_core::Instant;
 use serde::{Deserialize, Serialize};
 
-/// Enough for a switchover and three failovers within one hold time. Each step lengthens the AS path of bid 0.
+use crate::channels::routes::{Contact, PeerRoutes};
+
+/// Enough for a switchover and three failovers whose routes all stay. Each step lengthens the AS path of bid 0.
 pub(super) const BID_MAX: Bid = 4;
 /// Time that routers get to pass an UPDATE on. FRR takes 60 ms for each hop.
 const PROPAGATION_TIME: Duration = Duration::from_millis(250);
 
 pub(super) type Bids = BTreeMap<GroupId, Bid>;
 
-/// Returns the bid that beats all `competitors`, the reports of the other nodes that may still have a session. It
-/// exceeds [`BID_MAX`] if none does. `current` is `None` if this node has just acquired the group.
-pub(super) fn required<'a>(
-    group: GroupId,
-    current: Option<Bid>,
-    competitors: impl Iterator<Item = &'a RouteBids>,
-) -> Bid {
-    let bids = competitors.map(|competitor| match competitor.get(group) {
+/// Returns the bid that beats the route in a competitor's report. It exceeds [`BID_MAX`] if none does. `current`
+/// is `None` if this node has just acquired the group.
+pub(super) fn required(group: GroupId, current: Option<Bid>, competitor: &RouteBids) -> Bid {
+    match competitor.get(group) {
         Some(bid) => bid.saturating_add(1),
         None if competitor.known().contains(group) => 0,
         // Without a report, assume a route at the usual bid, and never lower a bid that may be beating one.
         None => current.unwrap_or(1),
-    });
-    bids.max().unwrap_or(0)
+    }
 }
 
 /// Builds this node's report about `groups` from the state of all its routers.
@@ -49,6 +56,49 @@ pub(super) fn report<'a>(
         }
     }
     report
+}
+
+/// The bids that peers had while a heartbeat link to them was dead. Their later withdrawal may be stuck in a
+/// rack that is cut off, or in TCP's backoff after its repair. It is part of the handover state.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct UnconfirmedBids(BTreeMap<GroupId, BTreeMap<NodeId, UnconfirmedBid>>);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct UnconfirmedBid {
+    bid: Bid,
+    expires_at: Instant,
+}
+
+impl UnconfirmedBids {
+    /// Records a peer's report about `group`.
+    pub(super) fn record(&mut self, group: GroupId, node: NodeId, peer: &PeerRoutes, bid_time: Duration) {
+        let Some(bid) = peer.bids.get(group) else { return };
+        let nodes = self.0.entry(group).or_default();
+        match peer.contact {
+            Contact::Broken if nodes.get(&node).is_none_or(|earlier| earlier.bid <= bid) => {
+                nodes.insert(node, UnconfirmedBid { bid, expires_at: peer.received_at.after(bid_time) });
+            }
+            // Its current route replaces the earlier ones.
+            Contact::Intact if peer.held.contains(group) => {
+                nodes.remove(&node);
+            }
+            Contact::Intact | Contact::Broken | Contact::Left => {}
+        }
+    }
+
+    pub(super) fn expire(&mut self, now: Instant) {
+        self.0.retain(|_, nodes| {
+            nodes.retain(|_, unconfirmed| now < unconfirmed.expires_at);
+            !nodes.is_empty()
+        });
+    }
+
+    /// Returns the bid that beats them all. Such routes are probably gone, so this never takes the last step,
+    /// which the next failover needs for a route that certainly stays.
+    pub(super) fn required(&self, group: GroupId) -> Bid {
+        let bids = self.0.get(&group).into_iter().flat_map(BTreeMap::values);
+        bids.map(|unconfirmed| unconfirmed.bid.saturating_add(1)).max().unwrap_or(0).min(BID_MAX - 1)
+    }
 }
 
 /// The bids that one router may have from this node. It is part of the handover state.
@@ -84,7 +134,7 @@ impl SentBids {
     }
 
     /// Records that the router has dropped this node's routes by `at`: it has ended the session, has accepted
-    /// a new one, or its hold timer expires then.
+    /// a new one, or all hold timers have expired then.
     pub(super) fn dropped_by(&mut self, at: Instant) {
         self.latest.clear();
         self.confirm_at = at.after(PROPAGATION_TIME);
@@ -127,19 +177,18 @@ mod tests {
 
     #[test]
     fn the_holder_bids_one_more_than_any_route_that_may_exist() {
-        for (current, competitors, expected) in [
-            (None, vec![], 0),
-            (None, vec![known(None)], 0),
-            (None, vec![known(Some(0))], 1),
-            (None, vec![known(Some(0)), known(Some(2)), known(Some(1))], 3),
-            (None, vec![known(Some(BID_MAX))], BID_MAX + 1),
-            (Some(3), vec![known(Some(0)), known(None)], 1),
-            (Some(3), vec![known(None)], 0),
-            (None, vec![RouteBids::UNKNOWN], 1),
-            (Some(0), vec![RouteBids::UNKNOWN], 0),
-            (Some(3), vec![RouteBids::UNKNOWN, known(Some(0))], 3),
+        for (current, competitor, expected) in [
+            (None, known(None), 0),
+            (None, known(Some(0)), 1),
+            (None, known(Some(2)), 3),
+            (None, known(Some(BID_MAX)), BID_MAX + 1),
+            (Some(3), known(Some(0)), 1),
+            (Some(3), known(None), 0),
+            (None, RouteBids::UNKNOWN, 1),
+            (Some(0), RouteBids::UNKNOWN, 0),
+            (Some(3), RouteBids::UNKNOWN, 3),
         ] {
-            assert_eq!(required(WEB, current, competitors.iter()), expected, "{current:?} {competitors:?}");
+            assert_eq!(required(WEB, current, &competitor), expected, "{current:?} {competitor:?}");
         }
     }
 

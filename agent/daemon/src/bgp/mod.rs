@@ -32,7 +32,7 @@ use agent_kernel::waker::Waker;
 use agent_kernel::{clock, sched};
 use serde::{Deserialize, Serialize};
 
-use crate::bgp::bid::Bids;
+use crate::bgp::bid::{Bids, UnconfirmedBids};
 use crate::bgp::plan::Planner;
 use crate::bgp::router::{Router, SavedRouter};
 use crate::bgp::speaker::Speaker;
@@ -63,6 +63,7 @@ pub struct Queues {
 #[serde(default)]
 pub struct SavedSpeaker {
     bids: Bids,
+    unconfirmed: UnconfirmedBids,
     routers: Vec<SavedRouter>,
 }
 
@@ -117,7 +118,7 @@ fn spawn(
     let (rt_end, rt) = routes::ends(queues.rt.clone(), Waker::new()?, now);
     let mut speaker = Speaker {
         settings: Arc::clone(settings),
-        planner: Planner::new(settings, &bgp, saved.bids, now),
+        planner: Planner::new(settings, &bgp, saved.bids, saved.unconfirmed, now),
         bgp,
         routers,
         changes: Changes::for_interfaces_and_addresses()?,

@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
-use agent_common::{GroupId, GroupSet, NodeId};
+use agent_common::{Bid, GroupId, GroupSet, NodeId};
 use agent_config::bgp::BgpSettings;
 use agent_config::settings::Settings;
 use agent_core::Instant;
 
-use crate::bgp::bid::{self, BID_MAX, Bids};
+use crate::bgp::bid::{self, BID_MAX, Bids, UnconfirmedBids};
 use crate::bgp::router::WantedRoutes;
-use crate::channels::routes::{ClusterView, PeerRoutes};
+use crate::channels::routes::{ClusterView, Contact, PeerRoutes};
 
 /// Outages that are closer together than this share one grace period, so that a flapping session cannot restart
 /// it for ever.
@@ -36,18 +36,26 @@ pub(super) struct Planner {
     pub(super) bids: Bids,
     /// The held groups for which no bid is high enough.
     pub(super) tied: GroupSet,
+    pub(super) unconfirmed: UnconfirmedBids,
+    bid_time: Duration,
     grace: Duration,
     started_at: Instant,
     /// The age of the cluster view at which the realtime thread counts as hung. All routes are withdrawn then,
     /// or this thread's keepalives would keep them for ever.
     view_lifetime: Duration,
-    /// Seconds after this node's last heartbeat by which its routes are gone.
+    /// Seconds after this node's last heartbeat by which its own routers have dropped its routes.
     pub(super) route_lifetime_s: u16,
 }
 
 impl Planner {
-    /// Creates the planner. `bids` are those of the previous process.
-    pub(super) fn new(settings: &Settings, bgp: &BgpSettings, bids: Bids, started_at: Instant) -> Self {
+    /// Creates the planner. `bids` and `unconfirmed` are those of the previous process.
+    pub(super) fn new(
+        settings: &Settings,
+        bgp: &BgpSettings,
+        bids: Bids,
+        unconfirmed: UnconfirmedBids,
+        started_at: Instant,
+    ) -> Self {
         let mut groups = BTreeMap::new();
         for (id, group) in settings.listed_groups() {
             if group.is_routed() && group.prefer.contains(&settings.me) {
@@ -72,6 +80,8 @@ impl Planner {
             groups,
             bids,
             tied: GroupSet::EMPTY,
+            unconfirmed,
+            bid_time: bgp.bid_time,
             grace: bgp.grace,
             started_at,
             view_lifetime,
@@ -90,13 +100,19 @@ impl Planner {
             return None;
         }
         let held = if now < view.at.after(self.view_lifetime) { view.held } else { GroupSet::EMPTY };
+        for (&id, group) in &self.groups {
+            for (node, peer) in group.peers(view) {
+                self.unconfirmed.record(id, node, peer, self.bid_time);
+            }
+        }
+        self.unconfirmed.expire(now);
         let previous = std::mem::take(&mut self.bids);
         self.tied = GroupSet::EMPTY;
         let mut routes = WantedRoutes::new();
         for (&id, group) in self.groups.iter().filter(|(id, _)| held.contains(**id)) {
-            let peers = group.competitors.iter().filter_map(|node| view.peers.get(node.index()));
-            let competitors = peers.filter(|peer| now < self.routes_expire_at(peer));
-            let required = bid::required(id, previous.get(&id).copied(), competitors.map(|peer| &peer.bids));
+            let current = previous.get(&id).copied();
+            let to_beat_peers = group.peers(view).map(|(_, peer)| self.bid_to_beat(peer, id, current, now));
+            let required = to_beat_peers.fold(self.unconfirmed.required(id), Bid::max);
             if required > BID_MAX {
                 self.tied.insert(id);
             }
@@ -107,8 +123,20 @@ impl Planner {
         Some(routes)
     }
 
-    /// Returns when a peer's routes are gone unless it sends another heartbeat. A peer that has not reported their
-    /// lifetime is assumed to have this node's configuration.
+    /// Returns the bid that beats the route of a peer's last report.
+    fn bid_to_beat(&self, peer: &PeerRoutes, group: GroupId, current: Option<Bid>, now: Instant) -> Bid {
+        if now < self.routes_expire_at(peer) {
+            bid::required(group, current, &peer.bids)
+        } else if peer.contact != Contact::Left && now < peer.received_at.after(self.bid_time) {
+            // A peer that has never reported must not make the bids of switchovers add up.
+            bid::required(group, current.map(|bid| bid.min(1)), &peer.bids)
+        } else {
+            0
+        }
+    }
+
+    /// Returns when a peer's own routers drop its routes unless it sends another heartbeat. A peer that has not
+    /// reported their lifetime is assumed to have this node's configuration.
     fn routes_expire_at(&self, peer: &PeerRoutes) -> Instant {
         let seconds = if peer.bids.lifetime_s == 0 { self.route_lifetime_s } else { peer.bids.lifetime_s };
         peer.received_at.after(Duration::from_secs(seconds.into()))
@@ -165,6 +193,10 @@ impl Planner {
 }
 
 impl RoutedGroup {
+    fn peers<'a>(&self, view: &'a ClusterView) -> impl Iterator<Item = (NodeId, &'a PeerRoutes)> {
+        self.competitors.iter().filter_map(|node| Some((*node, view.peers.get(node.index())?)))
+    }
+
     fn set_routable(&mut self, is_routable: bool, now: Instant) {
         match (self.unroutable_since, is_routable) {
             (Some(since), true) => {
@@ -191,7 +223,7 @@ impl RoutedGroup {
 
 #[cfg(test)]
 mod tests {
-    use agent_common::{Bid, RouteBids};
+    use agent_common::RouteBids;
 
     use super::*;
 
@@ -206,14 +238,20 @@ mod tests {
     fn planner() -> Planner {
         let (settings, _) =
             agent_config::parse("f", include_str!("../../../../configs/routed.toml"), "alpha").unwrap();
-        Planner::new(&settings, settings.bgp.as_ref().unwrap(), Bids::new(), START)
+        Planner::new(
+            &settings,
+            settings.bgp.as_ref().unwrap(),
+            Bids::new(),
+            UnconfirmedBids::default(),
+            START,
+        )
     }
 
     /// Returns a view in which alpha holds the group, and beta's heartbeats stopped at the start.
     fn holding(at: Instant, betas_bid: Bid) -> ClusterView {
         let mut bids = RouteBids::UNKNOWN;
         bids.set(WEB, Some(betas_bid));
-        let peers = [PeerRoutes { bids, received_at: START }; _];
+        let peers = [PeerRoutes { bids, contact: Contact::Broken, ..PeerRoutes::new(START) }; _];
         ClusterView { at, held: GroupSet::from_iter([WEB]), absent: [0; _], peers }
     }
 
@@ -221,11 +259,64 @@ mod tests {
         Some(planner.routes(view, now)?.values().map(|(_, bid)| *bid).collect())
     }
 
+    /// Returns a view in which beta's heartbeats arrive. It holds the group if alpha does not.
+    fn reporting(now: u64, is_held: bool, contact: Contact, betas_bid: Option<Bid>) -> ClusterView {
+        let mut beta = PeerRoutes { contact, ..PeerRoutes::new(second(now)) };
+        beta.bids.set(WEB, betas_bid);
+        let mut held = GroupSet::from_iter([WEB]);
+        if !is_held {
+            std::mem::swap(&mut held, &mut beta.held);
+        }
+        ClusterView { at: second(now), held, absent: [0; _], peers: [beta; _] }
+    }
+
     #[test]
-    fn a_dead_holders_route_is_outbid_until_it_has_expired() {
+    fn a_withdrawal_lowers_the_bid_at_once_only_if_all_links_worked() {
+        use Contact::{Broken, Intact};
+        // Each step has the time, the contact, beta's bid, and alpha's bid if it holds the group.
+        for steps in [
+            // A switchover, and one after a link has recovered.
+            &[(0, Intact, Some(0), None), (1, Intact, Some(0), Some(1)), (2, Intact, None, Some(0))][..],
+            &[(0, Broken, Some(0), None), (1, Intact, Some(0), None), (2, Intact, None, Some(0))],
+            // Beta's rack is cut off, and repaired.
+            &[
+                (0, Broken, Some(0), None),
+                (1, Broken, None, Some(1)),
+                (599, Intact, None, Some(1)),
+                (600, Intact, None, Some(0)),
+            ],
+            // Beta returns before it knows that its route is gone.
+            &[(0, Broken, Some(1), Some(2)), (1, Intact, Some(1), Some(2)), (2, Intact, None, Some(2))],
+            // The last step stays free for the next failover.
+            &[(0, Broken, Some(BID_MAX - 1), Some(BID_MAX)), (1, Intact, None, Some(BID_MAX - 1))],
+        ] {
+            let mut planner = planner();
+            for &(now, contact, betas_bid, expected) in steps {
+                let view = reporting(now, expected.is_some(), contact, betas_bid);
+                assert_eq!(
+                    bids(&mut planner, &view, second(now)),
+                    Some(Vec::from_iter(expected)),
+                    "{steps:?}"
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn a_peer_that_never_reported_costs_one_step_for_the_bid_time() {
+        let mut planner = planner();
+        planner.bids.insert(WEB, 2);
+        for (now, expected) in [(10, 2), (11, 1), (599, 1), (600, 0)] {
+            let view = ClusterView { peers: [PeerRoutes::new(START); _], ..holding(second(now), 0) };
+            assert_eq!(bids(&mut planner, &view, second(now)), Some(vec![expected]), "after {now} s");
+        }
+    }
+
+    #[test]
+    fn a_dead_holders_route_is_outbid_for_the_bid_time_and_a_tied_route_is_still_announced() {
         let mut planner = planner();
         for (now, betas_bid, expected, is_tied) in
-            [(0, 0, 1, false), (10, 0, 1, false), (10, BID_MAX, BID_MAX, true), (11, BID_MAX, 0, false)]
+            [(0, 0, 1, false), (599, 0, 1, false), (599, BID_MAX, BID_MAX, true), (600, BID_MAX, 0, false)]
         {
             assert_eq!(
                 bids(&mut planner, &holding(second(now), betas_bid), second(now)),
@@ -236,11 +327,14 @@ mod tests {
     }
 
     #[test]
-    fn the_hold_time_of_the_dead_holder_counts() {
+    fn the_route_of_a_holder_that_has_left_is_outbid_for_its_own_hold_time() {
         let mut planner = planner();
         for (now, expected) in [(31, 1), (32, 0)] {
             let mut view = holding(second(now), 0);
-            view.peers.iter_mut().for_each(|peer| peer.bids.lifetime_s = 32);
+            for peer in &mut view.peers {
+                peer.bids.lifetime_s = 32;
+                peer.contact = Contact::Left;
+            }
             assert_eq!(bids(&mut planner, &view, second(now)), Some(vec![expected]), "after {now} s");
         }
     }

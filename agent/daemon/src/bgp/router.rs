@@ -171,7 +171,7 @@ impl Router {
         if let Err(error) =
             result.and_then(|()| wanted.map_or(Ok(()), |wanted| self.announce(wanted, bgp, now)))
         {
-            self.fail(&error, now);
+            self.fail(&error, bgp, now);
         }
         let connection = self.transport.connection();
         self.sent_bids.confirm(|| connection.is_none_or(Connection::is_acknowledged), now);
@@ -243,11 +243,13 @@ impl Router {
         connection.announce(routes, bgp, now)
     }
 
-    fn fail(&mut self, error: &ConnectionError, now: Instant) {
+    fn fail(&mut self, error: &ConnectionError, bgp: &BgpSettings, now: Instant) {
         if let Some(negotiated) = self.negotiated() {
             // Even a TCP reset may come from a firewall, so only a NOTIFICATION proves that the router knows.
             let is_certain = matches!(error, ConnectionError::Session(SessionError::Notified { .. }));
-            self.sent_bids.dropped_by(if is_certain { now } else { now.after(negotiated.hold_time) });
+            // A router that has failed leaves the route with its own neighbors.
+            let lifetime = negotiated.hold_time.max(bgp.bid_time);
+            self.sent_bids.dropped_by(if is_certain { now } else { now.after(lifetime) });
         }
         if let Some(connection) = self.take_connection() {
             if now.since(connection.state.connected_at) >= STABLE_TIME {

@@ -56,7 +56,8 @@ impl Speaker {
             Some(PauseReason::Restart | PauseReason::Relaunch) => {
                 let (routers, streams): (_, Vec<_>) =
                     self.routers.into_iter().map(|router| router.suspend(now)).unzip();
-                let saved = Some(SavedSpeaker { bids: self.planner.bids, routers });
+                let Planner { bids, unconfirmed, .. } = self.planner;
+                let saved = Some(SavedSpeaker { bids, unconfirmed, routers });
                 Sessions { saved, streams: streams.into_iter().flatten().collect() }
             }
             Some(PauseReason::Stop) | None => {

@@ -192,6 +192,7 @@ mod tests {
             router_id: Ipv4Addr::new(10, 1, 0, 2),
             routers: Vec::new(),
             hold_time: EXTERNAL.hold_time,
+            bid_time: Duration::ZERO,
             grace: Duration::ZERO,
             prepend: 5,
             communities: Vec::new(),

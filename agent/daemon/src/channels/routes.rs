@@ -8,7 +8,7 @@ use std::sync::Arc;
 use agent_api::bgp::SessionStatus;
 use agent_common::ids::{MAX_GROUPS, MAX_NODES};
 use agent_common::{GroupId, GroupSet, NodeId, RouteBids};
-use agent_core::{GroupState, Instant, PeerSample, Snapshot};
+use agent_core::{GroupState, Instant, LinkState, NodeView, PeerSample, PeerState, Snapshot};
 use agent_kernel::waker::Waker;
 use arc_swap::ArcSwap;
 use triple_buffer::{Input, Output, triple_buffer};
@@ -32,6 +32,39 @@ pub struct PeerRoutes {
     pub bids: RouteBids,
     /// The arrival of its last heartbeat. Before the first, the start of this agent.
     pub received_at: Instant,
+    pub contact: Contact,
+    /// The groups that it holds.
+    pub held: GroupSet,
+}
+
+/// What a peer's heartbeats show about the network between the two nodes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Contact {
+    Intact,
+    /// A link that has worked is dead, so the peer's UPDATEs may not get beyond its own routers.
+    Broken,
+    /// The peer was shut down cleanly, so its silence shows nothing.
+    Left,
+}
+
+impl PeerRoutes {
+    /// Creates the state of a peer from which no heartbeat has arrived.
+    pub const fn new(now: Instant) -> Self {
+        Self { bids: RouteBids::UNKNOWN, received_at: now, contact: Contact::Intact, held: GroupSet::EMPTY }
+    }
+
+    fn next_contact(&self, node: &NodeView) -> Contact {
+        let has_dead_link = node.links.iter().any(|link| link.state == LinkState::Dead && link.at.is_some());
+        // The links of a peer that starts again come up only after its first heartbeat.
+        let is_returning = self.contact == Contact::Left && has_dead_link && self.held.is_empty();
+        if node.state == PeerState::Leaving || node.has_left || is_returning {
+            Contact::Left
+        } else if has_dead_link {
+            Contact::Broken
+        } else {
+            Contact::Intact
+        }
+    }
 }
 
 /// The `bgp` thread's input to the realtime thread.
@@ -83,7 +116,7 @@ pub struct SpeakerEnd {
 
 /// Creates both ends, with the waker of each thread.
 pub fn ends(rt: Waker, speaker: Waker, now: Instant) -> (RtEnd, SpeakerEnd) {
-    let peers = [PeerRoutes { bids: RouteBids::UNKNOWN, received_at: now }; MAX_NODES];
+    let peers = [PeerRoutes::new(now); MAX_NODES];
     let view = ClusterView { at: Instant::ZERO, held: GroupSet::EMPTY, absent: [0; MAX_GROUPS], peers };
     let report = SpeakerReport { unroutable: GroupSet::EMPTY, bids: RouteBids::UNKNOWN };
     let (views, views_out) = triple_buffer(&view);
@@ -115,10 +148,18 @@ impl RtEnd {
     /// Publishes the held groups together with the peers' bids. A node that resumes after a stall must not
     /// see the new holder's bid before it sees that it has lost the group.
     pub fn publish(&mut self, snapshot: &Snapshot, me: NodeId) {
+        for (peer, node) in self.view.peers.iter_mut().zip(&snapshot.nodes) {
+            let contact = peer.next_contact(node);
+            self.has_changed |= std::mem::replace(&mut peer.contact, contact) != contact;
+            peer.held = GroupSet::EMPTY;
+        }
         let mut held = GroupSet::EMPTY;
         for ((id, group), absent) in GroupId::all().zip(&snapshot.groups).zip(&mut self.view.absent) {
             if group.holder == Some(me) && matches!(group.state, GroupState::Starting | GroupState::Serving) {
                 held.insert(id);
+            }
+            if let Some(peer) = group.holder.and_then(|holder| self.view.peers.get_mut(holder.index())) {
+                peer.held.insert(id);
             }
             let missing = group.deferred | group.not_addable;
             self.has_changed |= std::mem::replace(absent, missing) != missing;

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
+use nix::sys::signal::Signal;
 
 use super::daemon::{Daemon, LOG};
 use crate::lab::clock;
@@ -88,6 +89,11 @@ impl Router {
             self.netns.ip_output(&[family, "route", "flush", "proto", "bird"])?;
         }
         Ok(())
+    }
+
+    /// Stops the routing daemon with SIGSTOP. The kernel keeps forwarding.
+    pub fn freeze(&self) -> Result<()> {
+        self.daemon.as_ref().context("the router is not running")?.signal(Signal::SIGSTOP)
     }
 
     /// Runs a command of `birdc` or `vtysh`.
