@@ -17,6 +17,16 @@ use crate::channels::routes::{ClusterView, Contact, PeerRoutes};
 /// it for ever.
 const FLAP_WINDOW: Duration = Duration::from_secs(10);
 
+/// What a session can do for an address, from worst to best.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Routability {
+    /// It is established for the address family, but its interface has no carrier.
+    NoCarrier,
+    /// It is down, or lacks the address family.
+    NoSession,
+    Routable,
+}
+
 /// A group with routed virtual IPs, for which this node is eligible.
 struct RoutedGroup {
     /// The other eligible nodes.
@@ -145,15 +155,21 @@ impl Planner {
     /// Records which addresses the sessions can carry, and returns the others.
     pub(super) fn check_sessions(
         &mut self,
-        is_routable: impl Fn(IpAddr) -> bool,
+        routability: impl Fn(IpAddr) -> Routability,
         now: Instant,
     ) -> BTreeSet<IpAddr> {
         let mut unroutable = BTreeSet::new();
         for (id, group) in &mut self.groups {
             let before = unroutable.len();
-            let addresses = group.addresses.iter().map(|(_, address)| *address);
-            unroutable.extend(addresses.filter(|address| !is_routable(*address)));
+            let mut addresses = group.addresses.iter().map(|(_, address)| *address);
+            unroutable
+                .extend(addresses.clone().filter(|address| routability(*address) != Routability::Routable));
+            let lacks_carrier = addresses.any(|address| routability(address) == Routability::NoCarrier);
             group.set_routable(unroutable.len() == before, now);
+            if lacks_carrier {
+                // The grace period is for reconnecting. The core has its own timers for a lost carrier.
+                group.used_grace = self.grace;
+            }
             if !self.bids.contains_key(id) {
                 group.used_grace = Duration::ZERO;
             }
@@ -225,6 +241,7 @@ impl RoutedGroup {
 mod tests {
     use agent_common::RouteBids;
 
+    use super::Routability::{NoCarrier, NoSession, Routable};
     use super::*;
 
     const WEB: GroupId = GroupId::FIRST;
@@ -357,18 +374,30 @@ mod tests {
     #[test]
     fn without_a_session_a_standby_yields_at_once_and_a_holder_after_the_grace_period() {
         let mut planner = planner();
-        assert_eq!(planner.check_sessions(|_| false, START).len(), 1);
+        assert_eq!(planner.check_sessions(|_| NoSession, START).len(), 1);
         assert!(planner.yielded(START).contains(WEB));
-        planner.check_sessions(|_| true, START);
+        planner.check_sessions(|_| Routable, START);
         planner.routes(&holding(START, 0), START);
-        for (now, has_session, yields) in
-            [(1, true, false), (2, false, false), (3, false, false), (4, false, true)]
+        for (now, routability, yields) in
+            [(1, Routable, false), (2, NoSession, false), (3, NoSession, false), (4, NoSession, true)]
         {
-            planner.check_sessions(|_| has_session, second(now));
+            planner.check_sessions(|_| routability, second(now));
             assert_eq!(planner.yielded(second(now)).contains(WEB), yields, "after {now} s");
-            assert_eq!(planner.unannounced().contains(WEB), !has_session);
+            assert_eq!(planner.unannounced().contains(WEB), routability != Routable);
         }
         assert_eq!(planner.next_timeout(second(3)), second(4));
+    }
+
+    #[test]
+    fn a_lost_carrier_gets_no_grace_period() {
+        let mut planner = planner();
+        planner.routes(&holding(START, 0), START);
+        for (now, routability, yields) in
+            [(1, NoCarrier, true), (2, NoSession, true), (3, Routable, false), (13, NoSession, false)]
+        {
+            planner.check_sessions(|_| routability, second(now));
+            assert_eq!(planner.yielded(second(now)).contains(WEB), yields, "after {now} s");
+        }
     }
 
     #[test]
@@ -376,8 +405,8 @@ mod tests {
         for (second_outage, yields_at) in [(3, 4), (12, 14)] {
             let mut planner = planner();
             planner.routes(&holding(START, 0), START);
-            for (now, has_session) in [(1, false), (2, true), (second_outage, false)] {
-                planner.check_sessions(|_| has_session, second(now));
+            for (now, routability) in [(1, NoSession), (2, Routable), (second_outage, NoSession)] {
+                planner.check_sessions(|_| routability, second(now));
             }
             assert_eq!(planner.next_timeout(second(second_outage)), second(yields_at));
         }

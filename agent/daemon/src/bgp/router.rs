@@ -303,7 +303,7 @@ impl Router {
         self.transport.connection()?.state.session.established()
     }
 
-    fn next_hops(&self) -> NextHops {
+    pub(super) fn next_hops(&self) -> NextHops {
         let Some((connection, negotiated)) = self.transport.connection().zip(self.negotiated()) else {
             return NextHops::default();
         };

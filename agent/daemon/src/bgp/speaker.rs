@@ -18,9 +18,9 @@ use agent_kernel::net::changes::{Change, Changes};
 use nix::poll::{PollFd, PollFlags, ppoll};
 use nix::sys::time::TimeSpec;
 
-use crate::bgp::plan::Planner;
+use crate::bgp::plan::{Planner, Routability};
 use crate::bgp::router::Router;
-use crate::bgp::uplink::{NextHops, is_vip};
+use crate::bgp::uplink::is_vip;
 use crate::bgp::{Queues, SavedSpeaker, Sessions, bid};
 use crate::channels::commands::PauseReason;
 use crate::channels::routes::{BgpView, SpeakerEnd, SpeakerReport};
@@ -73,9 +73,7 @@ impl Speaker {
         for router in &mut self.routers {
             router.run(wanted.as_ref(), &self.bgp, &self.settings, now);
         }
-        let next_hops: Vec<NextHops> = self.routers.iter().map(Router::usable_next_hops).collect();
-        let is_routable = |address| next_hops.iter().any(|hops| hops.for_address(address).is_some());
-        let unroutable = self.planner.check_sessions(is_routable, now);
+        let unroutable = self.planner.check_sessions(|address| routability(&self.routers, address), now);
         let sent = self.routers.iter().map(|router| &router.sent_bids);
         let mut bids = bid::report(self.planner.groups(), &sent);
         bids.lifetime_s = self.planner.route_lifetime_s;
@@ -127,6 +125,20 @@ impl Speaker {
         let _ = ppoll(&mut descriptors, Some(TimeSpec::from_duration(due.since(clock::now()))), None);
         self.rt.waker.reset();
     }
+}
+
+/// Returns the best that any session can do for an address.
+fn routability(routers: &[Router], address: IpAddr) -> Routability {
+    let each = routers.iter().map(|router| {
+        if router.usable_next_hops().for_address(address).is_some() {
+            Routability::Routable
+        } else if router.next_hops().for_address(address).is_some() {
+            Routability::NoCarrier
+        } else {
+            Routability::NoSession
+        }
+    });
+    each.max().unwrap_or(Routability::NoSession)
 }
 
 fn affects_sessions(change: Change<'_>, routers: &[Router], settings: &Settings) -> bool {
