@@ -70,6 +70,7 @@ mod restart;
 mod restores;
 mod routed;
 mod routed_bids;
+mod routed_peers;
 mod routed_sessions;
 mod scenarios;
 mod security;

@@ -299,9 +299,9 @@ pub(crate) static SUITES: &[Suite] = &[
     },
     Suite {
         name: "routed-networks",
-        about: "Routed virtual IPs beyond the end of the bid",
+        about: "Routed virtual IPs beyond the end of the bid, and with other kinds of peers",
         tier: Tier::Ci,
-        work: Tests(Percent(35), &["integration::routed_bids"]),
+        work: Tests(Percent(35), &["integration::routed_bids", "integration::routed_peers"]),
         needs: &[Root, Installed(NetTools), Installed(Routers), Agent],
         guards: &["agent/daemon/src/bgp/", "docs/guides/routed.md", "tests/tests/integration/routed.rs"],
         seconds: 60,

@@ -12,7 +12,7 @@ use nix::poll::{PollFd, PollFlags};
 use rustbgpd_wire::Message;
 use serde::{Deserialize, Serialize};
 
-use crate::bgp::session::{Parameters, Session, SessionError};
+use crate::bgp::session::{Families, Parameters, Session, SessionError};
 use crate::bgp::update::{Routes, UpdateBuilder};
 use crate::bgp::uplink::Uplink;
 
@@ -60,6 +60,8 @@ pub(super) struct Connection {
     pub(super) uplink: Uplink,
     /// The socket is not read before this time.
     read_at: Instant,
+    /// Set until the initial routes of a new session are sent.
+    needs_end_of_rib: bool,
 }
 
 impl Connection {
@@ -67,17 +69,18 @@ impl Connection {
     pub(super) fn new(
         stream: TcpStream,
         parameters: Parameters,
+        families: Families,
         now: Instant,
     ) -> Result<Self, ConnectionError> {
         let local = stream.local_addr()?;
         let state = ConnectionState {
             local,
             remote: stream.peer_addr()?,
-            session: Session::new(parameters, local.is_ipv6(), now)?,
+            session: Session::new(parameters, families, local.is_ipv6(), now)?,
             routes: Routes::new(),
             connected_at: now,
         };
-        Ok(Self { stream, state, uplink: Uplink::default(), read_at: now })
+        Ok(Self { stream, state, uplink: Uplink::default(), read_at: now, needs_end_of_rib: true })
     }
 
     /// Continues the previous process's session, if its socket is among `streams`.
@@ -93,6 +96,7 @@ impl Connection {
             state,
             uplink: Uplink::default(),
             read_at: Instant::ZERO,
+            needs_end_of_rib: false,
         })
     }
 
@@ -170,8 +174,12 @@ impl Connection {
             return Ok(());
         };
         let refresh = std::mem::take(&mut session.needs_refresh);
-        let updates = UpdateBuilder { settings, negotiated }.diff(&self.state.routes, &routes, refresh);
-        for update in updates.map_err(SessionError::from)? {
+        let builder = UpdateBuilder { settings, negotiated };
+        let mut updates = builder.diff(&self.state.routes, &routes, refresh).map_err(SessionError::from)?;
+        if std::mem::take(&mut self.needs_end_of_rib) {
+            updates.extend(builder.end_of_rib().map_err(SessionError::from)?);
+        }
+        for update in updates {
             session.send(&Message::Update(update), now)?;
         }
         self.state.routes = routes;

@@ -29,7 +29,7 @@ use zeroize::Zeroizing;
 
 use crate::bgp::bid::{Bids, SentBids};
 use crate::bgp::connection::{Connection, ConnectionError, ConnectionState};
-use crate::bgp::session::{Negotiated, Parameters, SessionError, cease};
+use crate::bgp::session::{Families, Negotiated, Parameters, SessionError, cease};
 use crate::bgp::update::{Path, Routes};
 use crate::bgp::uplink::{self, NextHops, Uplink};
 use crate::channels::routes::PasswordHash;
@@ -76,6 +76,7 @@ pub(super) struct Router {
     key: SessionKey,
     password: Option<Zeroizing<String>>,
     transport: Transport,
+    families: Families,
     backoff: Duration,
     pub(super) sent_bids: SentBids,
     established_count: u64,
@@ -138,6 +139,7 @@ impl Router {
             },
             password,
             transport: Transport::Idle { retry_at: if error.is_some() { Instant::NEVER } else { now } },
+            families: Families::Both,
             backoff: RETRY_MIN,
             sent_bids: SentBids::new(now.after(hold_time)),
             established_count: 0,
@@ -188,7 +190,8 @@ impl Router {
                 };
             }
             Transport::Connect { stream, .. } if stream.peer_addr().is_ok() => {
-                let connection = Connection::new(stream.try_clone()?, self.key.parameters, now)?;
+                let connection =
+                    Connection::new(stream.try_clone()?, self.key.parameters, self.families, now)?;
                 self.transport = Transport::Open(Box::new(connection));
             }
             Transport::Connect { stream, deadline } => match stream.take_error()? {
@@ -250,10 +253,15 @@ impl Router {
             // A router that has failed leaves the route with its own neighbors.
             let lifetime = negotiated.hold_time.max(bgp.bid_time);
             self.sent_bids.dropped_by(if is_certain { now } else { now.after(lifetime) });
+            // The session may have ended because another family was enabled.
+            self.families = Families::Both;
         }
         if let Some(connection) = self.take_connection() {
             if now.since(connection.state.connected_at) >= STABLE_TIME {
                 self.backoff = RETRY_MIN;
+            }
+            if matches!(error, ConnectionError::Session(error) if error.is_unsupported_capability()) {
+                self.families = self.families.after_refusal(connection.state.local.is_ipv6());
             }
             connection.close(
                 if let ConnectionError::Session(error) = error { error.notification() } else { None },

@@ -16,7 +16,7 @@ use std::time::Duration;
 use agent_api::states::SessionState;
 use agent_core::Instant;
 use bytes::Bytes;
-use rustbgpd_wire::constants::{AS_TRANS, BGP_VERSION, MIN_HOLD_TIME};
+use rustbgpd_wire::constants::{AS_TRANS, BGP_VERSION, MIN_HOLD_TIME, capability_code};
 use rustbgpd_wire::notification::{decode_shutdown_communication, description, open_subcode};
 use rustbgpd_wire::{
     Afi, Capability, DecodeError, EncodeError, ExtendedNextHopFamily, MAX_MESSAGE_LEN, Message, MessageType,
@@ -36,6 +36,38 @@ const IPV6_UNICAST: Capability = Capability::MultiProtocol { afi: Afi::Ipv6, saf
 /// IPv4 routes with an IPv6 next hop (RFC 8950).
 const IPV4_VIA_IPV6: ExtendedNextHopFamily =
     ExtendedNextHopFamily { nlri_afi: Afi::Ipv4, nlri_safi: Safi::Unicast, next_hop_afi: Afi::Ipv6 };
+/// The same on the wire.
+const IPV4_VIA_IPV6_BYTES: [u8; 6] = [0, 1, 0, 1, 0, 2];
+
+/// The address families that this node offers.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Families {
+    /// With both, adding a virtual IP never needs a new session.
+    #[default]
+    Both,
+    Ipv4,
+    Ipv6,
+}
+
+impl Families {
+    /// Returns what to offer after the router has refused these: the family of the connection, then the other
+    /// one, then both again.
+    pub(super) const fn after_refusal(self, is_over_ipv6: bool) -> Self {
+        match (self, is_over_ipv6) {
+            (Self::Both, false) | (Self::Ipv6, true) => Self::Ipv4,
+            (Self::Both, true) | (Self::Ipv4, false) => Self::Ipv6,
+            (Self::Ipv4, true) | (Self::Ipv6, false) => Self::Both,
+        }
+    }
+
+    const fn has_ipv4(self) -> bool {
+        matches!(self, Self::Both | Self::Ipv4)
+    }
+
+    const fn has_ipv6(self) -> bool {
+        matches!(self, Self::Both | Self::Ipv6)
+    }
+}
 
 /// The configuration that a session is opened with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -89,6 +121,18 @@ pub(super) enum SessionError {
 }
 
 impl SessionError {
+    /// Returns whether the router has refused the offered capabilities (RFC 5492, section 5).
+    pub(super) const fn is_unsupported_capability(&self) -> bool {
+        matches!(
+            self,
+            Self::Notified {
+                code: NotificationCode::OpenMessage,
+                subcode: open_subcode::UNSUPPORTED_CAPABILITY,
+                ..
+            }
+        )
+    }
+
     /// Returns the NOTIFICATION that reports this error to the router (section 6).
     pub(super) fn notification(&self) -> Option<Message> {
         let (code, subcode) = match self {
@@ -116,6 +160,9 @@ pub(super) const fn cease(subcode: u8) -> Message {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Session {
     parameters: Parameters,
+    /// Only needed before the session is established.
+    #[serde(skip)]
+    families: Families,
     state: State,
     /// The beginning of the next message, so always less than [`MAX_MESSAGE_LEN`].
     input: Vec<u8>,
@@ -128,17 +175,19 @@ pub(super) struct Session {
 }
 
 impl Session {
-    /// Starts a session on a new connection. Both address families are always offered, so that adding a
-    /// virtual IP never needs a new session.
+    /// Starts a session on a new connection.
     pub(super) fn new(
         parameters: Parameters,
+        families: Families,
         is_over_ipv6: bool,
         now: Instant,
     ) -> Result<Self, SessionError> {
         let Parameters { asn, router_id, hold_time, .. } = parameters;
-        let mut capabilities =
-            vec![IPV4_UNICAST, IPV6_UNICAST, Capability::RouteRefresh, Capability::FourOctetAs { asn }];
-        capabilities.extend(is_over_ipv6.then(|| Capability::ExtendedNextHop(vec![IPV4_VIA_IPV6])));
+        let mut capabilities = Vec::from_iter(families.has_ipv4().then_some(IPV4_UNICAST));
+        capabilities.extend(families.has_ipv6().then_some(IPV6_UNICAST));
+        capabilities.extend([Capability::RouteRefresh, Capability::FourOctetAs { asn }]);
+        let has_ipv4_via_ipv6 = is_over_ipv6 && families.has_ipv4();
+        capabilities.extend(has_ipv4_via_ipv6.then(|| Capability::ExtendedNextHop(vec![IPV4_VIA_IPV6])));
         let open = OpenMessage {
             version: BGP_VERSION,
             my_as: u16::try_from(asn).unwrap_or(AS_TRANS),
@@ -148,6 +197,7 @@ impl Session {
         };
         Ok(Self {
             parameters,
+            families,
             state: State::OpenSent,
             input: Vec::new(),
             output: encode_message(&Message::Open(open))?.into(),
@@ -196,7 +246,7 @@ impl Session {
                 return Err(SessionError::Notified { code: *code, subcode: *subcode, comment });
             }
             (State::OpenSent, Message::Open(open)) => {
-                let negotiated = negotiate(self.parameters, open)?;
+                let negotiated = negotiate(self.parameters, self.families, open)?;
                 self.state = State::OpenConfirm(negotiated);
                 self.send(&Message::Keepalive, now)?;
                 negotiated
@@ -248,7 +298,7 @@ impl Session {
 }
 
 /// Validates the router's OPEN (section 6.2), and returns what both sides support.
-fn negotiate(own: Parameters, open: &OpenMessage) -> Result<Negotiated, SessionError> {
+fn negotiate(own: Parameters, families: Families, open: &OpenMessage) -> Result<Negotiated, SessionError> {
     let router_asn = open.four_byte_as();
     if router_asn == 0 || own.router_asn.is_some_and(|expected| expected != router_asn) {
         return Err(SessionError::WrongAsn(router_asn));
@@ -268,13 +318,17 @@ fn negotiate(own: Parameters, open: &OpenMessage) -> Result<Negotiated, SessionE
         router_asn,
         hold_time: own.hold_time.min(Duration::from_secs(open.hold_time.into())),
         has_four_byte_asn: offered.iter().any(|offer| matches!(offer, Capability::FourOctetAs { .. })),
-        has_ipv4: offered.contains(&IPV4_UNICAST) || !is_multiprotocol,
-        has_ipv6: offered.contains(&IPV6_UNICAST),
+        has_ipv4: families.has_ipv4() && (offered.contains(&IPV4_UNICAST) || !is_multiprotocol),
+        has_ipv6: families.has_ipv6() && offered.contains(&IPV6_UNICAST),
         has_extended_next_hop: offered.iter().any(is_extended_next_hop),
     })
 }
 
 fn is_extended_next_hop(capability: &Capability) -> bool {
+    // The codec leaves the whole list undecoded if it does not know one entry, such as SAFI 129.
+    if let Capability::Unknown { code: capability_code::EXTENDED_NEXT_HOP, data } = capability {
+        return data.as_chunks().0.contains(&IPV4_VIA_IPV6_BYTES);
+    }
     matches!(capability, Capability::ExtendedNextHop(families) if families.contains(&IPV4_VIA_IPV6))
 }
 

@@ -64,6 +64,14 @@ impl UpdateBuilder<'_> {
         Ok(messages)
     }
 
+    /// Returns the End-of-RIB marker of each address family (RFC 4724, section 2), for which a restarted router
+    /// may delay its route selection.
+    pub(super) fn end_of_rib(&self) -> Result<Vec<UpdateMessage>, EncodeError> {
+        let families = [(Afi::Ipv4, self.negotiated.has_ipv4), (Afi::Ipv6, self.negotiated.has_ipv6)];
+        let negotiated = families.into_iter().filter(|(_, is_negotiated)| *is_negotiated);
+        negotiated.map(|(afi, _)| self.withdraw(afi, &[])).collect()
+    }
+
     fn announce(&self, afi: Afi, addresses: &[IpAddr], path: Path) -> Result<UpdateMessage, EncodeError> {
         let mut attributes = self.attributes(path);
         let IpAddr::V6(next_hop) = path.next_hop else { return self.build(addresses, &[], &attributes) };

@@ -126,7 +126,7 @@ impl Router {
         Ok(sockets.split_whitespace().last().map(str::to_owned))
     }
 
-    pub(super) fn log(&self) -> String {
+    pub fn log(&self) -> String {
         fs::read_to_string(self.directory.join(LOG)).unwrap_or_default()
     }
 

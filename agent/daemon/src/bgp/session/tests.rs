@@ -34,7 +34,7 @@ fn open(asn: u16, hold_time: u16, id: [u8; 4], capabilities: &[u8]) -> Vec<u8> {
 }
 
 fn session_in(state: SessionState) -> Session {
-    let mut session = Session::new(OWN, false, second(0)).unwrap();
+    let mut session = Session::new(OWN, Families::Both, false, second(0)).unwrap();
     for message in [open(65_001, 90, ROUTER_ID, &[]), frame(KEEPALIVE, &[])] {
         if session.state() != state {
             session.receive(&message, second(0)).unwrap();
@@ -85,7 +85,8 @@ fn an_unacceptable_open_is_refused_with_its_subcode() {
         (None, open(65_001, 0, ROUTER_ID, &[]), 6),
         (None, open(65_001, 2, ROUTER_ID, &[]), 6),
     ] {
-        let mut session = Session::new(Parameters { router_asn, ..OWN }, false, second(0)).unwrap();
+        let mut session =
+            Session::new(Parameters { router_asn, ..OWN }, Families::Both, false, second(0)).unwrap();
         assert_eq!(codes(&session.receive(&message, second(0)).unwrap_err()), [2, subcode]);
     }
 }
@@ -109,6 +110,38 @@ fn capabilities_are_negotiated_and_unknown_ones_ignored() {
     };
     assert_eq!(session.established(), Some(expected));
     assert_eq!(session.output, frame(KEEPALIVE, &[]));
+}
+
+#[test]
+fn an_unknown_family_does_not_hide_the_extended_next_hop() {
+    const VPN_MULTICAST: [u8; 6] = [0, 1, 0, 129, 0, 2];
+    for (second_entry, expected) in [([0, 1, 0, 1, 0, 2], true), (VPN_MULTICAST, false)] {
+        let capability = [&[5, 12][..], &VPN_MULTICAST, &second_entry].concat();
+        let mut session = session_in(SessionState::OpenSent);
+        let messages = [open(65_001, 90, ROUTER_ID, &capability), frame(KEEPALIVE, &[])];
+        session.receive(&messages.concat(), second(0)).unwrap();
+        assert_eq!(session.established().unwrap().has_extended_next_hop, expected);
+    }
+}
+
+#[test]
+fn after_a_refusal_each_family_is_offered_and_negotiated_alone() {
+    let both = [[1, 4, 0, 1, 0, 1], [1, 4, 0, 2, 0, 1]];
+    for (is_over_ipv6, attempts) in [
+        (false, [[true, false], [false, true], [true, true]]),
+        (true, [[false, true], [true, false], [true, true]]),
+    ] {
+        let mut families = Families::Both;
+        for expected in attempts {
+            families = families.after_refusal(is_over_ipv6);
+            let mut session = Session::new(OWN, families, is_over_ipv6, second(0)).unwrap();
+            assert_eq!(both.map(|family| session.output.windows(6).any(|sent| sent == family)), expected);
+            let messages = [open(65_001, 90, ROUTER_ID, &both.concat()), frame(KEEPALIVE, &[])];
+            session.receive(&messages.concat(), second(0)).unwrap();
+            let negotiated = session.established().unwrap();
+            assert_eq!([negotiated.has_ipv4, negotiated.has_ipv6], expected);
+        }
+    }
 }
 
 #[test]
