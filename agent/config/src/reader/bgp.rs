@@ -186,6 +186,15 @@ fn check_nodes(section: &Section<'_>, parsed: &BgpSection, nodes: &Nodes, groups
             section.error(section.key_span("routers"), message, help);
         }
     }
+    let has_several_asns = parsed.asns.values().min() != parsed.asns.values().max();
+    if parsed.common.prepend == 0 && has_several_asns {
+        let message = "with `prepend = 0` and different AS numbers, clients may keep using a failed node's route: by default, routers compare the MEDs of one AS only";
+        section.warn(
+            section.key_span("prepend"),
+            message,
+            "remove `prepend`, or give all nodes the same `as`",
+        );
+    }
     let ids: Vec<&Ipv4Addr> = parsed.router_ids.values().collect();
     if let Some((_, id)) = ids.iter().enumerate().find(|(index, id)| ids[..*index].contains(id)) {
         let help = "write one for each node, as in router_id = { alpha = \"10.1.0.2\", beta = \"10.2.0.2\" }";

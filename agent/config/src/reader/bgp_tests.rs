@@ -71,6 +71,16 @@ fn a_tie_breaker_inside_one_rack_gets_a_warning() {
 }
 
 #[test]
+fn a_bid_that_only_the_med_carries_needs_one_as() {
+    const EACH: &str = "{ alpha = 1, beta = 2 }";
+    for (asn, prepend, is_warned) in [(EACH, 0, true), (EACH, 1, false), ("1", 0, false)] {
+        let bgp = format!("{}\nprepend = {prepend}", MINIMAL.replace("65100", asn));
+        let (_, warnings) = parse("f", &file(ROUTED, &bgp), "alpha").unwrap();
+        assert_eq!(warnings.iter().any(|warning| warning.message.contains("MED")), is_warned, "{bgp}");
+    }
+}
+
+#[test]
 fn each_mistake_gets_one_error() {
     let routers = |routers: &str| file(ROUTED, &format!("[bgp]\nas = 1\nrouters = {routers}"));
     let option = |line: &str| file(ROUTED, &format!("{MINIMAL}\n{line}"));
