@@ -1,10 +1,13 @@
 //! Tests other kinds of BGP peering than the guide's first, and changes of it.
 
+use std::fs;
+
 use agent_tests::lab::clock;
-use agent_tests::lab::routed::{Routing, for_rack, scenario};
+use agent_tests::lab::routed::{Routing, for_rack, node_address, scenario};
+use agent_tests::lab::upgrade::{copy_binary, release_0_3, replace_binary};
 use anyhow::Result;
 
-use crate::routed::{frr, spec};
+use crate::routed::{bird, frr, spec};
 
 #[test]
 fn a_router_that_refuses_a_second_family_gets_only_one() -> Result<()> {
@@ -24,5 +27,26 @@ fn the_router_receives_end_of_rib_for_both_families() -> Result<()> {
             clock::wait_until(&line, || Ok(racks.fabric.routers[0].log().contains(&line)))?;
         }
         Ok(())
+    })
+}
+
+#[test]
+fn a_rollback_to_a_release_without_bgp_closes_the_session() -> Result<()> {
+    scenario(spec(), bird(), |racks| {
+        let binary = racks.cluster.scratch().root().join("xbeat");
+        copy_binary(&binary)?;
+        for node in 0..2 {
+            racks.cluster.agent_mut(node)?.set_binary(&binary);
+        }
+        let standby = 1 - racks.start()?;
+        racks.cluster.edit_config(standby, |text| {
+            let section = text.find("[bgp]").unwrap_or(0)..text.find("[[group]]").unwrap_or(0);
+            text.replace(&text[section], "").replace("routed = true", "interface = 'lo'")
+        })?;
+        replace_binary(&binary, &fs::read(release_0_3()?)?)?;
+        racks.cluster.agent(standby)?.cli(&["restart"])?;
+        clock::wait_until("the session to close", || {
+            Ok(racks.fabric.routers[standby].connection(node_address(standby))?.is_none())
+        })
     })
 }

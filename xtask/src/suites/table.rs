@@ -302,7 +302,7 @@ pub(crate) static SUITES: &[Suite] = &[
         about: "Routed virtual IPs beyond the end of the bid, and with other kinds of peers",
         tier: Tier::Ci,
         work: Tests(Percent(35), &["integration::routed_bids", "integration::routed_peers"]),
-        needs: &[Root, Installed(NetTools), Installed(Routers), Agent],
+        needs: &[Root, Installed(NetTools), Installed(Routers), Agent, Release(V0_3)],
         guards: &["agent/daemon/src/bgp/", "docs/guides/routed.md", "tests/tests/integration/routed.rs"],
         seconds: 60,
     },

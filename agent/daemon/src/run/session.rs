@@ -111,7 +111,10 @@ fn run_sessions(settings: &Arc<Settings>, invocation: Invocation) -> Result<(), 
             ..Handover::new(settings, process.restarts, clock::now(), state)
         };
         let mut sockets = listeners.for_next_process(&process.invocation);
-        sockets.extend(streams.iter().map(AsFd::as_fd));
+        // After a rollback to a release without BGP, nothing would close a session. Such a release rejects `[bgp]`.
+        if !streams.is_empty() && process.invocation.settings().is_ok_and(|(next, _)| next.bgp.is_some()) {
+            sockets.extend(streams.iter().map(AsFd::as_fd));
+        }
         let failure = match purpose {
             PauseReason::Stop => match handover::store(&settings.runtime.state_dir, &paused) {
                 Ok(()) => {
