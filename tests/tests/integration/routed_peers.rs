@@ -2,10 +2,10 @@
 
 use std::fs;
 
-use agent_tests::lab::clock;
 use agent_tests::lab::routed::{Routing, for_rack, node_address, scenario};
 use agent_tests::lab::upgrade::{copy_binary, release_0_3, replace_binary};
-use anyhow::Result;
+use agent_tests::lab::{Code, Nodes as _, clock};
+use anyhow::{Result, ensure};
 
 use crate::routed::{bird, frr, spec};
 
@@ -48,5 +48,27 @@ fn a_rollback_to_a_release_without_bgp_closes_the_session() -> Result<()> {
         clock::wait_until("the session to close", || {
             Ok(racks.fabric.routers[standby].connection(node_address(standby))?.is_none())
         })
+    })
+}
+
+#[test]
+fn a_reload_that_resets_the_holders_session_is_reported_before_and_after() -> Result<()> {
+    const NOTE: &str = "clients have no route until it is back";
+    scenario(spec(), bird(), |racks| {
+        let holder = racks.start()?;
+        for (node, from, to, is_reported) in [
+            (holder, "[bgp]", "[bgp]\ncommunities = ['65000:1']", false),
+            (1 - holder, "'600s'", "'500s'", false),
+            (holder, "'600s'", "'500s'", true),
+        ] {
+            racks.cluster.edit_config(node, |text| text.replace(from, to))?;
+            racks.cluster.wait_problem(node, Code::FileNotReloaded)?;
+            let agent = racks.cluster.agent(node)?;
+            let problems = agent.status()?["problem_details"].to_string();
+            ensure!(problems.contains("bgp_reset_pending") == is_reported, "{problems}");
+            let output = agent.cli(&["reload"])?;
+            ensure!(output.contains(NOTE) == is_reported, "{output}");
+        }
+        Ok(())
     })
 }

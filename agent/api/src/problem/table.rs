@@ -362,6 +362,11 @@ problems! {
         warning("{file} is invalid on {node}, so the agent would fail to restart: {error}.")
         .remedy("Run $(xbeat check) on {node}.").shared().notifies_locally("file {file}");
 
+    /// A change that is not reloaded yet needs new BGP sessions, and the holder would have no other.
+    BgpResetPending = "bgp_reset_pending" { routers: Vec<String> } =>
+        warning("A reload on {node} resets BGP with {routers}, so clients would have no route until it is back.")
+        .remedy("Switch over first, with $(xbeat standby --all) on {node}.").shared();
+
     /// The configuration, the key file or a BGP password was edited. The change takes effect at the next reload
     /// or start.
     FileNotReloaded = "file_not_reloaded" { file: String, parts: Vec<String> } =>

@@ -142,6 +142,12 @@ pub fn password_hashes(settings: &Settings) -> Result<Vec<Option<PasswordHash>>,
     routers.map(|router| Ok(router::read_password(router)?.map(|(_, hash)| hash))).collect()
 }
 
+/// Returns the routers whose sessions a reload with the `new` settings resets.
+pub fn changed_sessions(running: &Settings, view: &BgpView, new: &Settings) -> Vec<String> {
+    let both = running.bgp.as_ref().zip(new.bgp.as_ref());
+    both.map(|(running, new)| router::changed(running, &view.passwords, new)).unwrap_or_default()
+}
+
 /// Returns the password files that differ from what the sessions use. A file that was already unusable at the
 /// start is reported as its session's error instead.
 pub fn changed_passwords(settings: &Settings, view: &BgpView) -> Vec<ModifiedFile> {

@@ -55,6 +55,14 @@ struct SessionKey {
     parameters: Parameters,
 }
 
+impl SessionKey {
+    fn new(settings: &RouterSettings, bgp: &BgpSettings, password: Option<PasswordHash>) -> Self {
+        let BgpSettings { asn, router_id, hold_time, .. } = *bgp;
+        let parameters = Parameters { asn, router_id, hold_time, router_asn: settings.asn };
+        Self { router: settings.to_string(), source: settings.source, password, parameters }
+    }
+}
+
 /// The handover state of one router.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct SavedRouter {
@@ -96,6 +104,21 @@ pub(super) fn read_password(
     Ok(Some((password, hash)))
 }
 
+/// Returns the routers whose sessions a change to `new` ends. `passwords` are those of the running sessions.
+pub(super) fn changed(
+    running: &BgpSettings,
+    passwords: &[Option<PasswordHash>],
+    new: &BgpSettings,
+) -> Vec<String> {
+    let new_keys = new.routers.iter().filter_map(|router| {
+        Some(SessionKey::new(router, new, read_password(router).ok()?.map(|(_, hash)| hash)))
+    });
+    let new_keys: Vec<SessionKey> = new_keys.collect();
+    let keys =
+        running.routers.iter().zip(passwords).map(|(router, hash)| SessionKey::new(router, running, *hash));
+    keys.filter(|key| !new_keys.contains(key)).map(|key| key.router).collect()
+}
+
 /// Hands the saved sessions to their routers, and ends those whose settings have changed.
 pub(super) fn resume_all(
     routers: &mut [Router],
@@ -124,24 +147,17 @@ pub(super) fn resume_all(
 impl Router {
     /// Reads the password. If that fails, the router is never contacted.
     pub(super) fn new(settings: &RouterSettings, bgp: &BgpSettings, now: Instant) -> Self {
-        let BgpSettings { asn, router_id, hold_time, .. } = *bgp;
         let read = read_password(settings);
         let error = read.as_ref().err().map(|error| format!("{error}, then run `xbeat reload`"));
         let (password, hash) = read.unwrap_or_default().unzip();
-        let parameters = Parameters { asn, router_id, hold_time, router_asn: settings.asn };
         Self {
             settings: settings.clone(),
-            key: SessionKey {
-                router: settings.to_string(),
-                source: settings.source,
-                password: hash,
-                parameters,
-            },
+            key: SessionKey::new(settings, bgp, hash),
             password,
             transport: Transport::Idle { retry_at: if error.is_some() { Instant::NEVER } else { now } },
             families: Families::Both,
             backoff: RETRY_MIN,
-            sent_bids: SentBids::new(now.after(hold_time)),
+            sent_bids: SentBids::new(now.after(bgp.hold_time)),
             established_count: 0,
             error,
             session_error: None,

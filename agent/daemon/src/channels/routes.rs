@@ -90,6 +90,14 @@ pub struct BgpView {
     pub passwords: Vec<Option<PasswordHash>>,
 }
 
+impl BgpView {
+    /// Returns whether this node announces routes, and to none but these routers.
+    pub fn announces_only_to(&self, routers: &[String]) -> bool {
+        let mut announcing = self.sessions.iter().filter(|session| !session.routes.is_empty()).peekable();
+        announcing.peek().is_some() && announcing.all(|session| routers.contains(&session.router))
+    }
+}
+
 pub type PasswordHash = [u8; 32];
 pub type SharedBgpView = Arc<ArcSwap<BgpView>>;
 

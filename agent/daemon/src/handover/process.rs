@@ -47,6 +47,8 @@ pub struct ChangedFiles {
     pub configuration: Option<ModifiedFile>,
     pub keys: Option<ModifiedFile>,
     pub bgp_passwords: Vec<ModifiedFile>,
+    /// The routers whose sessions a reload would reset.
+    pub bgp_sessions: Vec<String>,
 }
 
 impl Process {

@@ -19,7 +19,8 @@ pub(super) fn watch_bgp_passwords(settings: &Settings) -> Vec<WatchedFile> {
 
 impl MainLoop {
     pub(super) fn detect_file_changes(&mut self) {
-        if let Some(differs) = self.context.agent.process.configuration.poll() {
+        let configuration = self.context.agent.process.configuration.poll();
+        if let Some(differs) = configuration {
             self.context.agent.process.changed_files.configuration =
                 differs.then(|| self.pending_config_change()).flatten();
         }
@@ -31,10 +32,15 @@ impl MainLoop {
                 error: keys::load(path).err().map(|error| error.to_string()),
             });
         }
-        if self.bgp_passwords.iter_mut().any(|file| file.poll().is_some()) {
-            let agent = &mut self.context.agent;
-            agent.process.changed_files.bgp_passwords =
-                bgp::changed_passwords(&agent.settings, &agent.bgp.load());
+        let is_password_edited = self.bgp_passwords.iter_mut().any(|file| file.poll().is_some());
+        let agent = &mut self.context.agent;
+        if agent.settings.bgp.is_some() && (is_password_edited || configuration.is_some()) {
+            let view = agent.bgp.load();
+            let new = agent.process.invocation.settings();
+            let changed = &mut agent.process.changed_files;
+            changed.bgp_passwords = bgp::changed_passwords(&agent.settings, &view);
+            changed.bgp_sessions =
+                new.map(|(new, _)| bgp::changed_sessions(&agent.settings, &view, &new)).unwrap_or_default();
         }
     }
 

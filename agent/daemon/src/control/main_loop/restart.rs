@@ -65,7 +65,7 @@ impl Requester {
 /// A changed configuration that this node can apply.
 struct ConfigChange {
     settings: Settings,
-    /// Messages on what happens to the services that it removes.
+    /// Messages on the services that it removes, and the BGP sessions that it resets.
     notes: Vec<String>,
 }
 
@@ -156,9 +156,17 @@ impl MainLoop {
         let snapshot = self.context.queues.snapshots.read();
         let comparison = ReloadCheck::new(agent, &new, snapshot, self.context.queues.services.read());
         let served = GroupId::all().zip(&snapshot.groups).filter(|(_, group)| is_served_locally(group));
-        let notes = comparison.run(served.map(|(id, _)| id).collect())?;
+        let mut notes = comparison.run(served.map(|(id, _)| id).collect())?;
+        let view = agent.bgp.load();
+        let routers = bgp::changed_sessions(&agent.settings, &view, &new);
+        if view.announces_only_to(&routers) {
+            notes.push(format!(
+                "BGP with {} is reset, so clients have no route until it is back: switch over before such a change",
+                routers.join(", ")
+            ));
+        }
         let passwords = bgp::password_hashes(&new).map_err(|error| error.to_string())?;
-        let has_changed = new != *agent.settings || passwords != agent.bgp.load().passwords;
+        let has_changed = new != *agent.settings || passwords != view.passwords;
         Ok(has_changed.then_some(ConfigChange { settings: new, notes }))
     }
 

@@ -27,6 +27,10 @@ pub(super) fn problems(inputs: &StatusInputs<'_>) -> Vec<Problem> {
             error.clone().map(|reason| Details::BgpSessionDown { router: router.clone(), reason }.on(me)),
         );
     }
+    let routers = &inputs.agent.process.changed_files.bgp_sessions;
+    if view.announces_only_to(routers) {
+        found.push(Details::BgpResetPending { routers: routers.clone() }.on(me));
+    }
     for (id, group) in settings.listed_groups() {
         let holder = inputs.snapshot.groups.get(id.index()).and_then(|group| group.holder);
         let addresses = unroutable_here(inputs, group);
