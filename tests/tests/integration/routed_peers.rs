@@ -1,6 +1,7 @@
 //! Tests other kinds of BGP peering than the guide's first, and changes of it.
 
 use std::fs;
+use std::net::IpAddr;
 
 use agent_tests::lab::routed::{Routing, for_rack, node_address, scenario};
 use agent_tests::lab::upgrade::{copy_binary, release_0_3, replace_binary};
@@ -71,4 +72,24 @@ fn a_reload_that_resets_the_holders_session_is_reported_before_and_after() -> Re
         }
         Ok(())
     })
+}
+
+#[test]
+fn the_guides_routers_pass_the_other_routes_of_a_fabric() -> Result<()> {
+    let birds = &[(
+        "protocol bgp xbeat",
+        "protocol static { ipv4; route 10.1.0.99/32 blackhole; }\nprotocol bgp xbeat",
+    )];
+    let frrs = &[(
+        " address-family ipv4 unicast",
+        " no bgp network import-check\n address-family ipv4 unicast\n  network 10.1.0.99/32",
+    )];
+    for routing in [Routing { edits: birds, ..bird() }, Routing { edits: frrs, ..frr() }] {
+        scenario(spec(), routing, |racks| {
+            clock::wait_until("the first rack's route in the second", || {
+                Ok(!racks.fabric.routers[1].kernel_route(IpAddr::from([10, 1, 0, 99]))?.is_empty())
+            })
+        })?;
+    }
+    Ok(())
 }
