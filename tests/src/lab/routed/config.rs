@@ -146,6 +146,12 @@ pub const fn node_address(node: usize) -> IpAddr {
 
 /// Returns the guide's first code block in this language.
 pub fn guide_block(language: &str) -> Result<&'static str> {
-    let block = GUIDE.split("```").find_map(|block| block.strip_prefix(language)?.strip_prefix('\n'));
+    section_block("", language)
+}
+
+/// Returns the guide's first code block in this language after a heading.
+pub fn section_block(heading: &str, language: &str) -> Result<&'static str> {
+    let (_, section) = GUIDE.split_once(heading).with_context(|| format!("the guide has no {heading}"))?;
+    let block = section.split("```").find_map(|block| block.strip_prefix(language)?.strip_prefix('\n'));
     block.with_context(|| format!("the guide has no {language} block"))
 }

@@ -17,7 +17,7 @@ mod router;
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-pub use self::config::{Routing, for_rack, guide_block, node_address};
+pub use self::config::{Routing, for_rack, guide_block, node_address, section_block};
 pub use self::fabric::{Fabric, add_host, disconnect, reconnect, reset_node};
 pub use self::racks::{Fault, Racks, scenario};
 pub use self::router::{Router, Software};

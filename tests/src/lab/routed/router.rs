@@ -29,6 +29,27 @@ pub enum Software {
     Frr,
 }
 
+impl Software {
+    /// Creates a daemon's directory, with its configuration.
+    pub fn configure(self, directory: &Path, config: &str) -> Result<()> {
+        fs::create_dir(directory)?;
+        let logging = match self {
+            Self::Bird => "log stderr all;\ndebug protocols { states, events };\n",
+            Self::Frr => "",
+        };
+        Ok(fs::write(directory.join("router.conf"), format!("{logging}{config}"))?)
+    }
+
+    /// Starts a daemon in the directory of [`Software::configure`].
+    pub fn start(self, host: &Netns, directory: &Path) -> Result<Daemon> {
+        let script = match self {
+            Self::Bird => BIRD,
+            Self::Frr => FRR,
+        };
+        Daemon::start(host, directory, script)
+    }
+}
+
 #[derive(Debug)]
 pub struct Router {
     daemon: Option<Daemon>,
@@ -49,12 +70,7 @@ impl Router {
             netns.sysctl(key, "0")?;
         }
         let directory = root.join(name);
-        fs::create_dir(&directory)?;
-        let logging = match software {
-            Software::Bird => "log stderr all;\ndebug protocols { states, events };\n",
-            Software::Frr => "",
-        };
-        fs::write(directory.join("router.conf"), format!("{logging}{config}"))?;
+        software.configure(&directory, config)?;
         Ok(Self { daemon: None, software, directory, netns })
     }
 
@@ -66,14 +82,10 @@ impl Router {
 
     /// Starts the routing daemon, and waits until it listens.
     pub fn start(&mut self) -> Result<()> {
-        let script = match self.software {
-            Software::Bird => {
-                self.output("/usr/sbin/bird", &["-p", "-c", "router.conf"])?;
-                BIRD
-            }
-            Software::Frr => FRR,
-        };
-        self.daemon = Some(Daemon::start(&self.netns, &self.directory, script)?);
+        if self.software == Software::Bird {
+            self.output("/usr/sbin/bird", &["-p", "-c", "router.conf"])?;
+        }
+        self.daemon = Some(self.software.start(&self.netns, &self.directory)?);
         clock::wait_until("the router to listen", || {
             Ok(!self.output("ss", &["-Hltn", "sport", "179"])?.is_empty())
         })
