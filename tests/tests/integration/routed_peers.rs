@@ -3,12 +3,20 @@
 use std::fs;
 use std::net::IpAddr;
 
-use agent_tests::lab::routed::{Routing, for_rack, node_address, scenario};
+use agent_tests::lab::routed::{
+    Fault, Racks, Routing, Software, VIP, VIP_6, for_rack, node_address, scenario, section_block,
+};
 use agent_tests::lab::upgrade::{copy_binary, release_0_3, replace_binary};
-use agent_tests::lab::{Code, Nodes as _, clock};
+use agent_tests::lab::{Code, Nodes as _, Spec, clock};
 use anyhow::{Result, ensure};
 
-use crate::routed::{bird, frr, spec};
+use crate::routed::{bird, fail_over, frr, spec};
+use crate::routed_sessions::run;
+
+fn replace_bgp(config: &str, section: &str) -> String {
+    let old = config.find("[bgp]").unwrap_or(0)..config.find("[[group]]").unwrap_or(0);
+    config.replace(&config[old], section)
+}
 
 #[test]
 fn a_router_that_refuses_a_second_family_gets_only_one() -> Result<()> {
@@ -41,8 +49,7 @@ fn a_rollback_to_a_release_without_bgp_closes_the_session() -> Result<()> {
         }
         let standby = 1 - racks.start()?;
         racks.cluster.edit_config(standby, |text| {
-            let section = text.find("[bgp]").unwrap_or(0)..text.find("[[group]]").unwrap_or(0);
-            text.replace(&text[section], "").replace("routed = true", "interface = 'lo'")
+            replace_bgp(&text, "").replace("routed = true", "interface = 'lo'")
         })?;
         replace_binary(&binary, &fs::read(release_0_3()?)?)?;
         racks.cluster.agent(standby)?.cli(&["restart"])?;
@@ -92,4 +99,68 @@ fn the_guides_routers_pass_the_other_routes_of_a_fabric() -> Result<()> {
         })?;
     }
     Ok(())
+}
+
+fn dual_stack() -> Spec {
+    Spec { addresses: vec![VIP, VIP_6], ..spec() }
+}
+
+/// Waits until the spine sends both virtual IPs only to the rack of `node`.
+fn wait_spine_routes(racks: &Racks, node: usize) -> Result<()> {
+    clock::wait_until("the spine's routes", || {
+        let routes = racks.fabric.spine.kernel_route(VIP)? + &racks.fabric.spine.kernel_route(VIP_6)?;
+        Ok(routes.matches("dev down").count() == 2
+            && routes.matches(&format!("dev down{}", node + 1)).count() == 2)
+    })
+}
+
+/// Fails over after a hang and after a dead machine, which both leave a stale route.
+fn outbid_both_families(racks: &mut Racks) -> Result<()> {
+    let mut old = racks.start()?;
+    let report = run(racks, old, &["doctor", "--json"])?;
+    let report: serde_json::Value = serde_json::from_str(&report)?;
+    let findings = report["findings"].as_array().into_iter().flatten();
+    let statuses: Vec<_> =
+        findings.filter(|finding| finding["check"] == "bgp").map(|finding| &finding["status"]).collect();
+    ensure!(statuses == ["ok"], "{report}");
+    let checked = run(racks, old, &["check"])?;
+    ensure!(!checked.contains("this machine does not have"), "{checked}");
+    for fault in [Fault::Hang, Fault::Dead] {
+        wait_spine_routes(racks, old)?;
+        let new = fail_over(racks, fault, old)?;
+        wait_spine_routes(racks, new)?;
+        racks.recover(fault, old)?;
+        old = racks.wait_steady()?;
+    }
+    Ok(())
+}
+
+fn peer_with_a_daemon_on_the_node(software: Software, language: &str) -> Result<()> {
+    const HEADING: &str = "## A node that already runs BIRD or FRR";
+    // Any stale route outlasts the test's timeouts.
+    let edits = &[("10.1.0.2 as 65100;", "10.1.0.2 as 65101; hold time 600;")];
+    scenario(dual_stack(), Routing { edits, ..bird() }, |racks| {
+        let section =
+            section_block(HEADING, "toml")?.replace("[bgp]", "[bgp]\nhold_time = '600s'\nbid_time = '0s'");
+        for node in 0..3 {
+            racks.cluster.edit_config(node, |text| replace_bgp(&text, &section))?;
+        }
+        let mut daemons = Vec::new();
+        for node in 0..2 {
+            let directory = racks.cluster.scratch().root().join(format!("daemon{node}"));
+            software.configure(&directory, &for_rack(node, section_block(HEADING, language)?))?;
+            daemons.push(software.start(racks.cluster.host(node)?, &directory)?);
+        }
+        outbid_both_families(racks)
+    })
+}
+
+#[test]
+fn a_node_that_runs_bird() -> Result<()> {
+    peer_with_a_daemon_on_the_node(Software::Bird, "bird")
+}
+
+#[test]
+fn a_node_that_runs_frr() -> Result<()> {
+    peer_with_a_daemon_on_the_node(Software::Frr, "frr")
 }

@@ -206,7 +206,7 @@ fn check_and_doctor_find_mistakes_that_depend_on_the_machine() -> Result<()> {
 }
 
 /// Runs a command in the node's namespace, and returns all its output, even if it fails.
-fn run(racks: &Racks, node: usize, arguments: &[&str]) -> Result<String> {
+pub(crate) fn run(racks: &Racks, node: usize, arguments: &[&str]) -> Result<String> {
     let mut command = racks.cluster.host(node)?.command(xbeat_binary()?);
     let output =
         command.args(arguments).arg("--config").arg(racks.cluster.agent(node)?.config_path()).output()?;

@@ -303,7 +303,12 @@ pub(crate) static SUITES: &[Suite] = &[
         tier: Tier::Ci,
         work: Tests(Percent(35), &["integration::routed_bids", "integration::routed_peers"]),
         needs: &[Root, Installed(NetTools), Installed(Routers), Agent, Release(V0_3)],
-        guards: &["agent/daemon/src/bgp/", "docs/guides/routed.md", "tests/tests/integration/routed.rs"],
+        guards: &[
+            "agent/daemon/src/bgp/",
+            "docs/guides/routed.md",
+            "tests/tests/integration/routed.rs",
+            "tests/tests/integration/routed_sessions.rs",
+        ],
         seconds: 60,
     },
     Suite {

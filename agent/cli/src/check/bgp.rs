@@ -1,5 +1,7 @@
 //! Checks that this machine has what its BGP sessions need, and summarizes them.
 
+use std::net::IpAddr;
+
 use agent_config::bgp::{BgpSettings, RouterSettings};
 use agent_config::settings::AddressSettings;
 use agent_config::value::show_duration;
@@ -23,15 +25,23 @@ pub(crate) fn check_router(router: &RouterSettings) -> Option<Diagnostic> {
         let message = format!("this machine has no interface {name}, so it cannot reach {router}");
         return Some(missing("routers", message, "correct `routers`; see `ip -br link`"));
     }
-    let source = router.source.filter(|source| !own_addresses().contains(source))?;
+    let source = router.source.filter(|source| !is_local(*source))?;
     let message = format!("this machine does not have {source}, the `source` of its session with {router}");
     Some(missing("routers", message, "correct `source`, or add the address; see `ip -br address`"))
 }
 
-/// Warns of a `next_hop` that leads elsewhere. Only address translation makes that work.
+/// Returns whether this machine has an address. It has all of 127.0.0.0/8.
+pub(crate) fn is_local(address: IpAddr) -> bool {
+    address.is_loopback() || own_addresses().contains(&address)
+}
+
+/// Warns of a `next_hop` that leads elsewhere. Only address translation makes that work, or a routing daemon on
+/// this machine, which replaces it.
 pub(crate) fn check_next_hops(router: &RouterSettings) -> Option<Diagnostic> {
-    let own = own_addresses();
-    let foreign = router.next_hops.iter().find(|next_hop| !own.contains(next_hop))?;
+    if is_local(router.address) {
+        return None;
+    }
+    let foreign = router.next_hops.iter().find(|next_hop| !is_local(**next_hop))?;
     let message =
         format!("this machine does not have {foreign}, its `next_hop`, so {router} sends clients elsewhere");
     Some(warning("routers", message, "write an address of this node, or leave `next_hop` out"))

@@ -8,9 +8,8 @@ use agent_api::status::Status;
 use agent_config::bgp::RouterSettings;
 use agent_config::machine::{self, ThisMachine};
 use agent_config::settings::Settings;
-use agent_kernel::net::interface::own_addresses;
 
-use crate::check::bgp::{check_next_hops, check_router};
+use crate::check::bgp::{check_next_hops, check_router, is_local};
 use crate::doctor::Report;
 
 const ADVICE: &str = "compare this node's address, `as` and password with the router's neighbor settings, and allow outgoing TCP to port 179";
@@ -41,7 +40,7 @@ pub(super) fn read(settings: &Settings, status: Option<Status>) -> Bgp {
     let mut status = status.unwrap_or_default();
     let routers = bgp.routers.iter().map(|router| Router {
         name: router.to_string(),
-        is_own_address: own_addresses().contains(&router.address),
+        is_own_address: is_local(router.address),
         fault: local_fault(router).or_else(|| ungated_uplink(router, settings)),
         next_hop_warning: check_next_hops(router).map(|found| (found.message, found.remedy)),
         session: status.bgp.iter().find(|session| session.router == router.to_string()).cloned(),

@@ -1,7 +1,7 @@
 //! Finds the local end of a BGP session: its source address, its interface, and the next hops of its routes.
 
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use agent_config::addresses;
 use agent_config::bgp::RouterSettings;
@@ -39,7 +39,11 @@ impl Uplink {
     pub(super) fn find(local: IpAddr, router: &RouterSettings, settings: &Settings) -> io::Result<Self> {
         let machine = ThisMachine { interfaces: machine::interfaces()?, ..ThisMachine::default() };
         let configured = router.interface.as_deref().and_then(machine::primary_name);
-        let name = configured.as_deref().or_else(|| machine.interface_of(local));
+        // From 127.0.0.0/8, the peer is a routing daemon on this machine, whose address leads to the uplink.
+        let own =
+            if local.is_loopback() { vec![router.address, Ipv4Addr::LOCALHOST.into()] } else { vec![local] };
+        let name =
+            configured.as_deref().or_else(|| own.into_iter().find_map(|own| machine.interface_of(own)));
         let Some(found) = name.map(interface::look_up).transpose()?.flatten() else {
             return Ok(Self::default());
         };

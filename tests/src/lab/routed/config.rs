@@ -88,6 +88,7 @@ impl Position {
             .replace("fd00:1:", &format!("fd00:{rack}:"))
             .replace("10.0.101.", &format!("10.0.{}.", rack + 100))
             .replace("10.0.1.", &format!("10.0.{uplink}."))
+            .replace("65101", &(65_100 + rack).to_string())
             .replace("65001", &(65_000 + uplink).to_string())
     }
 }
