@@ -10,7 +10,7 @@ use crate::time::millis;
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SessionStatus {
-    /// The router's address, with its port unless that is 179.
+    /// The router's address, or its interface if it is unnumbered, with its port unless that is 179.
     pub router: String,
     pub state: Word<SessionState>,
     /// The router's AS number; `null` unless the session is established, as are the two times.

@@ -1,7 +1,7 @@
 //! The settings of `[bgp]`, as they apply to this node.
 
 use std::fmt;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -31,8 +31,9 @@ pub struct BgpSettings {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RouterSettings {
-    pub address: IpAddr,
-    /// Only for a link-local address.
+    /// `None` for unnumbered peering, which learns the address on `interface`.
+    pub address: Option<IpAddr>,
+    /// Only for a link-local address, and for unnumbered peering.
     pub interface: Option<String>,
     pub port: u16,
     /// The expected AS number, or `None` to accept any.
@@ -48,12 +49,12 @@ pub struct RouterSettings {
 /// Formats the router's name in `status`, events and metrics.
 impl fmt::Display for RouterSettings {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { address, port, .. } = *self;
-        match (&self.interface, port) {
-            (None, DEFAULT_PORT) => write!(out, "{address}"),
-            (None, _) => write!(out, "{}", SocketAddr::new(address, port)),
-            (Some(interface), DEFAULT_PORT) => write!(out, "{address}%{interface}"),
-            (Some(interface), _) => write!(out, "[{address}%{interface}]:{port}"),
+        let parts = self.address.map(|address| address.to_string()).into_iter().chain(self.interface.clone());
+        let host = parts.collect::<Vec<_>>().join("%");
+        match (self.address, self.port) {
+            (_, DEFAULT_PORT) => write!(out, "{host}"),
+            (Some(IpAddr::V6(_)), port) => write!(out, "[{host}]:{port}"),
+            (Some(IpAddr::V4(_)) | None, port) => write!(out, "{host}:{port}"),
         }
     }
 }

@@ -164,3 +164,44 @@ fn a_node_that_runs_bird() -> Result<()> {
 fn a_node_that_runs_frr() -> Result<()> {
     peer_with_a_daemon_on_the_node(Software::Frr, "frr")
 }
+
+#[test]
+fn unnumbered_peering_with_frr() -> Result<()> {
+    const LINE: &str = " neighbor rack interface v6only remote-as 65100\n";
+    assert_eq!(section_block("## Unnumbered peering", "frr")?, LINE);
+    let edits = &[(" neighbor 10.1.0.2 remote-as 65100\n", LINE), ("10.1.0.2", "rack")];
+    scenario(dual_stack(), Routing { routers: "['eth0']", edits, ..frr() }, |racks| {
+        for node in 0..2 {
+            let commands = "addr add 10.1.0.2/32 dev lo\naddr del 10.1.0.2/24 dev eth0\n\
+                            route replace 0.0.0.0/0 via inet6 fe80::1 dev eth0";
+            racks.cluster.host(node)?.ip(&for_rack(node, commands))?;
+        }
+        outbid_both_families(racks)?;
+        let holder = racks.wait_steady()?;
+        racks.cluster.agent(holder)?.cli(&["restart"])?;
+        racks.wait_steady()?;
+        ensure!(racks.session(holder, 0)?["established_count"] == 1, "the restart reset the session");
+
+        // The switch is replaced by one with another address.
+        let router = &mut racks.fabric.routers[1 - holder];
+        router.kill()?;
+        router.netns.ip("addr add fe80::99/64 dev rack nodad\naddr del fe80::1/64 dev rack")?;
+        racks.cluster.host(1 - holder)?.ip("route replace 0.0.0.0/0 via inet6 fe80::99 dev eth0")?;
+        clock::wait_until("the session to end", || {
+            Ok(racks.session(1 - holder, 0)?["state"] != "established")
+        })?;
+        racks.fabric.routers[1 - holder].start()?;
+        racks.wait_steady().map(drop)
+    })
+}
+
+#[test]
+fn an_unnumbered_router_that_sends_no_advertisements_is_reported() -> Result<()> {
+    scenario(spec(), Routing { routers: "['10.1.0.1', 'eth0']", ..bird() }, |racks| {
+        racks.cluster.start_agent(0)?;
+        racks.cluster.agent(0)?.wait_listening()?;
+        clock::wait_until("the error", || {
+            Ok(racks.session(0, 1)?["error"] == "no IPv6 router advertisement arrives on eth0")
+        })
+    })
+}

@@ -23,7 +23,11 @@ pub(crate) fn check_router(router: &RouterSettings) -> Option<Diagnostic> {
     }
     if let Some(name) = router.interface.as_ref().filter(|name| machine::primary_name(name).is_none()) {
         let message = format!("this machine has no interface {name}, so it cannot reach {router}");
-        return Some(missing("routers", message, "correct `routers`; see `ip -br link`"));
+        return Some(missing(
+            "routers",
+            message,
+            "correct `routers`, which takes addresses and interfaces, but no host names; see `ip -br link`",
+        ));
     }
     let source = router.source.filter(|source| !is_local(*source))?;
     let message = format!("this machine does not have {source}, the `source` of its session with {router}");
@@ -38,7 +42,7 @@ pub(crate) fn is_local(address: IpAddr) -> bool {
 /// Warns of a `next_hop` that leads elsewhere. Only address translation makes that work, or a routing daemon on
 /// this machine, which replaces it.
 pub(crate) fn check_next_hops(router: &RouterSettings) -> Option<Diagnostic> {
-    if is_local(router.address) {
+    if router.address.is_some_and(is_local) {
         return None;
     }
     let foreign = router.next_hops.iter().find(|next_hop| !is_local(**next_hop))?;

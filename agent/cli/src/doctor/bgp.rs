@@ -40,7 +40,7 @@ pub(super) fn read(settings: &Settings, status: Option<Status>) -> Bgp {
     let mut status = status.unwrap_or_default();
     let routers = bgp.routers.iter().map(|router| Router {
         name: router.to_string(),
-        is_own_address: is_local(router.address),
+        is_own_address: router.address.is_some_and(is_local),
         fault: local_fault(router).or_else(|| ungated_uplink(router, settings)),
         next_hop_warning: check_next_hops(router).map(|found| (found.message, found.remedy)),
         session: status.bgp.iter().find(|session| session.router == router.to_string()).cloned(),
@@ -57,15 +57,16 @@ fn local_fault(router: &RouterSettings) -> Option<(String, String)> {
     if let Some(diagnostic) = check_router(router) {
         return Some((diagnostic.message, diagnostic.remedy));
     }
-    let error = machine::source_towards(router.address).err().filter(|_| router.interface.is_none())?;
-    Some((format!("router {router}: {error}"), format!("see `ip route get {}`", router.address)))
+    let address = router.address.filter(|_| router.interface.is_none())?;
+    let error = machine::source_towards(address).err()?;
+    Some((format!("router {router}: {error}"), format!("see `ip route get {address}`")))
 }
 
 /// Returns the interface that leads to a router.
 pub(super) fn uplink(router: &RouterSettings) -> Option<String> {
     let this = ThisMachine { interfaces: machine::interfaces().ok()?, ..ThisMachine::default() };
     let found = router.interface.as_deref();
-    found.or_else(|| this.interface_of(machine::source_towards(router.address).ok()?)).map(str::to_owned)
+    found.or_else(|| this.interface_of(machine::source_towards(router.address?).ok()?)).map(str::to_owned)
 }
 
 fn ungated_uplink(router: &RouterSettings, settings: &Settings) -> Option<(String, String)> {

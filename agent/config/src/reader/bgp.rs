@@ -68,7 +68,7 @@ impl BgpSection {
             let mut users = self
                 .routers
                 .iter()
-                .filter(|(_, routers)| routers.iter().any(|router| router.address == address));
+                .filter(|(_, routers)| routers.iter().any(|router| router.address == Some(address)));
             if let (Some((node, _)), None) = (users.next(), users.next()) {
                 let name = settings.node_name(*node);
                 let message = format!(
@@ -295,6 +295,19 @@ impl RouterReader<'_> {
     }
 
     fn with_defaults(&self, section: &Section<'_>, written: &At<&str>) -> Option<RouterSettings> {
+        let unnumbered = RouterSettings {
+            address: None,
+            interface: Some(written.value.to_owned()),
+            port: DEFAULT_PORT,
+            asn: None,
+            source: None,
+            next_hops: Vec::new(),
+            password_file: self.password_file.clone(),
+        };
+        // An IPv4 address starts with a digit, and no interface name has a colon.
+        if written.value.starts_with(char::is_alphabetic) && value::interface(written.value).is_ok() {
+            return Some(unnumbered);
+        }
         let (address, interface) = written.value.split_once('%').unzip();
         let address = self.host(section, &At::new(address.unwrap_or(written.value), written.span.clone()))?;
         let is_link_local = matches!(address, IpAddr::V6(address) if address.is_unicast_link_local());
@@ -306,21 +319,14 @@ impl RouterReader<'_> {
             let message = "only a link-local IPv6 address has an interface";
             section.error(written.span.clone(), message, format!("write \"{address}\""));
         }
-        Some(RouterSettings {
-            address,
-            interface: interface.map(str::to_owned),
-            port: DEFAULT_PORT,
-            asn: None,
-            source: None,
-            next_hops: Vec::new(),
-            password_file: self.password_file.clone(),
-        })
+        Some(RouterSettings { address: Some(address), interface: interface.map(str::to_owned), ..unnumbered })
     }
 
     fn with_options(&self, table: &Section<'_>) -> Option<RouterSettings> {
         let defaults = self.with_defaults(table, &table.required("address", "10.1.0.1")?)?;
         let source = table.string("source", "10.1.0.2").and_then(|written| self.host(table, &written));
-        if source.is_some_and(|source| source.is_ipv4() != defaults.address.is_ipv4()) {
+        let is_over_ipv4 = defaults.address.is_some_and(|address| address.is_ipv4());
+        if source.is_some_and(|source| source.is_ipv4() != is_over_ipv4) {
             let help = "write an address of this node in the router's address family";
             table.error(table.key_span("source"), "`source` and `address` mix IPv4 and IPv6", help);
         }
@@ -335,14 +341,14 @@ impl RouterReader<'_> {
         })
     }
 
-    fn next_hops(&self, table: &Section<'_>, router: IpAddr) -> Vec<IpAddr> {
+    fn next_hops(&self, table: &Section<'_>, router: Option<IpAddr>) -> Vec<IpAddr> {
         let Some(list) = table.string_or_list("next_hop", "\"10.1.0.2\"") else { return Vec::new() };
         let hops: Vec<IpAddr> = list.value.iter().filter_map(|written| self.host(table, written)).collect();
         let ipv4 = hops.iter().filter(|hop| hop.is_ipv4()).count();
         if ipv4 > 1 || hops.len() - ipv4 > 1 {
             let help = "write at most one IPv4 and one IPv6 address";
             table.error(list.span, "`next_hop` has two addresses of one family", help);
-        } else if hops.contains(&router) {
+        } else if router.is_some_and(|router| hops.contains(&router)) {
             let help = "write an address of this node, or leave `next_hop` out";
             table.error(list.span, "`next_hop` is the router's own address", help);
         }

@@ -57,6 +57,14 @@ fn all_options_are_read() {
 }
 
 #[test]
+fn an_interface_name_stands_for_an_unnumbered_router() {
+    let text = "[bgp]\nas = 1\nrouters = ['eth0', { address = 'bond0.12', port = 1179 }]";
+    let routers = settings(text, "alpha").bgp.unwrap().routers;
+    assert_eq!((routers[0].address, routers[0].interface.as_deref()), (None, Some("eth0")));
+    assert_eq!(routers.iter().map(ToString::to_string).collect::<Vec<_>>(), ["eth0", "bond0.12:1179"]);
+}
+
+#[test]
 fn a_tie_breaker_inside_one_rack_gets_a_warning() {
     let pair = include_str!("../../../../configs/two-node.toml").replace("\"always\"", "\"ping\"");
     for (target, betas_router, is_warned) in
@@ -96,7 +104,9 @@ fn each_mistake_gets_one_error() {
         (asn("{ alpha = 1 }"), "`as` lacks node `beta`"),
         (routers(r#"{ alpha = ["10.1.0.1"] }"#), "`beta` has no router"),
         (routers(r#"{ alpha = ["10.1.0.1"], bta = ["10.2.0.1"] }"#), "`bta`"),
-        (routers(r#"["tor1"]"#), "not an IP address"),
+        (routers(r#"["tor1.dc1.example.org"]"#), "not an IP address"),
+        (routers(r#"["10.1.0"]"#), "not an IP address"),
+        (routers(r#"[{ address = "eth0", source = "10.1.0.2" }]"#), "mix IPv4 and IPv6"),
         (routers("[1]"), "an integer"),
         (routers(r#"["fe80::1"]"#), "needs an interface"),
         (routers(r#"["10.1.0.1%eth0"]"#), "only a link-local"),

@@ -26,6 +26,10 @@ const READ_INTERVAL: Duration = Duration::from_millis(10);
 pub(super) enum ConnectionError {
     #[error("there is no interface {0}")]
     NoInterface(String),
+    #[error("no IPv6 router advertisement arrives on {0}")]
+    NoAdvertisement(String),
+    #[error("cannot open a socket for router advertisements: {0}")]
+    Discovery(io::Error),
     #[error(transparent)]
     Connect(#[from] ConnectError),
     /// With TCP-MD5, a wrong or missing signature gets no reply.

@@ -5,6 +5,7 @@
 //! speaker              the thread's loop
 //! plan                 which routes to announce, and which groups to give up
 //! router, connection   the TCP connection to one router
+//! unnumbered           the router's address on an interface
 //! uplink               local addresses and next hops
 //! session, update      the protocol, without IO
 //! bid                  the preference that beats a previous holder's route
@@ -16,6 +17,7 @@ mod plan;
 mod router;
 mod session;
 mod speaker;
+mod unnumbered;
 mod update;
 mod uplink;
 

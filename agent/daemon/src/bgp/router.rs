@@ -30,6 +30,7 @@ use zeroize::Zeroizing;
 use crate::bgp::bid::{Bids, SentBids};
 use crate::bgp::connection::{Connection, ConnectionError, ConnectionState};
 use crate::bgp::session::{Families, Negotiated, Parameters, SessionError, cease};
+use crate::bgp::unnumbered::Discovery;
 use crate::bgp::update::{Path, Routes};
 use crate::bgp::uplink::{self, NextHops, Uplink};
 use crate::channels::routes::PasswordHash;
@@ -83,6 +84,8 @@ pub(super) struct Router {
     settings: RouterSettings,
     key: SessionKey,
     password: Option<Zeroizing<String>>,
+    /// Only for unnumbered peering.
+    discovery: Option<Discovery>,
     transport: Transport,
     families: Families,
     backoff: Duration,
@@ -150,10 +153,12 @@ impl Router {
         let read = read_password(settings);
         let error = read.as_ref().err().map(|error| format!("{error}, then run `xbeat reload`"));
         let (password, hash) = read.unwrap_or_default().unzip();
+        let unnumbered = settings.interface.clone().filter(|_| settings.address.is_none());
         Self {
             settings: settings.clone(),
             key: SessionKey::new(settings, bgp, hash),
             password,
+            discovery: unnumbered.map(|interface| Discovery::new(interface, now)),
             transport: Transport::Idle { retry_at: if error.is_some() { Instant::NEVER } else { now } },
             families: Families::Both,
             backoff: RETRY_MIN,
@@ -197,12 +202,18 @@ impl Router {
 
     fn advance(&mut self, settings: &Settings, now: Instant) -> Result<(), ConnectionError> {
         let was_established = self.negotiated().is_some();
+        if let Some(discovery) = &mut self.discovery {
+            discovery.run(was_established, now);
+        }
         match &mut self.transport {
             Transport::Idle { retry_at } if now < *retry_at => {}
             Transport::Idle { .. } => {
-                self.transport = Transport::Connect {
-                    stream: self.connect(settings)?,
-                    deadline: now.after(CONNECT_TIMEOUT),
+                self.transport = match self.address(now)? {
+                    Some(address) => Transport::Connect {
+                        stream: self.connect(address, settings)?,
+                        deadline: now.after(CONNECT_TIMEOUT),
+                    },
+                    None => Transport::Idle { retry_at: now.after(RETRY_MIN) },
                 };
             }
             Transport::Connect { stream, .. } if stream.peer_addr().is_ok() => {
@@ -230,8 +241,16 @@ impl Router {
         Ok(())
     }
 
-    fn connect(&self, settings: &Settings) -> Result<TcpStream, ConnectionError> {
-        let mut address = SocketAddr::new(self.settings.address, self.settings.port);
+    /// Returns the router's address, or `None` while it is being discovered.
+    fn address(&mut self, now: Instant) -> Result<Option<IpAddr>, ConnectionError> {
+        match &mut self.discovery {
+            Some(discovery) => Ok(discovery.router(now)?.map(IpAddr::V6)),
+            None => Ok(self.settings.address),
+        }
+    }
+
+    fn connect(&self, address: IpAddr, settings: &Settings) -> Result<TcpStream, ConnectionError> {
+        let mut address = SocketAddr::new(address, self.settings.port);
         if let (SocketAddr::V6(address), Some(name)) = (&mut address, &self.settings.interface) {
             let index =
                 if_nametoindex(name.as_str()).map_err(|_| ConnectionError::NoInterface(name.clone()))?;
@@ -350,7 +369,8 @@ impl Router {
             }
             Transport::Open(connection) => connection.interest(now),
         };
-        (events, due.min(self.sent_bids.confirm_at))
+        let send_at = self.discovery.as_ref().map_or(Instant::NEVER, |discovery| discovery.send_at);
+        (events, due.min(self.sent_bids.confirm_at).min(send_at))
     }
 
     pub(super) const fn password_hash(&self) -> Option<PasswordHash> {

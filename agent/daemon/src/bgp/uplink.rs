@@ -40,8 +40,11 @@ impl Uplink {
         let machine = ThisMachine { interfaces: machine::interfaces()?, ..ThisMachine::default() };
         let configured = router.interface.as_deref().and_then(machine::primary_name);
         // From 127.0.0.0/8, the peer is a routing daemon on this machine, whose address leads to the uplink.
-        let own =
-            if local.is_loopback() { vec![router.address, Ipv4Addr::LOCALHOST.into()] } else { vec![local] };
+        let own = if local.is_loopback() {
+            router.address.into_iter().chain([Ipv4Addr::LOCALHOST.into()]).collect()
+        } else {
+            vec![local]
+        };
         let name =
             configured.as_deref().or_else(|| own.into_iter().find_map(|own| machine.interface_of(own)));
         let Some(found) = name.map(interface::look_up).transpose()?.flatten() else {
@@ -70,14 +73,18 @@ impl Uplink {
 /// Returns the address to connect from, or `None` for the kernel's choice. That is overridden if it is a
 /// virtual IP, as with `source = true`, because routers accept sessions only from the node's own address.
 pub(super) fn source(router: &RouterSettings, settings: &Settings) -> Option<IpAddr> {
-    if router.source.is_some() || !is_vip(machine::source_towards(router.address).ok()?, settings) {
+    if router.source.is_some() {
         return router.source;
     }
+    let remote = router.address?;
+    if !is_vip(machine::source_towards(remote).ok()?, settings) {
+        return None;
+    }
     let local = machine::interfaces().ok()?.into_iter().flat_map(|interface| interface.addresses);
-    let on_subnet = local.filter(|(own, prefix)| machine::is_same_subnet(*own, *prefix, router.address));
+    let on_subnet = local.filter(|(own, prefix)| machine::is_same_subnet(*own, *prefix, remote));
     let on_links = settings.links.iter().filter_map(|link| link.network()?.cast.address_of(settings.me));
     let mut candidates = on_subnet.map(|(own, _)| own).chain(on_links);
-    candidates.find(|own| own.is_ipv4() == router.address.is_ipv4() && !is_vip(*own, settings))
+    candidates.find(|own| own.is_ipv4() == remote.is_ipv4() && !is_vip(*own, settings))
 }
 
 pub(super) fn is_vip(address: IpAddr, settings: &Settings) -> bool {

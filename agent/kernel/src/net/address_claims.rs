@@ -107,7 +107,7 @@ const fn suffix(address: IpAddr) -> u32 {
     }
 }
 
-const fn instruction(code: u32, skip_if_true: u8, skip_if_false: u8, operand: u32) -> SockFilter {
+pub(super) const fn instruction(code: u32, skip_if_true: u8, skip_if_false: u8, operand: u32) -> SockFilter {
     SockFilter::new(code as u16, skip_if_true, skip_if_false, operand)
 }
 

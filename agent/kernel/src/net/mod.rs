@@ -17,5 +17,6 @@ pub mod next_hop;
 pub mod packet;
 pub mod probe_socket;
 pub mod qdisc;
+pub mod router_discovery;
 pub mod source_routes;
 pub mod syn_probe;
