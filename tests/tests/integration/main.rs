@@ -71,6 +71,8 @@ mod repository;
 mod restart;
 mod restores;
 mod routed;
+mod routed_bids;
+mod routed_peers;
 mod routed_sessions;
 mod scenarios;
 mod security;

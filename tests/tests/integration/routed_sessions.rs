@@ -206,7 +206,7 @@ fn check_and_doctor_find_mistakes_that_depend_on_the_machine() -> Result<()> {
 }
 
 /// Runs a command in the node's namespace, and returns all its output, even if it fails.
-fn run(racks: &Racks, node: usize, arguments: &[&str]) -> Result<String> {
+pub(crate) fn run(racks: &Racks, node: usize, arguments: &[&str]) -> Result<String> {
     let mut command = racks.cluster.host(node)?.command(xbeat_binary()?);
     let output =
         command.args(arguments).arg("--config").arg(racks.cluster.agent(node)?.config_path()).output()?;
@@ -373,7 +373,7 @@ fn restart_servers(racks: &Racks, holder: usize) -> Result<()> {
 
 #[test]
 fn an_upgrade_a_reload_and_a_rollback_keep_the_session() -> Result<()> {
-    scenario(spec(), bird(), |racks| {
+    scenario(spec(), Routing { bgp: "as = 65100\nhold_time = '600s'", ..bird() }, |racks| {
         let binary = racks.cluster.scratch().root().join("xbeat");
         replace_binary(&binary, &fs::read(last_release()?)?)?;
         for node in SERVERS {

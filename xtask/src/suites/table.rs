@@ -298,6 +298,20 @@ pub(crate) static SUITES: &[Suite] = &[
         seconds: 60,
     },
     Suite {
+        name: "routed-networks",
+        about: "Routed virtual IPs beyond the end of the bid, and with other kinds of peers",
+        tier: Tier::Ci,
+        work: Tests(Percent(35), &["integration::routed_bids", "integration::routed_peers"]),
+        needs: &[Root, Installed(NetTools), Installed(Routers), Agent, Release(V0_3)],
+        guards: &[
+            "agent/daemon/src/bgp/",
+            "docs/guides/routed.md",
+            "tests/tests/integration/routed.rs",
+            "tests/tests/integration/routed_sessions.rs",
+        ],
+        seconds: 60,
+    },
+    Suite {
         name: "scenarios-vip",
         about: "The scenario matrix for a plain virtual IP, beside keepalived",
         tier: Tier::Ci,

@@ -122,8 +122,8 @@ problems! {
         .remedy("Enable that address family on the router. If {node} has no address of that family, set `next_hop` in [bgp] to an address that leads to {node}.")
         .shared().notifies_locally("route to {group}").explains(&[CANNOT_RUN]);
 
-    /// There were too many failovers within one hold time, so the holder's routes are no better than those of a
-    /// previous holder. This ends when the routers drop the stale routes.
+    /// There were too many failovers within `bid_time`, so the holder's routes are no better than those of a
+    /// previous holder. This ends when that node is back, or after `bid_time`. Failovers still work.
     BgpBidExhausted = "bgp_bid_exhausted" {} =>
         warning("Routers may send clients of {group} to a previous holder instead of {node}, until their hold time ends.")
         .remedy("To find the cause of the failovers, run $(xbeat why {group}).").shared();
@@ -370,6 +370,11 @@ problems! {
     FileInvalid = "file_invalid" { file: String, error: String } =>
         warning("{file} is invalid on {node}, so the agent would fail to restart: {error}.")
         .remedy("Run $(xbeat check) on {node}.").shared().notifies_locally("file {file}");
+
+    /// A change that is not reloaded yet needs new BGP sessions, and the holder would have no other.
+    BgpResetPending = "bgp_reset_pending" { routers: Vec<String> } =>
+        warning("A reload on {node} resets BGP with {routers}, so clients would have no route until it is back.")
+        .remedy("Switch over first, with $(xbeat standby --all) on {node}.").shared();
 
     /// The configuration, the key file or a BGP password was edited. The change takes effect at the next reload
     /// or start.

@@ -27,6 +27,7 @@ fn each_node_gets_its_own_routers_and_the_defaults() {
     let own_address = beta.links[0].network().unwrap().cast.address_of(beta.me);
     let bgp = beta.bgp.unwrap();
     assert_eq!((bgp.asn, bgp.hold_time, bgp.prepend), (65100, Duration::from_secs(9), 5));
+    assert_eq!(bgp.bid_time, Duration::from_secs(600));
     assert_eq!(Some(IpAddr::from(bgp.router_id)), own_address);
     assert_eq!(bgp.routers.iter().map(ToString::to_string).collect::<Vec<_>>(), ["10.2.0.1"]);
     let witness = settings("[bgp]\nas = 1\nrouters = [\"10.1.0.1\"]", "gamma");
@@ -39,10 +40,12 @@ fn all_options_are_read() {
         as = { alpha = 4200000001, beta = 65102 }
         router_id = { alpha = "1.1.1.1" }
         password_file = "common"
+        bid_time = "20min"
         communities = ["65000:2", "no-export", "4200000000:1:2", "4200000000:1:2"]
         routers = ["fe80::1%eth0", { address = "fd00::1", port = 1179, as = 7, source = "fd00::2", next_hop = "10.1.0.2", password_file = "/own" }]"#;
     let bgp = settings(text, "alpha").bgp.unwrap();
     assert_eq!((bgp.asn, bgp.router_id), (4_200_000_001, Ipv4Addr::new(1, 1, 1, 1)));
+    assert_eq!(bgp.bid_time, Duration::from_secs(1200));
     assert_eq!(bgp.communities, [0xFDE8_0002, 0xFFFF_FF01]);
     assert_eq!(bgp.large_communities, [[4_200_000_000, 1, 2]]);
     let [first, second] = bgp.routers.as_slice() else { panic!("{:?}", bgp.routers) };
@@ -51,6 +54,14 @@ fn all_options_are_read() {
     assert_eq!(second.password_file.as_deref(), Some(Path::new("/own")));
     assert_eq!((second.asn, second.source), (Some(7), "fd00::2".parse().ok()));
     assert_eq!(second.next_hops, [IpAddr::from([10, 1, 0, 2])]);
+}
+
+#[test]
+fn an_interface_name_stands_for_an_unnumbered_router() {
+    let text = "[bgp]\nas = 1\nrouters = ['eth0', { address = 'bond0.12', port = 1179 }]";
+    let routers = settings(text, "alpha").bgp.unwrap().routers;
+    assert_eq!((routers[0].address, routers[0].interface.as_deref()), (None, Some("eth0")));
+    assert_eq!(routers.iter().map(ToString::to_string).collect::<Vec<_>>(), ["eth0", "bond0.12:1179"]);
 }
 
 #[test]
@@ -64,6 +75,16 @@ fn a_tie_breaker_inside_one_rack_gets_a_warning() {
         let (_, warnings) = parse("f", &text, "beta").unwrap();
         let has_warning = warnings.iter().any(|warning| warning.message.contains("the router of `alpha`"));
         assert_eq!(has_warning, is_warned, "{target}: {warnings:?}");
+    }
+}
+
+#[test]
+fn a_bid_that_only_the_med_carries_needs_one_as() {
+    const EACH: &str = "{ alpha = 1, beta = 2 }";
+    for (asn, prepend, is_warned) in [(EACH, 0, true), (EACH, 1, false), ("1", 0, false)] {
+        let bgp = format!("{}\nprepend = {prepend}", MINIMAL.replace("65100", asn));
+        let (_, warnings) = parse("f", &file(ROUTED, &bgp), "alpha").unwrap();
+        assert_eq!(warnings.iter().any(|warning| warning.message.contains("MED")), is_warned, "{bgp}");
     }
 }
 
@@ -83,7 +104,9 @@ fn each_mistake_gets_one_error() {
         (asn("{ alpha = 1 }"), "`as` lacks node `beta`"),
         (routers(r#"{ alpha = ["10.1.0.1"] }"#), "`beta` has no router"),
         (routers(r#"{ alpha = ["10.1.0.1"], bta = ["10.2.0.1"] }"#), "`bta`"),
-        (routers(r#"["tor1"]"#), "not an IP address"),
+        (routers(r#"["tor1.dc1.example.org"]"#), "not an IP address"),
+        (routers(r#"["10.1.0"]"#), "not an IP address"),
+        (routers(r#"[{ address = "eth0", source = "10.1.0.2" }]"#), "mix IPv4 and IPv6"),
         (routers("[1]"), "an integer"),
         (routers(r#"["fe80::1"]"#), "needs an interface"),
         (routers(r#"["10.1.0.1%eth0"]"#), "only a link-local"),

@@ -5,6 +5,7 @@
 //! speaker              the thread's loop
 //! plan                 which routes to announce, and which groups to give up
 //! router, connection   the TCP connection to one router
+//! unnumbered           the router's address on an interface
 //! uplink               local addresses and next hops
 //! session, update      the protocol, without IO
 //! bid                  the preference that beats a previous holder's route
@@ -16,6 +17,7 @@ mod plan;
 mod router;
 mod session;
 mod speaker;
+mod unnumbered;
 mod update;
 mod uplink;
 
@@ -32,7 +34,7 @@ use agent_kernel::waker::Waker;
 use agent_kernel::{clock, sched};
 use serde::{Deserialize, Serialize};
 
-use crate::bgp::bid::Bids;
+use crate::bgp::bid::{Bids, UnconfirmedBids};
 use crate::bgp::plan::Planner;
 use crate::bgp::router::{Router, SavedRouter};
 use crate::bgp::speaker::Speaker;
@@ -63,6 +65,7 @@ pub struct Queues {
 #[serde(default)]
 pub struct SavedSpeaker {
     bids: Bids,
+    unconfirmed: UnconfirmedBids,
     routers: Vec<SavedRouter>,
 }
 
@@ -117,7 +120,7 @@ fn spawn(
     let (rt_end, rt) = routes::ends(queues.rt.clone(), Waker::new()?, now);
     let mut speaker = Speaker {
         settings: Arc::clone(settings),
-        planner: Planner::new(settings, &bgp, saved.bids, now),
+        planner: Planner::new(settings, &bgp, saved.bids, saved.unconfirmed, now),
         bgp,
         routers,
         changes: Changes::for_interfaces_and_addresses()?,
@@ -139,6 +142,12 @@ fn spawn(
 pub fn password_hashes(settings: &Settings) -> Result<Vec<Option<PasswordHash>>, SecretsError> {
     let routers = settings.bgp.iter().flat_map(|bgp| &bgp.routers);
     routers.map(|router| Ok(router::read_password(router)?.map(|(_, hash)| hash))).collect()
+}
+
+/// Returns the routers whose sessions a reload with the `new` settings resets.
+pub fn changed_sessions(running: &Settings, view: &BgpView, new: &Settings) -> Vec<String> {
+    let both = running.bgp.as_ref().zip(new.bgp.as_ref());
+    both.map(|(running, new)| router::changed(running, &view.passwords, new)).unwrap_or_default()
 }
 
 /// Returns the password files that differ from what the sessions use. A file that was already unusable at the

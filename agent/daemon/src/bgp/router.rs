@@ -29,7 +29,8 @@ use zeroize::Zeroizing;
 
 use crate::bgp::bid::{Bids, SentBids};
 use crate::bgp::connection::{Connection, ConnectionError, ConnectionState};
-use crate::bgp::session::{Negotiated, Parameters, SessionError, cease};
+use crate::bgp::session::{Families, Negotiated, Parameters, SessionError, cease};
+use crate::bgp::unnumbered::Discovery;
 use crate::bgp::update::{Path, Routes};
 use crate::bgp::uplink::{self, NextHops, Uplink};
 use crate::channels::routes::PasswordHash;
@@ -55,6 +56,14 @@ struct SessionKey {
     parameters: Parameters,
 }
 
+impl SessionKey {
+    fn new(settings: &RouterSettings, bgp: &BgpSettings, password: Option<PasswordHash>) -> Self {
+        let BgpSettings { asn, router_id, hold_time, .. } = *bgp;
+        let parameters = Parameters { asn, router_id, hold_time, router_asn: settings.asn };
+        Self { router: settings.to_string(), source: settings.source, password, parameters }
+    }
+}
+
 /// The handover state of one router.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct SavedRouter {
@@ -75,7 +84,10 @@ pub(super) struct Router {
     settings: RouterSettings,
     key: SessionKey,
     password: Option<Zeroizing<String>>,
+    /// Only for unnumbered peering.
+    discovery: Option<Discovery>,
     transport: Transport,
+    families: Families,
     backoff: Duration,
     pub(super) sent_bids: SentBids,
     established_count: u64,
@@ -93,6 +105,21 @@ pub(super) fn read_password(
     let password = secrets::bgp_password(path)?;
     let hash = Sha256::digest(password.as_bytes()).into();
     Ok(Some((password, hash)))
+}
+
+/// Returns the routers whose sessions a change to `new` ends. `passwords` are those of the running sessions.
+pub(super) fn changed(
+    running: &BgpSettings,
+    passwords: &[Option<PasswordHash>],
+    new: &BgpSettings,
+) -> Vec<String> {
+    let new_keys = new.routers.iter().filter_map(|router| {
+        Some(SessionKey::new(router, new, read_password(router).ok()?.map(|(_, hash)| hash)))
+    });
+    let new_keys: Vec<SessionKey> = new_keys.collect();
+    let keys =
+        running.routers.iter().zip(passwords).map(|(router, hash)| SessionKey::new(router, running, *hash));
+    keys.filter(|key| !new_keys.contains(key)).map(|key| key.router).collect()
 }
 
 /// Hands the saved sessions to their routers, and ends those whose settings have changed.
@@ -123,23 +150,19 @@ pub(super) fn resume_all(
 impl Router {
     /// Reads the password. If that fails, the router is never contacted.
     pub(super) fn new(settings: &RouterSettings, bgp: &BgpSettings, now: Instant) -> Self {
-        let BgpSettings { asn, router_id, hold_time, .. } = *bgp;
         let read = read_password(settings);
         let error = read.as_ref().err().map(|error| format!("{error}, then run `xbeat reload`"));
         let (password, hash) = read.unwrap_or_default().unzip();
-        let parameters = Parameters { asn, router_id, hold_time, router_asn: settings.asn };
+        let unnumbered = settings.interface.clone().filter(|_| settings.address.is_none());
         Self {
             settings: settings.clone(),
-            key: SessionKey {
-                router: settings.to_string(),
-                source: settings.source,
-                password: hash,
-                parameters,
-            },
+            key: SessionKey::new(settings, bgp, hash),
             password,
+            discovery: unnumbered.map(|interface| Discovery::new(interface, now)),
             transport: Transport::Idle { retry_at: if error.is_some() { Instant::NEVER } else { now } },
+            families: Families::Both,
             backoff: RETRY_MIN,
-            sent_bids: SentBids::new(now.after(hold_time)),
+            sent_bids: SentBids::new(now.after(bgp.hold_time)),
             established_count: 0,
             error,
             session_error: None,
@@ -171,7 +194,7 @@ impl Router {
         if let Err(error) =
             result.and_then(|()| wanted.map_or(Ok(()), |wanted| self.announce(wanted, bgp, now)))
         {
-            self.fail(&error, now);
+            self.fail(&error, bgp, now);
         }
         let connection = self.transport.connection();
         self.sent_bids.confirm(|| connection.is_none_or(Connection::is_acknowledged), now);
@@ -179,16 +202,23 @@ impl Router {
 
     fn advance(&mut self, settings: &Settings, now: Instant) -> Result<(), ConnectionError> {
         let was_established = self.negotiated().is_some();
+        if let Some(discovery) = &mut self.discovery {
+            discovery.run(was_established, now);
+        }
         match &mut self.transport {
             Transport::Idle { retry_at } if now < *retry_at => {}
             Transport::Idle { .. } => {
-                self.transport = Transport::Connect {
-                    stream: self.connect(settings)?,
-                    deadline: now.after(CONNECT_TIMEOUT),
+                self.transport = match self.address(now)? {
+                    Some(address) => Transport::Connect {
+                        stream: self.connect(address, settings)?,
+                        deadline: now.after(CONNECT_TIMEOUT),
+                    },
+                    None => Transport::Idle { retry_at: now.after(RETRY_MIN) },
                 };
             }
             Transport::Connect { stream, .. } if stream.peer_addr().is_ok() => {
-                let connection = Connection::new(stream.try_clone()?, self.key.parameters, now)?;
+                let connection =
+                    Connection::new(stream.try_clone()?, self.key.parameters, self.families, now)?;
                 self.transport = Transport::Open(Box::new(connection));
             }
             Transport::Connect { stream, deadline } => match stream.take_error()? {
@@ -211,8 +241,16 @@ impl Router {
         Ok(())
     }
 
-    fn connect(&self, settings: &Settings) -> Result<TcpStream, ConnectionError> {
-        let mut address = SocketAddr::new(self.settings.address, self.settings.port);
+    /// Returns the router's address, or `None` while it is being discovered.
+    fn address(&mut self, now: Instant) -> Result<Option<IpAddr>, ConnectionError> {
+        match &mut self.discovery {
+            Some(discovery) => Ok(discovery.router(now)?.map(IpAddr::V6)),
+            None => Ok(self.settings.address),
+        }
+    }
+
+    fn connect(&self, address: IpAddr, settings: &Settings) -> Result<TcpStream, ConnectionError> {
+        let mut address = SocketAddr::new(address, self.settings.port);
         if let (SocketAddr::V6(address), Some(name)) = (&mut address, &self.settings.interface) {
             let index =
                 if_nametoindex(name.as_str()).map_err(|_| ConnectionError::NoInterface(name.clone()))?;
@@ -243,15 +281,22 @@ impl Router {
         connection.announce(routes, bgp, now)
     }
 
-    fn fail(&mut self, error: &ConnectionError, now: Instant) {
+    fn fail(&mut self, error: &ConnectionError, bgp: &BgpSettings, now: Instant) {
         if let Some(negotiated) = self.negotiated() {
             // Even a TCP reset may come from a firewall, so only a NOTIFICATION proves that the router knows.
             let is_certain = matches!(error, ConnectionError::Session(SessionError::Notified { .. }));
-            self.sent_bids.dropped_by(if is_certain { now } else { now.after(negotiated.hold_time) });
+            // A router that has failed leaves the route with its own neighbors.
+            let lifetime = negotiated.hold_time.max(bgp.bid_time);
+            self.sent_bids.dropped_by(if is_certain { now } else { now.after(lifetime) });
+            // The session may have ended because another family was enabled.
+            self.families = Families::Both;
         }
         if let Some(connection) = self.take_connection() {
             if now.since(connection.state.connected_at) >= STABLE_TIME {
                 self.backoff = RETRY_MIN;
+            }
+            if matches!(error, ConnectionError::Session(error) if error.is_unsupported_capability()) {
+                self.families = self.families.after_refusal(connection.state.local.is_ipv6());
             }
             connection.close(
                 if let ConnectionError::Session(error) = error { error.notification() } else { None },
@@ -301,7 +346,7 @@ impl Router {
         self.transport.connection()?.state.session.established()
     }
 
-    fn next_hops(&self) -> NextHops {
+    pub(super) fn next_hops(&self) -> NextHops {
         let Some((connection, negotiated)) = self.transport.connection().zip(self.negotiated()) else {
             return NextHops::default();
         };
@@ -324,7 +369,8 @@ impl Router {
             }
             Transport::Open(connection) => connection.interest(now),
         };
-        (events, due.min(self.sent_bids.confirm_at))
+        let send_at = self.discovery.as_ref().map_or(Instant::NEVER, |discovery| discovery.send_at);
+        (events, due.min(self.sent_bids.confirm_at).min(send_at))
     }
 
     pub(super) const fn password_hash(&self) -> Option<PasswordHash> {

@@ -88,6 +88,7 @@ impl Position {
             .replace("fd00:1:", &format!("fd00:{rack}:"))
             .replace("10.0.101.", &format!("10.0.{}.", rack + 100))
             .replace("10.0.1.", &format!("10.0.{uplink}."))
+            .replace("65101", &(65_100 + rack).to_string())
             .replace("65001", &(65_000 + uplink).to_string())
     }
 }
@@ -146,6 +147,12 @@ pub const fn node_address(node: usize) -> IpAddr {
 
 /// Returns the guide's first code block in this language.
 pub fn guide_block(language: &str) -> Result<&'static str> {
-    let block = GUIDE.split("```").find_map(|block| block.strip_prefix(language)?.strip_prefix('\n'));
+    section_block("", language)
+}
+
+/// Returns the guide's first code block in this language after a heading.
+pub fn section_block(heading: &str, language: &str) -> Result<&'static str> {
+    let (_, section) = GUIDE.split_once(heading).with_context(|| format!("the guide has no {heading}"))?;
+    let block = section.split("```").find_map(|block| block.strip_prefix(language)?.strip_prefix('\n'));
     block.with_context(|| format!("the guide has no {language} block"))
 }
