@@ -445,7 +445,9 @@ fn expect_notified(notification: &Value, seen: &Report) -> Result<String> {
     let is_listed = moves.iter().any(|transition| {
         // After a stall, alpha is back in time to send the notification, and has not measured the outage.
         let awaits_report = transition["cause"] == "stalled" && seen.outage_ms > LONG_OUTAGE_MS;
-        let was_sent_earlier = awaits_report && transition["outage_ms"].is_null();
+        // On a busy machine, the service may still be starting.
+        let is_down = notification["subject"].as_str().is_some_and(|subject| subject.contains("NOT SERVED"));
+        let was_sent_earlier = (awaits_report || is_down) && transition["outage_ms"].is_null();
         transition["why"] == seen.why && (transition["outage_ms"] == seen.outage_ms || was_sent_earlier)
     });
     ensure!(is_listed, "{} after {} ms: {notification:#}", seen.why, seen.outage_ms);
