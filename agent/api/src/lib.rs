@@ -9,6 +9,7 @@ pub mod event;
 pub mod event_text;
 pub mod executor;
 pub mod heartbeat_gaps;
+pub mod history;
 mod legacy_status;
 pub mod notifications;
 pub mod problem;

@@ -38,6 +38,7 @@ macro_rules! scenario_guards {
             "tests/tests/integration/scenarios",
             "agent/daemon/src/control/",
             "agent/core/src/lease/",
+            "agent/core/src/reports/",
             "configs/",
             "docs/guides/cloud-load-balancer.md",
             "docs/guides/load-balancer.md",
@@ -420,7 +421,12 @@ pub(crate) static SUITES: &[Suite] = &[
         tier: Tier::Ci,
         work: Tests(Alone, &["integration::why"]),
         needs: AGENTS,
-        guards: &["agent/daemon/src/control/transitions", "agent/api/src/transitions.rs"],
+        guards: &[
+            "agent/daemon/src/control/transitions",
+            "agent/api/src/transitions.rs",
+            "agent/api/src/history/",
+            "agent/core/src/reports/",
+        ],
         seconds: 60,
     },
     Suite {

@@ -1,23 +1,19 @@
 //! Keeps each group's history of failovers, switchovers and interruptions, for `xbeat why`.
 //!
-//! `agent_core::reports` derives the history from facts. This module supplies the facts that the core cannot
-//! know, and publishes the result:
+//! `agent_core::reports` derives the history from facts, and `agent_api::history` turns it into events. This
+//! module supplies the facts that the core cannot know:
 //!
 //! ```text
 //! evidence, bgp   why this node lost a lease or did not serve, and since when
 //! commits         pauses of synchronous commits
 //! restore         facts from the event log
 //! legacy          facts from and for peers of release 0.4.0
-//! publisher       events and counters, from the changes in the history
-//! cascades        lists repeated failures to start as one entry
 //! ```
 
 mod bgp;
-mod cascades;
 mod commits;
 mod evidence;
 mod legacy;
-mod publisher;
 mod restore;
 #[cfg(test)]
 mod tests;
@@ -26,6 +22,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use agent_api::event::EventKind;
+use agent_api::history::{Publisher, Totals};
 use agent_api::request::Request;
 use agent_api::transitions::{FENCED_BY_DRILL, GroupTransition};
 use agent_common::{Cause, GroupId, NodeId};
@@ -38,9 +35,7 @@ use crate::channels::thread_events::{InterfaceView, ThreadEvent};
 use crate::control::transitions::commits::CommitWatch;
 use crate::control::transitions::evidence::{Evidence, GroupEvidence};
 use crate::control::transitions::legacy::Explanations;
-use crate::control::transitions::publisher::Publisher;
 
-pub use publisher::Totals;
 pub(super) use restore::Boot;
 
 /// Number of deadtimes after a lease's end in which a duplicate of its holder explains it.

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use agent_api::event::{AgentEvent, Event, EventKind, wall_time};
+use agent_api::history::{HISTORY_MAX, Publisher, SETTLE_TIME};
 use agent_api::states::Word::Known;
 use agent_api::transitions::GroupTransition;
 use agent_common::Cause;
@@ -14,7 +15,6 @@ use agent_core::reports::{self, Attributed, CauseDetails, Fact, FactKind, LeaseI
 use jiff::Timestamp;
 
 use crate::control::events::archive::EventLine;
-use crate::control::transitions::publisher::{HISTORY_MAX, Publisher, SETTLE_TIME};
 use crate::control::transitions::{GroupHistory, TransitionHistory};
 
 /// An agent that stopped less than this many seconds before the boot was stopped for a reboot.

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use agent_api::event::{Event, EventKind};
 use agent_api::executor::service::Phase;
+use agent_api::history::UNSERVED_REPORT_DELAY;
 use agent_api::request::Request;
 use agent_api::states::Word::Known;
 use agent_api::states::{InterfaceChange, SessionState};
@@ -21,7 +22,6 @@ use agent_core::{
 };
 use agent_kernel::clock;
 
-use super::publisher::UNSERVED_REPORT_DELAY;
 use super::restore::Boot;
 use super::{NodeContext, TransitionHistory};
 use crate::channels::executor::ExecutorView;

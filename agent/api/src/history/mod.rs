@@ -3,30 +3,31 @@
 //! Facts arrive one by one, so an event waits a moment for those that are still expected. An entry keeps the
 //! `at` with which this node first listed it, because that identifies it in events and notifications.
 
+mod cascades;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use agent_api::event::{EventKind, wall_time};
-use agent_api::states::Word::Known;
-use agent_api::time::saturating_u64;
-use agent_api::transitions::{GroupTransition, from_wall_time};
 use agent_common::Cause;
 use agent_config::settings::{GroupSettings, Settings};
 use agent_core::Instant;
 use agent_core::reports::{Accuracy, Downtime, Entry, EntryKind, LeaseId};
 use jiff::Timestamp;
 
-use crate::control::transitions::cascades;
+use crate::event::{EventKind, wall_time};
+use crate::states::Word::Known;
+use crate::time::saturating_u64;
+use crate::transitions::{GroupTransition, from_wall_time};
 
 /// Maximum number of transitions that are listed per group.
-pub(super) const HISTORY_MAX: usize = 16;
+pub const HISTORY_MAX: usize = 16;
 /// Maximum number of published entries that are remembered although the facts no longer yield them.
 const FORMER_MAX: usize = 2 * HISTORY_MAX;
-/// Time for which an event waits for further facts, plus [`SETTLE_KEEPALIVES`].
-pub(super) const SETTLE_TIME: Duration = Duration::from_secs(2);
-pub(super) const SETTLE_KEEPALIVES: u32 = 8;
+/// Time for which an event waits for further facts, plus some keepalives.
+pub const SETTLE_TIME: Duration = Duration::from_secs(2);
+const SETTLE_KEEPALIVES: u32 = 8;
 /// Time without a holder after which a group is published as unserved.
-pub(super) const UNSERVED_REPORT_DELAY: Duration = Duration::from_secs(10);
+pub const UNSERVED_REPORT_DELAY: Duration = Duration::from_secs(10);
 
 /// A group's counters.
 #[derive(Clone, Debug, Default)]
@@ -38,7 +39,7 @@ pub struct Totals {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Publisher {
+pub struct Publisher {
     /// The current entries, in the order of the history.
     records: Vec<Record>,
     /// Published entries that the facts do not yield, or not yet.
@@ -47,7 +48,7 @@ pub(super) struct Publisher {
     last_loss: Option<(LeaseId, Timestamp)>,
     /// Entries from before this time were counted by an earlier process, if at all.
     counts_from: Timestamp,
-    pub(super) totals: Totals,
+    pub totals: Totals,
 }
 
 #[derive(Debug)]
@@ -67,7 +68,7 @@ struct Record {
 
 impl Publisher {
     /// Continues after `published`, the entries in the event log.
-    pub(super) fn new(published: Vec<GroupTransition>, counts_from: Timestamp) -> Self {
+    pub fn new(published: Vec<GroupTransition>, counts_from: Timestamp) -> Self {
         let former = published.into_iter().map(|transition| Record {
             kind: if transition.is_interruption() { EntryKind::Interruption } else { EntryKind::Served },
             counted_downtime: transition.outage.unwrap_or_default(),
@@ -77,11 +78,11 @@ impl Publisher {
         Self { former: former.collect(), counts_from, ..Self::default() }
     }
 
-    pub(super) fn record_loss(&mut self, lease: LeaseId, at: Instant) {
+    pub fn record_loss(&mut self, lease: LeaseId, at: Instant) {
         self.last_loss = Some((lease, wall_time(at)));
     }
 
-    pub(super) fn set_entries(&mut self, group: &str, entries: &[Entry], now: Instant, settings: &Settings) {
+    pub fn set_entries(&mut self, group: &str, entries: &[Entry], now: Instant, settings: &Settings) {
         let settled_at = now.after(SETTLE_TIME + SETTLE_KEEPALIVES * settings.timing.keepalive);
         let is_probed =
             settings.runtime.probes && settings.find_group(group).is_some_and(GroupSettings::is_routed);
@@ -118,18 +119,14 @@ impl Publisher {
         Record::new(transition, seen.is_some() || entry.is_interruption())
     }
 
-    pub(super) fn next_due(&self) -> Option<Instant> {
+    pub fn next_due(&self) -> Option<Instant> {
         let times =
             self.records.iter().map(|record| [record.publish_at, record.unsettled.map(|(.., due)| due)]);
         times.flatten().flatten().min()
     }
 
     /// Returns the events that are due by `until`. Unless this node `knows_holders`, a group without one waits.
-    pub(super) fn take_due(
-        &mut self,
-        [now, until]: [Instant; 2],
-        knows_holders: bool,
-    ) -> Vec<(Instant, EventKind)> {
+    pub fn take_due(&mut self, [now, until]: [Instant; 2], knows_holders: bool) -> Vec<(Instant, EventKind)> {
         if self.next_due().is_none_or(|due| due > until) {
             return Vec::new();
         }
@@ -168,7 +165,7 @@ impl Publisher {
     }
 
     /// Returns the listed transitions, newest first.
-    pub(super) fn list(&self) -> Vec<GroupTransition> {
+    pub fn list(&self) -> Vec<GroupTransition> {
         let listed = self.records.iter().filter(|record| record.kind != EntryKind::ShortInterruption);
         let mut transitions = cascades::merge(listed.map(|record| (&record.transition, record.kind)));
         transitions.sort_by_key(|transition| transition.at);

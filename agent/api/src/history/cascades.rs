@@ -3,10 +3,11 @@
 //! A group that fails to start everywhere is tried by one node after another, and is served by none. The
 //! merged entry lists the cause for each node.
 
-use agent_api::states::Word::Known;
-use agent_api::transitions::GroupTransition;
 use agent_common::Cause;
 use agent_core::reports::EntryKind;
+
+use crate::states::Word::Known;
+use crate::transitions::GroupTransition;
 
 /// Minimum number of consecutive transitions that form a cascade. With fewer, the outage may simply not have
 /// been measured, as at cluster startup.
