@@ -6,7 +6,8 @@
 //! - [`wire`]: encodes and decodes heartbeats (userspace only)
 //! - [`auth`]: the HMAC tag and the SipHash pre-check of a frame
 //! - [`maps`]: the value types of the BPF maps
-//! - [`format`](mod@format), [`frame`], [`beat`], [`cause`], [`reject`], [`ids`]: the wire format and the basic types
+//! - [`format`](mod@format), [`frame`], [`beat`], [`cause`], [`health`], [`reject`], [`ids`]: the wire format and the
+//!   basic types
 #![no_std]
 
 #[cfg(test)]
@@ -18,6 +19,7 @@ pub mod cause;
 pub mod datagram;
 pub mod format;
 pub mod frame;
+pub mod health;
 pub mod ids;
 pub mod maps;
 pub mod receive;
@@ -33,6 +35,7 @@ pub use beat::{
 };
 pub use cause::Cause;
 pub use datagram::Datagram;
+pub use health::{Fault, Health};
 pub use ids::{GroupId, GroupSet, KeyId, LinkId, LinkSet, NodeId, NodeSet};
 pub use maps::{layout, loss, slot};
 #[cfg(not(target_arch = "bpf"))]

@@ -76,7 +76,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ),
     (
         "agent-common/src",
-        &["receive", "wire", "auth", "maps", "beat frame", "cause datagram format ids reject"],
+        &["receive", "wire", "auth", "maps", "beat frame", "cause datagram format health ids reject"],
     ),
     ("agent-ebpf/src", &[]),
     ("tests/src", &[]),

@@ -476,6 +476,22 @@ fn duplicated_nodes_are_an_extension() {
     assert_eq!(read(&encoded), Ok(beat));
 }
 
+#[test]
+fn health_is_an_extension_of_the_votes() {
+    let mut beat = Beat { has_claims: true, ..steady() };
+    let health = crate::Health::from_failed_weight(5).with(crate::Fault::Down, true);
+    beat.claims[3] = Claim { epoch: 9, ..Claim::NONE };
+    beat.claims[7] = Claim { flags: Claim::MANUAL, health, ..Claim::NONE };
+    let encoded = body(&beat);
+    let expected = [&[15, 0, 12][..], &0b10_u64.to_be_bytes(), &[0x20, 0, 0x14, 0]].concat();
+    assert!(encoded.windows(expected.len()).any(|part| part == expected));
+    assert_eq!(read(&encoded), Ok(beat.clone()));
+    assert_eq!(read(&body(&Beat { has_claims: false, ..beat })), Ok(steady()));
+    let mut full = largest();
+    full.claims[0].health = health;
+    assert_eq!(read(&body(&full)), Ok(largest()), "there is no room for it");
+}
+
 /// An older release reads the maintenance command, and skips the rest of the extension.
 #[test]
 fn reboot_lock_follows_the_maintenance_command() {

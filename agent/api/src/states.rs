@@ -7,7 +7,7 @@ use std::ops::Deref;
 use crate::executor::protocol::{Commits, OffReason, ReplicationRole};
 use crate::executor::service::Phase;
 use crate::problem::{Code, Severity};
-use agent_common::{Cause, Progress};
+use agent_common::{Cause, Fault, Progress};
 use agent_core::config::GateKind;
 use agent_core::reports::Accuracy;
 use agent_core::{GateActor, GroupState, LinkState, PeerState, Reason, ServicesState};
@@ -53,6 +53,7 @@ macro_rules! words {
 words! {
     PeerState { Unknown = "unknown", Up = "up", Late = "late", Dead = "dead", Leaving = "leaving" }
     LinkState { Unknown = "unknown", Up = "up", Late = "late", Dead = "dead" }
+    Fault { Down = "down", Checks = "checks", MissingVip = "missing_vip", Standby = "standby" }
     PingState { Unknown = "unknown", Up = "up", Dead = "dead" }
     SessionState {
         Idle = "idle", Connect = "connect", OpenSent = "open_sent", OpenConfirm = "open_confirm",

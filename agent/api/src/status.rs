@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use agent_common::{Progress, Release};
+use agent_common::{Fault, Progress, Release};
 use agent_core::config::GateKind;
 use agent_core::{GroupState, LinkState, PeerState, Reason};
 use agent_kernel::sched::SchedulingClass;
@@ -335,6 +335,22 @@ pub struct GroupStatus {
     /// Whether a peer votes for a node that it can reach and this node cannot. That node may hold the group.
     #[serde(skip)]
     pub has_hidden_candidate: bool,
+    /// The nodes that rank lower because of a fault, the healthiest first. Absent if there are none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub health: Vec<NodeHealth>,
+}
+
+/// The reasons why a node ranks lower for a group.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NodeHealth {
+    pub node: String,
+    /// The worst first.
+    pub faults: Vec<Word<Fault>>,
+    /// The total weight of the failing checks.
+    pub failed_weight: u16,
+    /// Whether the faults are past ones, for which the node gave the group up.
+    pub probation: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

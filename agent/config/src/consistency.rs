@@ -144,6 +144,8 @@ fn group_text(group: &GroupSettings, settings: &Settings) -> String {
     let repeats = repeats.map(|(_, address)| format!("repeat {}", address.address));
     let keeps = (!group.end_connections).then(|| "keeps connections".to_owned());
     let probe = group.probe_port.map(|port| format!("probe port {port}"));
+    let weights = group.services.checks.iter().enumerate().filter(|(_, check)| !check.weight.is_default());
+    let weights = weights.map(|(index, check)| format!("weight {index} {}", check.weight.0));
     let services: String = services
         .chain(checks)
         .chain(sources)
@@ -151,6 +153,7 @@ fn group_text(group: &GroupSettings, settings: &Settings) -> String {
         .chain(routes_text(group, settings))
         .chain(probe)
         .chain(repeats)
+        .chain(weights)
         .collect();
     format!("{}{}{services}", eligible.collect::<String>(), group.auto_failback)
 }

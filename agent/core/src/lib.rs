@@ -52,11 +52,11 @@ mod resources;
 mod votes;
 
 pub use base::{
-    Action, AddressRef, Change, CommandReply, Config, Differences, Event, Failure, GateActor, GroupState,
-    GroupView, HandoverState, Instant, LeaseReason, LinkSample, LinkState, LinkView, LocalServicesState,
-    MembershipBlocker, NodeView, OperatorCommand, PeerSample, PeerState, PersistentGroupState, Reason,
-    RebootLock, Refusal, ServicesCommand, ServicesKind, ServicesReport, ServicesState, Snapshot, SplitBrain,
-    Transition, VotersView,
+    Action, AddressRef, Change, CommandReply, Config, Differences, Event, FailedChecks, Failure, GateActor,
+    GroupState, GroupView, HandoverState, Instant, LeaseReason, LinkSample, LinkState, LinkView,
+    LocalServicesState, MembershipBlocker, NodeView, OperatorCommand, PeerSample, PeerState,
+    PersistentGroupState, Reason, RebootLock, Refusal, ServicesCommand, ServicesKind, ServicesReport,
+    ServicesState, Snapshot, SplitBrain, Transition, VotersView,
 };
 pub use base::{config, handover, snapshot};
 pub use node::Node;

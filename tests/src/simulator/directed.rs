@@ -121,7 +121,7 @@ impl World {
     }
 
     /// Advances time by `span`, and returns how often the holder changed.
-    fn count_transitions(&mut self, span: u64) -> u64 {
+    pub(super) fn count_transitions(&mut self, span: u64) -> u64 {
         let before = self.oracle.coverage.transitions;
         self.advance(span);
         self.oracle.coverage.transitions - before

@@ -204,6 +204,9 @@ pub struct GroupReport {
     /// The watermark that the database proposes. Absent before 0.5.0.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub watermark: Option<Watermark>,
+    /// The failing checks, if they are the only reason for `is_last_resort`. Absent before 0.5.0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub failed_checks: Option<agent_core::FailedChecks>,
 }
 
 impl GroupReport {

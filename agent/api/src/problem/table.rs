@@ -955,6 +955,13 @@ problems! {
         warning("{group} fails on {node}, which now serves it only as a last resort.")
         .remedy("See $(xbeat status) on {node}.").notifies().costs(Standby).explains(&[&[Code::NoRedundancy]]);
 
+    /// The fault may have come with the group, as overload does. The probation lasts 5 s, and doubles with each
+    /// repetition up to ten minutes. The node still takes over from a holder that dies or has a worse fault.
+    GroupOnProbation = "group_on_probation" {} =>
+        warning("{node} gave {group} up for a fault that has cleared, and ranks lower until its probation ends.")
+        .remedy("If you have fixed the cause, run $(xbeat cleanup {group}) on {node}.")
+        .explains(&[&[Code::GroupOnStandby]]);
+
     /// The node was on standby, and took the group because no other node could.
     StandbyServes = "standby_serves" { ready: Option<String> } =>
         warning("{node} serves {group} as the last resort, although it is on standby.")

@@ -11,7 +11,7 @@ use http::Uri;
 use crate::reader::cluster::Nodes;
 use crate::reader::programs;
 use crate::reader::section::{At, Section, Types, all_keys};
-use crate::services::{CheckMode, CheckSettings, OnNodes, Probe, ServiceSettings, Thresholds};
+use crate::services::{CheckMode, CheckSettings, OnNodes, Probe, ServiceSettings, Thresholds, Weight};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum CheckType {
@@ -31,7 +31,7 @@ const TYPES: &Types<CheckType> = &[
     ("exec", (CheckType::Exec, &["run", "user", "name"])),
     ("process", (CheckType::Process, &["name"])),
 ];
-const COMMON: &[&str] = &["interval", "timeout", "rise", "fall", "mode", "scope", "nodes"];
+const COMMON: &[&str] = &["interval", "timeout", "rise", "fall", "mode", "weight", "scope", "nodes"];
 const CHECKS_MAX: usize = 16;
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -61,6 +61,7 @@ fn check(section: &Section<'_>, checked: &CheckedGroup<'_>) -> Option<CheckSetti
         rise: threshold(section, "rise").unwrap_or(Thresholds::DEFAULT.rise),
         fall: threshold(section, "fall").unwrap_or(Thresholds::DEFAULT.fall),
     };
+    let weight = weight(section, mode).unwrap_or_default();
     let nodes = checked.nodes.on_nodes(section, Some(checked.prefer));
     if mode == CheckMode::Monitor {
         require_service(section, nodes, checked);
@@ -71,11 +72,22 @@ fn check(section: &Section<'_>, checked: &CheckedGroup<'_>) -> Option<CheckSetti
     let probe = probe(section, kind)?;
     // In a process check, `name` is the process name.
     let name = if matches!(probe, Probe::Process { .. }) { None } else { name(section) };
-    Some(CheckSettings { name, probe, interval, timeout, mode, thresholds, nodes })
+    Some(CheckSettings { name, probe, interval, timeout, mode, thresholds, weight, nodes })
 }
 
 fn threshold(section: &Section<'_>, key: &str) -> Option<u32> {
     section.integer(key, 1..=Thresholds::MAX.into())?.value.try_into().ok()
+}
+
+fn weight(section: &Section<'_>, mode: CheckMode) -> Option<Weight> {
+    let At { value, span } = section.integer("weight", 1..=u8::MAX.into())?;
+    let effect = match mode {
+        CheckMode::Prefer => return value.try_into().ok().map(Weight),
+        CheckMode::Require => "a node on which this check fails may not serve at all",
+        CheckMode::Monitor => "this check runs only where the group's services run",
+    };
+    section.error(span, format!("`weight` ranks nodes, but {effect}"), "remove `weight`");
+    None
 }
 
 fn name(section: &Section<'_>) -> Option<String> {

@@ -1,7 +1,9 @@
 //! Defines the interface between a group's lease and its resources: commands in one direction, status in the
 //! other. `groups` passes both, so neither side depends on the other.
 
-use super::services::LocalServicesState;
+use agent_common::{Fault, Health};
+
+use super::services::{FailedChecks, LocalServicesState};
 use super::time::Instant;
 
 /// A command from the lease to the group's resources.
@@ -89,6 +91,8 @@ pub(crate) struct LocalStatus {
     pub(crate) is_used_externally: bool,
     /// True if the services failed here too often, or a health check fails.
     pub(crate) is_unhealthy: bool,
+    /// The failing checks, if they are the only reason for `is_unhealthy`.
+    pub(crate) failed_checks: Option<FailedChecks>,
     /// True if another host may use this node's ID.
     pub(crate) is_contested: bool,
     /// The time until which the required health checks allow this node to serve.
@@ -101,13 +105,30 @@ pub(crate) struct LocalStatus {
 }
 
 impl LocalStatus {
-    pub(crate) fn can_serve(&self) -> bool {
-        self.carrier != Carrier::Lost && !self.is_unhealthy && self.addable != Addable::None
+    /// Returns this node's health, apart from an operator's standby and a probation.
+    pub(crate) fn health(&self) -> Health {
+        let services_fail = self.is_unhealthy && self.failed_checks.is_none();
+        let vips_fail = self.phase.has_failed() || self.addable == Addable::None;
+        Health::from_failed_weight(self.failed_checks.map_or(0, |checks| checks.weight))
+            .with(
+                Fault::Down,
+                services_fail || vips_fail || self.carrier != Carrier::Up,
+            )
+            .with(Fault::MissingVip, self.addable == Addable::Some)
+            .with(Fault::Standby, self.is_contested || self.stop_failed)
     }
 
-    /// Returns whether this node should serve the group only if no other can.
+    /// Returns whether a service fails, or a check that is not minor.
+    pub(crate) fn has_major_failure(&self) -> bool {
+        self.is_unhealthy && !self.failed_checks.is_some_and(|checks| checks.are_minor)
+    }
+
+    pub(crate) fn can_serve(&self) -> bool {
+        self.carrier != Carrier::Lost && !self.has_major_failure() && self.addable != Addable::None
+    }
+
+    /// Returns whether this node should serve the group only if no healthier one can.
     pub(crate) fn is_last_resort(&self) -> bool {
-        let fails = self.phase.has_failed() || self.is_unhealthy || self.stop_failed;
-        fails || self.is_contested || self.carrier != Carrier::Up || self.addable != Addable::All
+        !self.health().is_good()
     }
 }

@@ -30,7 +30,9 @@ pub use handover::HandoverState;
 pub use peer_state::{LinkState, PeerState};
 pub use reason::{LeaseReason, Reason, Refusal};
 pub use reboot_lock::RebootLock;
-pub use services::{LocalServicesState, ServicesCommand, ServicesKind, ServicesReport, ServicesState};
+pub use services::{
+    FailedChecks, LocalServicesState, ServicesCommand, ServicesKind, ServicesReport, ServicesState,
+};
 pub use snapshot::{
     Differences, GroupState, GroupView, LinkView, MembershipBlocker, NodeView, PersistentGroupState,
     Snapshot, SplitBrain, VotersView,

@@ -105,6 +105,16 @@ impl LocalServicesState {
     }
 }
 
+/// The failing checks with `mode = "prefer"` of one node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+pub struct FailedChecks {
+    /// The sum of their weights.
+    pub weight: u16,
+    /// True if each weighs less than a check that passes, so that clients are presumably served.
+    pub are_minor: bool,
+}
+
 /// The executor's report on a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ServicesReport {
@@ -114,6 +124,8 @@ pub struct ServicesReport {
     /// True if this node should serve the group only as a last resort: its services failed too often, or a
     /// health check fails.
     pub is_last_resort: bool,
+    /// The failing checks, if they are the only reason for `is_last_resort`.
+    pub failed_checks: Option<FailedChecks>,
     /// True if the services would be cleanly stopped, except for a process or mount that xbeat did not start.
     pub is_used_externally: bool,
     /// The time until which the required health checks allow this node to serve. [`Instant::NEVER`] if there
@@ -140,6 +152,7 @@ impl Default for ServicesReport {
             number: 0,
             state: ServicesState::Unknown,
             is_last_resort: false,
+            failed_checks: None,
             is_used_externally: false,
             healthy_until: Instant::NEVER,
             unresponsive_since: None,

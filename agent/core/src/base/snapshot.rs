@@ -4,8 +4,8 @@
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use agent_common::ids::MAX_LINKS;
-use agent_common::{GroupId, GroupSet, Maintenance, NodeId, NodeSet, Progress, VersionedSyncSet};
+use agent_common::ids::{MAX_LINKS, MAX_NODES};
+use agent_common::{GroupId, GroupSet, Health, Maintenance, NodeId, NodeSet, Progress, VersionedSyncSet};
 
 use super::config::{CommonSection, PersistentNodeState};
 use super::event::AddressRef;
@@ -220,6 +220,8 @@ pub struct GroupView {
     /// The eligible nodes that serve the group only as a last resort: they are on standby, or it has recently
     /// failed there.
     pub last_resort: NodeSet,
+    /// The health of the eligible nodes that are reachable, by node id.
+    pub health: [Health; MAX_NODES],
     /// True if `xbeat takeover` has pinned the group to its holder.
     pub is_pinned: bool,
     /// The holder's progress in starting the group.
@@ -256,4 +258,10 @@ pub struct GroupView {
     pub committed_version: u32,
     /// True while the services must prepare for a switchover.
     pub is_switchover_pending: bool,
+}
+
+impl GroupView {
+    pub fn health_of(&self, node: NodeId) -> Health {
+        self.health.get(node.index()).copied().unwrap_or_default()
+    }
 }

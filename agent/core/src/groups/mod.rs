@@ -454,9 +454,23 @@ impl GroupEntry {
             && settings.fencing.watchdog.is_some()
             && !cluster.has_watchdog;
         let is_eligible = self.group.eligible_nodes.contains(settings.me);
-        status.is_unhealthy |= is_eligible && (status.healthy_until <= cluster.now || lacks_watchdog);
+        if is_eligible && (status.healthy_until <= cluster.now || lacks_watchdog) {
+            status.is_unhealthy = true;
+            status.failed_checks = None;
+        }
         status.is_contested = is_eligible && cluster.identity != Identity::Unique;
         status
+    }
+
+    /// Returns whether a peer could take the group that is no less healthy than this node.
+    pub(crate) fn has_equal_successor(&self, cluster: &Cluster) -> bool {
+        let context = GroupContext {
+            group: &self.group,
+            claims: &self.claims,
+            local: self.status(cluster),
+            cluster,
+        };
+        !context.equals().is_empty()
     }
 
     /// Returns the time of the next timer-driven evaluation.

@@ -2,7 +2,8 @@
 
 use core::time::Duration;
 
-use agent_common::{NodeId, NodeSet, Progress};
+use agent_common::ids::MAX_NODES;
+use agent_common::{Health, NodeId, NodeSet, Progress};
 
 use crate::base::snapshot::PersistentGroupState;
 use crate::base::{
@@ -203,7 +204,8 @@ impl GroupEntry {
             ..
         } = self.reported;
         let mut last_resort = self.claims.last_resort;
-        if self.lease.switchover.is_last_resort(local) {
+        let own_claim = self.lease.claim(cluster, local);
+        if own_claim.is_last_resort() || !own_claim.held() && !own_claim.health.is_good() {
             last_resort.insert(me);
         }
         let remote_holder = self.claims.holder;
@@ -221,6 +223,7 @@ impl GroupEntry {
             lease: self.lease.held_until().and_then(|until| time_left(until, now)),
             reason: self.reason(local),
             last_resort,
+            health: self.health_by_node(own_claim.health, cluster),
             is_pinned: is_pinned_here || is_pinned_there,
             progress,
             progress_since,
@@ -277,6 +280,21 @@ impl GroupEntry {
         } else {
             0
         }
+    }
+
+    fn health_by_node(&self, own: Health, cluster: &Cluster) -> [Health; MAX_NODES] {
+        let mut by_node = [Health::GOOD; MAX_NODES];
+        for node in self.group.eligible_nodes.iter() {
+            let health = match cluster.peer(node) {
+                Some(peer) if peer.is_reachable() => peer.claim(self.group.id).health,
+                Some(_) => continue,
+                None => own,
+            };
+            if let Some(entry) = by_node.get_mut(node.index()) {
+                *entry = health;
+            }
+        }
+        by_node
     }
 
     /// Returns the nodes that do not hold the group and could not serve it now.

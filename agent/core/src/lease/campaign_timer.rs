@@ -3,9 +3,9 @@
 //! *Campaign*: each node waits for 2 keepalives times its rank, so that the best candidate campaigns first
 //! and alone. A node that has not won within a deadtime withdraws its vote, and backs off for rank + random
 //! keepalives. A campaign does not disturb a holder. A last-resort node waits one more deadtime while another
-//! node is ready.
+//! node is ready, and so does a node that has just released the group for a peer with faults of its own.
 
-use agent_common::NodeId;
+use agent_common::{Health, NodeId};
 
 use crate::base::{Carrier, Instant, Reason};
 
@@ -18,15 +18,18 @@ pub(crate) struct Priority {
     pub(crate) wants_group: bool,
     /// False if the node serves the group only as a last resort.
     pub(crate) is_ready: bool,
+    pub(crate) health: Health,
     /// The number of ping groups that the node reaches.
     pub(crate) score: u8,
 }
 
 impl Priority {
-    fn for_peer(node: NodeId, context: &GroupContext<'_>) -> Self {
+    /// Returns the priority of a peer. Its health counts as equal to this node's if it is unknown.
+    fn for_peer(self, node: NodeId, context: &GroupContext<'_>) -> Self {
         Self {
             wants_group: context.claims.requesting.contains(node),
             is_ready: !context.claims.last_resort.contains(node),
+            health: context.health_of(node).unwrap_or(self.health),
             score: context.cluster.score(node),
         }
     }
@@ -45,7 +48,7 @@ impl Priority {
             if *node == context.cluster.settings.me {
                 is_before_me = false;
             } else if context.claims.available.contains(*node) {
-                let theirs = Self::for_peer(*node, context);
+                let theirs = self.for_peer(*node, context);
                 let comes_first = if is_before_me {
                     theirs >= self
                 } else {
@@ -75,6 +78,8 @@ pub(crate) struct CampaignTimer {
     backoff_until: Instant,
     /// The time until which this node yields to other nodes that are ready.
     yields_until: Instant,
+    /// True if this node has released the group for a last resort, and has seen no holder since.
+    pub(super) gives_way: bool,
     /// The number of consecutive lost campaigns.
     failures: u32,
     /// The random number of keepalives added to the delay after a lost campaign, so that colliding candidates
@@ -89,6 +94,7 @@ impl CampaignTimer {
             running_since: None,
             backoff_until: Instant::ZERO,
             yields_until: Instant::ZERO,
+            gives_way: false,
             failures: 0,
             stagger: 0,
             random: seed | 1,
@@ -124,6 +130,7 @@ impl CampaignTimer {
         // the precondition is met.
         self.stagger = stagger;
         self.failures = self.failures.saturating_add(1);
+        self.gives_way = false;
         self.running_since = None;
     }
 
@@ -164,7 +171,7 @@ impl CampaignTimer {
         let cluster = context.cluster;
         let keepalives = (2 * rank).saturating_add(self.stagger);
         let mut due_at = context.after_keepalives(self.running_since.unwrap_or(cluster.now), keepalives);
-        if priority.is_last_resort(context) {
+        if self.gives_way || priority.is_last_resort(context) {
             due_at = due_at.after(cluster.deadtime());
         }
         if !context.claims.ready().is_empty() {

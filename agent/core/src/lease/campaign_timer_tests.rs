@@ -2,7 +2,7 @@
 
 use std::vec;
 
-use agent_common::NodeSet;
+use agent_common::{Health, NodeSet};
 
 use super::Priority;
 use crate::base::{GateKind, Group, START, id, test_config};
@@ -20,6 +20,7 @@ fn rank_orders_by_request_then_readiness_then_prefer() {
     let plain = Priority {
         wants_group: false,
         is_ready: true,
+        health: Health::GOOD,
         score: 0,
     };
     let wanting = Priority {

@@ -23,7 +23,7 @@ pub(super) struct CarrierLoss {
     hold_until: Instant,
     /// A loss before this time may have the same cause as the failover that brought the group here.
     correlated_until: Instant,
-    /// Set while no other eligible node is ready.
+    /// Set while no other eligible node can serve.
     lacks_candidate: bool,
     pub(super) is_due: bool,
     /// The time at which `is_due` may change without further events.
@@ -58,7 +58,7 @@ impl CarrierLoss {
             return;
         }
         let now = context.cluster.now;
-        let has_candidate = !context.claims.ready().is_empty();
+        let has_candidate = context.successors().next().is_some();
         self.wait_for_switch(has_candidate, now);
         let since = *self.since.get_or_insert(now);
 
@@ -66,7 +66,7 @@ impl CarrierLoss {
         let earliest = self.hold_until.max(context.after_keepalives(since, 2));
         let is_confirmed =
             context.local.carrier == Carrier::Lost || may_be_early && has_fresh_candidate(since, context);
-        self.is_due = is_confirmed && now >= earliest;
+        self.is_due = has_candidate && is_confirmed && now >= earliest;
         self.next_wakeup = if now < earliest {
             earliest
         } else if may_be_early && !self.is_due {
@@ -102,9 +102,7 @@ impl CarrierLoss {
 fn has_fresh_candidate(since: Instant, context: &GroupContext<'_>) -> bool {
     let fresh = Some(context.after_keepalives(since, 1));
     let mut candidates = context
-        .claims
-        .ready()
-        .iter()
-        .filter_map(|node| context.cluster.peer(node));
+        .successors()
+        .filter_map(|(node, _)| context.cluster.peer(node));
     candidates.any(|peer| peer.known.valid_at >= fresh)
 }

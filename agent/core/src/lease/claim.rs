@@ -38,6 +38,7 @@ impl Lease {
             } else {
                 self.progress(local)
             },
+            health: self.switchover.health(local),
             nodes: self.node_list(me, local),
         }
     }

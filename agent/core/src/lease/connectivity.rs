@@ -20,7 +20,7 @@ pub(crate) struct Connectivity {
     /// The time since which this node has had a carrier and at least the holder's score. [`Instant::ZERO`] if
     /// it always has, `None` if it does not now.
     on_par_since: Option<Instant>,
-    /// While this node is the holder: the time since which a ready peer has had a higher score.
+    /// While this node is the holder: the time since which an equally healthy peer has had a higher score.
     behind_since: Option<Instant>,
 }
 
@@ -73,13 +73,12 @@ impl Connectivity {
         }
     }
 
-    /// While this node is the holder: tracks whether a ready peer has a higher score.
+    /// While this node is the holder: tracks whether an equally healthy peer has a higher score.
     pub(crate) fn observe_as_holder(&mut self, context: &GroupContext<'_>) {
         let cluster = context.cluster;
         let own_score = cluster.score(cluster.settings.me);
         let is_behind = context
-            .claims
-            .ready()
+            .equals()
             .iter()
             .any(|node| cluster.score(node) > own_score);
         self.behind_since = is_behind.then(|| self.behind_since.unwrap_or(cluster.now));
@@ -107,13 +106,14 @@ fn count_better_peers(context: &GroupContext<'_>, holder: NodeId) -> u32 {
     let cluster = context.cluster;
     let own_score = cluster.score(cluster.settings.me);
     let holder_score = cluster.score(holder);
+    let equals = context.equals();
     let mut is_before = true;
     let mut better = 0;
     for node in &context.group.prefer {
         let score = cluster.score(*node);
         if *node == cluster.settings.me {
             is_before = false;
-        } else if *node != holder && context.claims.ready().contains(*node) && score > holder_score {
+        } else if *node != holder && equals.contains(*node) && score > holder_score {
             better += u32::from(score > own_score || (score == own_score && is_before));
         }
     }

@@ -2,7 +2,7 @@
 
 use core::time::Duration;
 
-use agent_common::{Claim, NodeId, NodeSet, Progress};
+use agent_common::{Claim, Fault, Health, NodeId, NodeSet, Progress};
 
 use crate::base::{Group, Instant, LocalServicesState, LocalStatus};
 use crate::peers::Peer;
@@ -57,6 +57,30 @@ impl GroupContext<'_> {
         needs_one && !self.cluster.has_watchdog
     }
 
+    /// Returns the health of an available peer, or `None` if it has a fault that it does not name, as before
+    /// release 0.5.0.
+    pub(super) fn health_of(&self, node: NodeId) -> Option<Health> {
+        let health = self.cluster.peer(node)?.claim(self.group.id).health;
+        (!health.is_good() || !self.claims.last_resort.contains(node)).then_some(health)
+    }
+
+    /// Returns the peers to which this node could hand the group now, with their health.
+    pub(super) fn successors(&self) -> impl Iterator<Item = (NodeId, Health)> {
+        let nodes = (self.claims.available - self.claims.stopping).iter();
+        nodes
+            .filter_map(|node| Some((node, self.health_of(node)?)))
+            .filter(|(_, health)| !health.has(Fault::Down))
+    }
+
+    /// Returns the successors that are no less healthy than this node.
+    pub(crate) fn equals(&self) -> NodeSet {
+        let own = self.local.health().without(Fault::Standby);
+        self.successors()
+            .filter(|(_, health)| health.fault_beyond(own).is_none())
+            .map(|(node, _)| node)
+            .collect()
+    }
+
     /// Returns the time `keepalives` keepalive intervals after `start`.
     pub(super) fn after_keepalives(&self, start: Instant, keepalives: u32) -> Instant {
         let span: Duration = self.cluster.settings.timing.keepalive.saturating_mul(keepalives);
@@ -71,6 +95,7 @@ pub(crate) struct Holder {
     pub(crate) epoch: u64,
     pub(crate) intent: Intent,
     pub(crate) progress: Progress,
+    pub(crate) health: Health,
     /// True if the group stays on this holder because its services did not stop for a switchover.
     pub(crate) switchover_failed: bool,
 }
@@ -89,6 +114,7 @@ impl Holder {
             } else {
                 claim.progress
             },
+            health: claim.health,
             switchover_failed: claim.switchover_failed(),
         }
     }
@@ -116,7 +142,7 @@ pub(crate) struct PeerClaims {
     pub(crate) requesting: NodeSet,
     /// The available peers that request it because of `xbeat takeover`.
     pub(crate) requesting_takeover: NodeSet,
-    /// The available peers that serve the group only as a last resort.
+    /// The available peers that have a fault, and serve the group only if no healthier node can.
     pub(crate) last_resort: NodeSet,
     /// The available peers that are still stopping the group's services.
     pub(crate) stopping: NodeSet,
@@ -232,6 +258,10 @@ impl PeerClaims {
                 self.requesting_takeover.insert(node);
             }
             Intent::LastResort | Intent::Yields | Intent::CannotServe => self.last_resort.insert(node),
+        }
+        // A request hides the last-resort flag.
+        if claim.is_wanted() && !claim.health.is_good() {
+            self.last_resort.insert(node);
         }
         // A peer that requests the group while its services still run can keep them running.
         let is_stopping = !claim.is_cleanly_stopped() && !claim.is_wanted();

@@ -43,9 +43,11 @@ impl Lease {
         let group = context.group;
         let cluster = context.cluster;
         self.count_votes(group, cluster);
-        self.switchover.observe_as_holder(context);
+        self.switchover
+            .observe_as_holder(self.phase == LeasePhase::Holding, context);
         self.prepare_switchover(context);
         if let Some(reason) = self.step_down_reason(context) {
+            self.campaign_timer.gives_way = self.switchover.is_for_last_resort(reason, context);
             self.switchover.begin(reason, context);
             return self.step_down(reason, group, cluster, out);
         }
@@ -153,6 +155,7 @@ impl Lease {
         self.wake_by(self.switchover.failback_delay.ends_at(cluster.now));
         self.wake_by(self.switchover.carrier_loss.next_wakeup);
         self.wake_by(self.split_brain.next_wakeup(cluster.now));
+        self.wake_by(self.switchover.ranking.next_wakeup);
         self.wake_by(reset_at);
         self.write_gate(GateActor::Agent, group.id, cluster.now, out);
     }

@@ -36,7 +36,7 @@
 //! | Idle: voting for another node, and when to campaign | `idle`, `ballot`; `preconditions`, `campaign_timer` |
 //! | Campaigning, Holding, Lost: counting votes and promises | `holding`, `candidacy` |
 //! | Releasing: withdrawing the vote | `releasing` |
-//! | reasons to step down | `step_down`; `switchover`, with `carrier_loss`, `connectivity` and `failback` |
+//! | reasons to step down | `step_down`; `switchover`, with `ranking`, `carrier_loss`, `connectivity` and `failback` |
 //! | leases that outlast the agents, as in maintenance | `reservation` |
 //! | exclusive services: when to start them, fence a peer, or kill them | `exclusive`, `writers`; `fencing`; `stopping` |
 //! | the sync set of a replicated group | `sync_set` |
@@ -60,6 +60,7 @@ mod idle;
 mod intent;
 mod preconditions;
 mod probation;
+mod ranking;
 mod releasing;
 mod reservation;
 mod split_brain;

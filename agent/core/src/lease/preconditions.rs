@@ -30,6 +30,7 @@ impl Lease {
     /// Returns the first failed precondition, if any.
     pub(super) fn check_preconditions(&mut self, context: &GroupContext<'_>) -> Option<Wait> {
         let priority = self.switchover.priority(context);
+        self.campaign_timer.gives_way &= context.claims.holder.is_none();
         let blocker = self
             .check_reservation(context)
             .or_else(|| check_local_status(context))

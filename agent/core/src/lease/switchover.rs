@@ -1,5 +1,5 @@
 //! Implements switchovers, the planned transitions of a group. The new holder is the operator's choice, a
-//! preferred node that has returned (`auto_failback`), or a node that reaches more ping groups.
+//! preferred node that has returned (`auto_failback`), a healthier node, or one that reaches more ping groups.
 //!
 //! *Switchover*: the new holder requests the group in its claim. The old holder's services prepare while they
 //! still serve. Then it closes the gate and releases the group, and the new holder campaigns for it. If the
@@ -8,7 +8,7 @@
 
 use core::time::Duration;
 
-use agent_common::NodeId;
+use agent_common::{Fault, Health, NodeId};
 
 use crate::base::{
     Addable, Carrier, GroupPhase, HandoverGroup, Instant, LeaseReason, Lifecycle, LocalStatus,
@@ -23,6 +23,7 @@ use super::context::Holder;
 use super::failback::FailbackDelay;
 use super::intent::Intent;
 use super::probation::Probation;
+use super::ranking::Ranking;
 
 /// The minimum interval between two switchover requests, if another node won the group after the first.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -58,6 +59,7 @@ pub(crate) struct Switchover {
     initial_score: u8,
     pub(super) connectivity: Connectivity,
     pub(super) carrier_loss: CarrierLoss,
+    pub(super) ranking: Ranking,
     pub(super) failback_delay: FailbackDelay,
     probation: Probation,
     is_on_probation: bool,
@@ -83,6 +85,7 @@ impl Switchover {
             initial_score: 0,
             connectivity: Connectivity::new(),
             carrier_loss: CarrierLoss::NONE,
+            ranking: Ranking::new(),
             failback_delay: FailbackDelay::default(),
             probation: Probation::default(),
             is_on_probation: false,
@@ -90,9 +93,23 @@ impl Switchover {
         }
     }
 
-    /// Returns whether this node serves the group only if no other can.
+    /// Returns the health by which all nodes rank this one.
+    pub(crate) fn health(&self, local: LocalStatus) -> Health {
+        let present = local.health();
+        let ranked = if self.is_on_probation {
+            present.min(self.probation.health)
+        } else {
+            present
+        };
+        ranked.with(
+            Fault::Standby,
+            self.is_on_standby() || present.has(Fault::Standby),
+        )
+    }
+
+    /// Returns whether this node serves the group only if no healthier one can.
     pub(crate) fn is_last_resort(&self, local: LocalStatus) -> bool {
-        self.is_on_standby() || self.is_on_probation || local.is_last_resort()
+        !self.health(local).is_good()
     }
 
     const fn is_on_standby(&self) -> bool {
@@ -152,9 +169,13 @@ impl Switchover {
         // idle nodes.
         let has_only_checks =
             context.group.services == ServicesKind::None && local.healthy_until == Instant::NEVER;
-        if reason == LeaseReason::Unhealthy && has_only_checks {
-            self.probation.begin(context.cluster.now);
+        if reason == LeaseReason::Unhealthy && (has_only_checks || local.failed_checks.is_some()) {
+            self.probation
+                .begin(local.health().without(Fault::Standby), context.cluster.now);
             self.is_on_probation = true;
+        }
+        if self.ranking.due == Some(reason) {
+            self.ranking.switchover_started(context);
         }
         let is_planned = matches!(
             reason,
@@ -169,6 +190,11 @@ impl Switchover {
         } else {
             SwitchoverState::None
         };
+    }
+
+    /// Returns whether this node steps down for a successor that has faults of its own.
+    pub(super) fn is_for_last_resort(&self, reason: LeaseReason, context: &GroupContext<'_>) -> bool {
+        context.claims.ready().is_empty() && self.local_reason(context) == Some(reason)
     }
 
     /// Returns whether the services are being stopped for a switchover.
@@ -198,6 +224,7 @@ impl Switchover {
         Priority {
             wants_group: self.is_requesting || self.operator_override == OperatorOverride::Takeover,
             is_ready: !self.is_last_resort(context.local),
+            health: self.health(context.local),
             score: context.cluster.score,
         }
     }
@@ -237,13 +264,15 @@ impl Switchover {
         let Some(holder) = context.claims.holder else {
             return self.connectivity.forget_holder();
         };
+        self.ranking.holder_seen();
         let better_connected_at = self.connectivity.compare(holder.node, context);
         let due_at = better_connected_at.min(self.failback_at(holder, context));
+        let can_take = can_take(context) && self.fault_beyond(holder, context).is_none();
         let wants = match self.operator_override {
             OperatorOverride::Takeover => true,
-            OperatorOverride::Nothing if !context.local.is_contested => can_take(context) && due_at <= now,
+            OperatorOverride::Nothing if !context.local.is_contested => can_take && due_at <= now,
             OperatorOverride::Nothing | OperatorOverride::StandbyPending | OperatorOverride::Standby => {
-                can_take(context) && holder.intent == Intent::CannotServe
+                can_take && holder.intent == Intent::CannotServe
             }
         };
         let could_campaign = wants && may_take_over(holder, context);
@@ -255,6 +284,12 @@ impl Switchover {
         } else {
             changes_at
         };
+    }
+
+    /// Returns the fault for which this node is less healthy than the holder.
+    fn fault_beyond(&self, holder: Holder, context: &GroupContext<'_>) -> Option<Fault> {
+        let own = self.health(context.local).without(Fault::Standby);
+        own.fault_beyond(holder.health.without(Fault::Standby))
     }
 
     /// Returns when the group should fail back to this node (`auto_failback`).
@@ -289,7 +324,8 @@ impl Switchover {
     }
 
     /// Updates the holder's reasons and delays for a switchover.
-    pub(super) fn observe_as_holder(&mut self, context: &GroupContext<'_>) {
+    pub(super) fn observe_as_holder(&mut self, is_holding: bool, context: &GroupContext<'_>) {
+        self.ranking.observe(is_holding, context);
         self.connectivity.observe_as_holder(context);
         self.carrier_loss.observe(context);
         if context.local.phase == GroupPhase::Serving {
@@ -310,21 +346,17 @@ impl Switchover {
             .or_else(|| self.requested_reason(context))
     }
 
-    /// Returns a local reason for a switchover: no carrier, bad health, a missing VIP, standby, or a second
-    /// host with this ID. These apply only while another node is ready.
+    /// Returns a local reason for a switchover: no carrier, worse health, standby, or a second host with this
+    /// ID. Each applies only while there is a successor for it.
     fn local_reason(&self, context: &GroupContext<'_>) -> Option<LeaseReason> {
-        let local = context.local;
-        if context.claims.ready().is_empty() {
-            None
-        } else if self.carrier_loss.is_due {
+        let may_leave = || self.may_move(context) && !context.equals().is_empty();
+        if self.carrier_loss.is_due {
             Some(LeaseReason::NoCarrier)
-        } else if local.is_unhealthy {
-            Some(LeaseReason::Unhealthy)
-        } else if local.addable == Addable::Some {
-            Some(LeaseReason::Failed)
-        } else if self.operator_override == OperatorOverride::StandbyPending && self.may_move(context) {
+        } else if self.ranking.due.is_some() {
+            self.ranking.due
+        } else if self.operator_override == OperatorOverride::StandbyPending && may_leave() {
             Some(LeaseReason::Standby)
-        } else if context.cluster.is_duplicated() && self.may_move(context) {
+        } else if context.cluster.is_duplicated() && may_leave() {
             Some(LeaseReason::Duplicate)
         } else {
             None
@@ -380,7 +412,7 @@ const fn may_wait(reason: LeaseReason) -> bool {
 /// Returns whether this node could serve the group, as far as is known.
 fn can_take(context: &GroupContext<'_>) -> bool {
     let local = context.local;
-    let is_healthy = !local.start_failed && !local.is_unhealthy;
+    let is_healthy = !local.start_failed && !local.has_major_failure();
     is_healthy && local.carrier == Carrier::Up && local.addable == Addable::All
 }
 

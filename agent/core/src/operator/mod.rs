@@ -73,7 +73,7 @@ impl Commands {
         out: &mut ActionQueue,
     ) {
         let is_held = |entry: &GroupEntry| entry.lease.held_until().is_some();
-        let can_release = |entry: &GroupEntry| !is_held(entry) || !entry.claims.ready().is_empty();
+        let can_release = |entry: &GroupEntry| !is_held(entry) || entry.has_equal_successor(cluster);
         let requested = match self.target_groups(group, groups, cluster) {
             Err(refusal) => return refuse(ticket, refusal, out),
             Ok(requested) => requested,
@@ -428,7 +428,12 @@ fn takeover_failure(entry: &GroupEntry, cluster: &Cluster) -> Option<Refusal> {
     let holder = entry.claims.holder.map(|holder| holder.node);
     let serves_all = holder.is_some_and(|holder| !entry.claims.last_resort.contains(holder));
     let would_lose_it = local.addable == Addable::None || local.addable == Addable::Some && serves_all;
-    if local.is_unhealthy || would_lose_it {
+    let holder_weight = entry
+        .claims
+        .holder
+        .map_or(0, |holder| holder.health.failed_weight());
+    let fails_more_checks = local.health().failed_weight() > holder_weight;
+    if local.has_major_failure() || fails_more_checks || would_lose_it {
         return Some(Refusal::Failed);
     }
     let is_reserved = !entry

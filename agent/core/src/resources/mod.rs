@@ -165,6 +165,7 @@ impl Resources {
             stop_failed: self.services.stop_failed(),
             is_used_externally: self.services.is_used_externally(),
             is_unhealthy: self.services.report.is_last_resort,
+            failed_checks: self.services.report.failed_checks,
             is_contested: false,
             healthy_until: self.services.report.healthy_until,
             sync_set_version: self.services.sync_set_version(),

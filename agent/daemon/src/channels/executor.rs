@@ -14,7 +14,9 @@ use agent_api::states::State as _;
 use agent_common::ids::{MAX_GROUPS, MAX_NODES};
 use agent_common::{GroupId, NodeId, NodeSet, Progress};
 use agent_core::replication::Watermarks;
-use agent_core::{Instant, PeerState, ServicesCommand, ServicesReport, ServicesState, Snapshot};
+use agent_core::{
+    FailedChecks, Instant, PeerState, ServicesCommand, ServicesReport, ServicesState, Snapshot,
+};
 use agent_kernel::waker::Waker;
 
 /// Lock-free state shared by the realtime thread and the `services` thread.
@@ -49,6 +51,8 @@ struct GroupSlot {
     unresponsive_since: AtomicU64,
     sync_version: AtomicU32,
     in_sync_replicas: AtomicU32,
+    /// The weight of the failed checks, shifted left by one, plus 1 if they are minor. 0 for none.
+    failed_checks: AtomicU32,
     /// Seqlock counter of the report: odd during an update.
     changes: AtomicU32,
     /// Id of the current or last holder, plus 1. 0 if there was none.
@@ -147,6 +151,10 @@ impl ExecutorMailbox {
             .store(report.unresponsive_since.map_or(0, |since| since.0), Ordering::Release);
         slot.sync_version.store(report.sync_set_version, Ordering::Release);
         slot.in_sync_replicas.store(report.in_sync_replicas.0, Ordering::Release);
+        let failed_checks = report
+            .failed_checks
+            .map_or(0, |checks| u32::from(checks.weight) << 1 | u32::from(checks.are_minor));
+        slot.failed_checks.store(failed_checks, Ordering::Release);
         slot.report.store(u64::from(report.number) << 8 | flags | state, Ordering::Release);
         slot.changes.fetch_add(1, Ordering::AcqRel);
         self.has_reports.store(true, Ordering::Release);
@@ -288,10 +296,13 @@ impl ExecutorMailbox {
         let Some(slot) = self.groups.get(group.index()) else { return ServicesReport::default() };
         let packed = slot.report.load(Ordering::Acquire);
         let state = ServicesState::ALL.get((packed & (OUTDATED - 1)) as usize).copied().unwrap_or_default();
+        let checks = slot.failed_checks.load(Ordering::Acquire);
         ServicesReport {
             number: (packed >> 8) as u32,
             state,
             is_last_resort: packed & LAST_RESORT != 0,
+            failed_checks: (checks != 0)
+                .then_some(FailedChecks { weight: (checks >> 1) as u16, are_minor: checks & 1 != 0 }),
             is_used_externally: packed & USED_EXTERNALLY != 0,
             healthy_until: Instant(slot.healthy_until.load(Ordering::Acquire)),
             unresponsive_since: Some(Instant(slot.unresponsive_since.load(Ordering::Acquire)))
@@ -387,6 +398,7 @@ mod tests {
                 number: 7,
                 state,
                 is_last_resort: true,
+                failed_checks: Some(FailedChecks { weight: 4080, are_minor: true }),
                 is_used_externally: true,
                 healthy_until: Instant(9),
                 unresponsive_since: Some(Instant(8)),

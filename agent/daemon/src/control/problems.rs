@@ -1,7 +1,7 @@
 //! Detects problems, and lists them in the status. `agent/api/src/problem/table.rs` defines each problem.
 //!
 //! ```text
-//! cluster nodes network rejected local groups databases   detect problems in the assembled status
+//! cluster nodes network rejected local groups health databases   detect problems in the assembled status
 //! services       detects problems in the executor's report
 //! peer_reports   exchanges the problems that only one node can observe
 //! causes         groups effects under their root causes, and formats the lines of `xbeat status`
@@ -13,6 +13,7 @@ mod causes;
 mod cluster;
 mod databases;
 mod groups;
+mod health;
 mod local;
 pub(super) mod network;
 mod nodes;
@@ -38,6 +39,7 @@ pub(super) fn fill_in(status: &mut Status, observed: Vec<Problem>, reported: Vec
     own.extend(rejected::detect(status));
     own.extend(local::detect(status));
     own.extend(groups::detect(status));
+    own.extend(health::detect(status));
     own.extend(databases::detect(status));
     let unchecked = groups::unchecked(status, own.iter().chain(&reported));
     own.extend(unchecked);

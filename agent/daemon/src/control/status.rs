@@ -4,6 +4,7 @@ mod addresses;
 mod bgp;
 mod builder;
 pub(super) mod databases;
+mod health;
 pub mod inputs;
 pub mod metrics;
 pub mod notifications;

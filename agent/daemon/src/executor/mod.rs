@@ -470,6 +470,7 @@ impl ExecutorClient {
             number,
             state,
             is_last_resort,
+            failed_checks: report.failed_checks,
             is_used_externally,
             healthy_until,
             unresponsive_since: report.unresponsive_since,
@@ -603,7 +604,12 @@ impl ExecutorClient {
             let (number, command) = self.queues.mailbox.latest_command(group.id);
             let should_run = command == ServicesCommand::Run && number == last.number;
             let report = if may_give_up && should_run && group.processes.are_dead() {
-                ServicesReport { state: ServicesState::Failed, is_last_resort: true, ..last }
+                ServicesReport {
+                    state: ServicesState::Failed,
+                    is_last_resort: true,
+                    failed_checks: None,
+                    ..last
+                }
             } else {
                 ServicesReport { state: ServicesState::Unknown, ..last }
             };

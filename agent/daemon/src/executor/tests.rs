@@ -27,6 +27,7 @@ fn settings(directory: &std::path::Path, check: Option<CheckMode>) -> Settings {
     settings.control_socket = directory.join("xbeat.sock");
     let check = check.map(|mode| CheckSettings {
         thresholds: Default::default(),
+        weight: Default::default(),
         name: None,
         probe: Probe::Process { name: "nginx".to_owned() },
         interval: Duration::from_secs(1),
@@ -123,6 +124,7 @@ fn report(phase: Phase, failure: Option<(&str, u64)>) -> GroupReport {
         checks: Vec::new(),
         is_last_resort: false,
         healthy_until: None,
+        failed_checks: None,
         unresponsive_since: None,
         blocker_text: None,
         external_use: None,

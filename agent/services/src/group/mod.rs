@@ -622,7 +622,6 @@ impl Group {
             services: services.collect(),
             checks: self.checks.reports(),
             is_last_resort: has_failed && !database.ignores_failures
-                || self.checks.is_last_resort()
                 || database.is_last_resort
                 || blocker.is_some(),
             healthy_until: self.checks.healthy_until(),
@@ -640,6 +639,10 @@ impl Group {
             ..GroupReport::default()
         };
         self.unknown.iter().for_each(|unknown| unknown.add_to_report(&mut report));
+        if !report.is_last_resort {
+            report.failed_checks = self.checks.failed();
+            report.is_last_resort = report.failed_checks.is_some();
+        }
         Some(report.with_commands())
     }
 

@@ -43,6 +43,7 @@ fn service(directory: &Path, daemon: &str) -> GroupServices {
     let interval = Duration::from_millis(20);
     let check = CheckSettings {
         thresholds: Default::default(),
+        weight: Default::default(),
         name: None,
         probe,
         interval,

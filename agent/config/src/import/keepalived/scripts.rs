@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::Reader;
 use super::statement::{Include, Statement};
 use crate::import::{Diagnostics, Location, program};
-use crate::services::{CheckMode, CheckSettings, OnNodes, Probe, Thresholds};
+use crate::services::{self, CheckMode, CheckSettings, OnNodes, Probe, Thresholds};
 use crate::value::is_name_char;
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -41,6 +41,8 @@ pub(super) struct Tracker {
 #[derive(Clone, Copy, Debug)]
 struct Weight {
     mode: CheckMode,
+    /// The difference in priority between passing and failing, which does not depend on the sign.
+    amount: services::Weight,
     /// Whether a passing check counts against the node.
     is_reversed: bool,
 }
@@ -195,18 +197,27 @@ fn is_stop_command(line: &str) -> bool {
 
 impl Weight {
     /// Without a weight, a failing node releases the address even if no other node can take it.
-    const DEFAULT: Self = Self { mode: CheckMode::Require, is_reversed: false };
+    const DEFAULT: Self =
+        Self { mode: CheckMode::Require, amount: services::Weight::DEFAULT, is_reversed: false };
 
     /// Applies the words after `weight`, if there are any.
     fn with_words(self, words: &[String]) -> Self {
         let Some(weight) = words.first() else { return self };
-        let is_zero = weight.parse() == Ok(0);
+        let amount =
+            weight.parse::<i64>().map(|weight| u8::try_from(weight.unsigned_abs()).unwrap_or(u8::MAX));
         let is_reversed = match words.get(1).map(String::as_str) {
             Some("reverse") => true,
             Some("noreverse") => false,
             Some(_) | None => self.is_reversed,
         };
-        Self { mode: if is_zero { CheckMode::Require } else { CheckMode::Prefer }, is_reversed }
+        if amount == Ok(0) {
+            return Self { is_reversed, ..Self::DEFAULT };
+        }
+        Self {
+            mode: CheckMode::Prefer,
+            amount: amount.map(services::Weight).unwrap_or_default(),
+            is_reversed,
+        }
     }
 
     /// Applies the `weight` option of a line in `track_script` or a similar block.
@@ -229,6 +240,7 @@ impl Tracker {
             timeout: span("timeout").unwrap_or(interval),
             mode: weight.mode,
             thresholds: thresholds(block),
+            weight: weight.amount,
             nodes: OnNodes::All,
         };
         let command = block.find("script").or_else(|| block.find("process"));
@@ -247,13 +259,13 @@ impl Tracker {
         if self.checks_keepalived {
             return None;
         }
-        let Weight { mode, is_reversed } = self.weight.with_override(tracked);
+        let Weight { mode, amount: weight, is_reversed } = self.weight.with_override(tracked);
         let probe = if is_reversed { &self.opposite } else { &self.check.probe };
         let Thresholds { rise, fall } = self.check.thresholds;
         // The inverted probe fails when the script recovers, so `rise` and `fall` swap.
         let thresholds =
             if is_reversed { Thresholds { rise: fall, fall: rise } } else { self.check.thresholds };
-        Some(CheckSettings { mode, probe: probe.clone(), thresholds, ..self.check.clone() })
+        Some(CheckSettings { mode, probe: probe.clone(), thresholds, weight, ..self.check.clone() })
     }
 }
 
@@ -423,7 +435,7 @@ impl Tracking {
 }
 
 /// Returns a check for the carrier of an interface.
-fn carrier(interface: &str, Weight { mode, is_reversed }: Weight) -> CheckSettings {
+fn carrier(interface: &str, Weight { mode, amount, is_reversed }: Weight) -> CheckSettings {
     let command = format!("/bin/grep -q 1 /sys/class/net/{interface}/carrier");
     let probe = if is_reversed { opposite(&command, None) } else { probe(&command, None) };
     let name = Some(format!("carrier of {interface}"));
@@ -434,6 +446,7 @@ fn carrier(interface: &str, Weight { mode, is_reversed }: Weight) -> CheckSettin
         timeout: INTERVAL,
         mode,
         thresholds: Thresholds::DEFAULT,
+        weight: amount,
         nodes: OnNodes::All,
     }
 }

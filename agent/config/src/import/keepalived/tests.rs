@@ -755,3 +755,19 @@ fn a_merge_conflict_gives_one_error() {
     let (_, diagnostics) = converted(&text, &[], &mut Machine::default());
     assert_eq!(diagnostics.matches("git could not merge two versions here").count(), 1, "{diagnostics}");
 }
+
+#[test]
+fn weights_keep_their_order_whatever_their_sign() {
+    let script = |name, weight| format!("vrrp_script {name} {{\nscript /x/{name}\nweight {weight}\n}}\n");
+    for (tracked, expected) in [
+        ("proxy\ncache", [20, 5]),
+        ("proxy\ncache weight -30", [20, 30]),
+        ("proxy\ncache weight 20", [100, 100]),
+    ] {
+        let instance = PAIR.replace("interface", &format!("track_script {{\n{tracked}\n}}\ninterface"));
+        let file = script("proxy", -20) + &script("cache", 5) + &instance;
+        let (text, _) = converted(&file, &[("beta", &file)], &mut Machine::default());
+        let checks = checked(&text).groups.remove(0).services.checks;
+        assert_eq!(Vec::from_iter(checks.iter().map(|check| check.weight.0)), expected, "{text}");
+    }
+}

@@ -8,7 +8,7 @@ use super::Conf;
 use super::scripts::seconds;
 use super::statement::Statement;
 use crate::import::{Location, Machine};
-use crate::services::{CheckMode, CheckSettings, OnNodes, Probe, Thresholds};
+use crate::services::{CheckMode, CheckSettings, OnNodes, Probe, Thresholds, Weight};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
@@ -66,6 +66,7 @@ impl VirtualServer {
             timeout: self.interval.max(INTERVAL),
             mode: CheckMode::Prefer,
             thresholds: Thresholds::DEFAULT,
+            weight: Weight::DEFAULT,
             nodes: OnNodes::All,
         })
     }

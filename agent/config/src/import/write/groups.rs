@@ -1,5 +1,6 @@
 //! Writes the `[[group]]` sections of an import, with their resources and checks.
 
+use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::net::IpAddr;
 use std::path::Path;
@@ -57,8 +58,14 @@ pub(super) fn groups(sources: &Sources<'_>, text: &mut String, diagnostics: &mut
             }
         }
         let has_services = group.resources.iter().any(|resource| matches!(resource, Resource::Service(_)));
+        let ranking = group.checks.iter().filter(|check| check.mode == CheckMode::Prefer);
+        let weights: BTreeSet<u8> = ranking.map(|check| check.weight.0).collect();
         for settings in &group.checks {
             check(settings, text);
+            // Equal weights rank the nodes as the default does.
+            if settings.mode == CheckMode::Prefer && weights.len() > 1 {
+                let _ = writeln!(text, "weight = {}", settings.weight.0);
+            }
             if has_services {
                 text.push_str("scope = \"every-node\"\n");
             }

@@ -389,6 +389,7 @@ fn node_that_cannot_add_the_vip_yields_the_group() {
     let expected = Claim {
         flags: Claim::MANUAL,
         progress: Progress::Failed,
+        health: agent_common::Health::GOOD.with(agent_common::Fault::Down, true),
         ..Claim::default()
     };
     assert_eq!(

@@ -32,7 +32,7 @@ use crate::control::problems::network::SendFault;
 use crate::control::problems::{self, peer_reports};
 use crate::control::reachability::schedule::confirmation_time;
 use crate::control::status::inputs::{AgentInfo, StatusInputs};
-use crate::control::status::{addresses, bgp, databases, reason, services, stop_impact};
+use crate::control::status::{addresses, bgp, databases, health, reason, services, stop_impact};
 use crate::control::voters;
 use crate::handover::process::{Process, StartMode};
 
@@ -350,6 +350,7 @@ impl StatusInputs<'_> {
             reason_code: view.reason.map(Known),
             votes: names(view.votes),
             standby: names(view.last_resort),
+            health: health::for_group(group, &view, &self.agent.settings),
             is_pinned: view.is_pinned,
             waiting: waiting.map(|(_, address)| address.address.to_string()).collect(),
             may_run: names(view.might_run),

@@ -1,5 +1,6 @@
 //! Predicts what happens to each group if a node stops now.
 
+use std::cmp::Reverse;
 use std::sync::atomic::Ordering::Relaxed;
 
 use agent_api::problem::Details;
@@ -128,7 +129,7 @@ fn failover_candidates(
         check_quorum(inputs, holder, &candidates)?;
         check_fencing(inputs, holder, group)?;
     }
-    candidates.sort_by_key(|id| view.last_resort.contains(*id));
+    candidates.sort_by_key(|id| (view.last_resort.contains(*id), Reverse(view.health_of(*id))));
     Ok(candidates)
 }
 

@@ -71,6 +71,7 @@ mod tests {
         let timeout = Duration::from_secs(1);
         let check = |probe| CheckSettings {
             thresholds: Default::default(),
+            weight: Default::default(),
             name: None,
             probe,
             interval: timeout,

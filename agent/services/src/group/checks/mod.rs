@@ -4,7 +4,7 @@
 //! interval probes less often, and reports that (`interval.rs`). `health.rs` applies the rise and fall
 //! thresholds. The effect depends on the check's mode:
 //!
-//! - `prefer`: while it fails, this node serves the group only if no other can.
+//! - `prefer`: while it fails, its weight lowers this node's rank.
 //! - `require`: a successful probe allows this node to serve for `fall x (interval + timeout)` from when it was
 //!   sent, with a `fall` of at least 2. A failed check revokes that permission immediately.
 //! - `monitor`: runs while the group's services run. Their start is complete only once the check passes, and
@@ -27,7 +27,7 @@ use std::time::Duration;
 
 use agent_api::sentence::{Command, Sentence};
 use agent_config::services::{CheckMode, CheckSettings};
-use agent_core::Instant;
+use agent_core::{FailedChecks, Instant};
 use agent_kernel::cgroup::Cgroup;
 use agent_kernel::clock;
 use tokio::sync::watch;
@@ -211,9 +211,16 @@ impl Checks {
         fails.map(|check| check.passed_at.get()).filter(|passed_at| *passed_at != Instant::ZERO).min()
     }
 
-    /// Returns whether this node should serve the group only if no other can.
-    pub(crate) fn is_last_resort(&self) -> bool {
-        self.with_mode(CheckMode::Prefer).any(|check| check.health.borrow().passes == Some(false))
+    /// Returns the failing `prefer` checks, if there are any.
+    pub(crate) fn failed(&self) -> Option<FailedChecks> {
+        let weights = |passes: bool| {
+            let checks = self.with_mode(CheckMode::Prefer);
+            let matching = checks.filter(move |check| check.health.borrow().passes == Some(passes));
+            matching.map(|check| u16::from(check.settings.weight.0))
+        };
+        let heaviest = weights(false).max()?;
+        let are_minor = weights(true).any(|weight| weight > heaviest);
+        Some(FailedChecks { weight: weights(false).sum(), are_minor })
     }
 
     /// Returns until when this node may serve the group, or `None` without `require` checks.

@@ -4,7 +4,7 @@
 use std::fs;
 use std::path::Path;
 
-use agent_config::services::{OnNodes, Probe};
+use agent_config::services::{OnNodes, Probe, Weight};
 use tokio::task::LocalSet;
 
 use super::*;
@@ -22,6 +22,7 @@ fn check(file: &Path, mode: CheckMode) -> CheckSettings {
         name: None,
         probe,
         thresholds: Default::default(),
+        weight: Default::default(),
         interval: INTERVAL,
         timeout: TEST_TIMEOUT,
         mode,
@@ -55,14 +56,14 @@ async fn failing_node_is_last_resort_or_may_not_serve() {
                 first >= before.after(allowance)
                     && first.after(CHECK_DURATION) <= clock::now().after(allowance)
             );
-            assert!(!checks.is_last_resort() && checks.have_results());
+            assert!(checks.failed().is_none() && checks.have_results());
             until(|| passes(&checks) == [Some(true), Some(true)]).await;
             let notifications = count.get();
             until(|| checks.healthy_until().unwrap() > first).await;
             assert!(count.get() > notifications, "each successful probe extends the permission to serve");
 
             fs::remove_file(&preferred).unwrap();
-            until(|| checks.is_last_resort()).await;
+            until(|| checks.failed().is_some()).await;
             assert!(checks.healthy_until().unwrap() > Instant::ZERO);
             fs::remove_file(&required).unwrap();
             until(|| checks.healthy_until() == Some(Instant::ZERO)).await;
@@ -71,7 +72,7 @@ async fn failing_node_is_last_resort_or_may_not_serve() {
 
             fs::write(&preferred, "").unwrap();
             fs::write(&required, "").unwrap();
-            until(|| !checks.is_last_resort() && checks.healthy_until() != Some(Instant::ZERO)).await;
+            until(|| checks.failed().is_none() && checks.healthy_until() != Some(Instant::ZERO)).await;
         })
         .await;
 }
@@ -115,6 +116,7 @@ async fn a_check_never_runs_twice_at_once() {
     let probe = Probe::Exec { run: "/bin/sh".into(), arguments: vec!["-c".to_owned(), text], user: None };
     let settings = [CheckSettings {
         thresholds: Default::default(),
+        weight: Default::default(),
         name: None,
         probe,
         interval: INTERVAL,
@@ -127,6 +129,30 @@ async fn a_check_never_runs_twice_at_once() {
             let _checks = Checks::new(&settings, &Cgroup::NONE, || {});
             until(|| lines(&log).len() >= 6).await;
             assert_eq!(lines(&log)[..6], ["begin", "end"].repeat(3));
+        })
+        .await;
+}
+
+#[tokio::test]
+async fn failing_checks_are_minor_while_a_heavier_one_passes() {
+    let directory = tempfile::tempdir().unwrap();
+    let files = ["cache", "proxy", "backend"].map(|name| directory.path().join(name));
+    files.iter().for_each(|file| fs::write(file, "").unwrap());
+    let weighted = |(file, weight): (&std::path::PathBuf, u8)| CheckSettings {
+        weight: Weight(weight),
+        ..check(file, CheckMode::Prefer)
+    };
+    let settings = Vec::from_iter(files.iter().zip([5, 20, 20]).map(weighted));
+    LocalSet::new()
+        .run_until(async {
+            let checks = Checks::new(&settings, &Cgroup::NONE, || {});
+            until(|| passes(&checks) == [Some(true); 3]).await;
+            for (file, weight, are_minor) in [(&files[0], 5, true), (&files[1], 25, false)] {
+                let before = checks.failed();
+                fs::remove_file(file).unwrap();
+                until(|| checks.failed() != before).await;
+                assert_eq!(checks.failed(), Some(FailedChecks { weight, are_minor }));
+            }
         })
         .await;
 }

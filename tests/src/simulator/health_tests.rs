@@ -1,0 +1,121 @@
+//! Tests the ranking of nodes by their health, and that it causes no flapping.
+
+use agent_common::GroupId;
+use agent_core::config::{Policy, TieBreak};
+use agent_core::{FailedChecks, OperatorCommand, ServicesReport};
+
+use super::directed::{quiet_plan, serving};
+use super::machine::Message;
+use super::plan::{MS, Plan};
+use super::world::World;
+use crate::rng::Rng;
+
+pub(super) const SECOND: u64 = 1000 * MS;
+const WEB: Option<GroupId> = Some(GroupId::FIRST);
+const MINOR: u16 = 5;
+const MAJOR: u16 = 20;
+
+fn pair(auto_failback: bool) -> World {
+    serving(Plan { auto_failback, ..quiet_plan(2, Policy::TwoNode(TieBreak::Always)) }, 1, |_| {}, None)
+}
+
+/// Reports the total weight of the checks that fail on `node`.
+pub(super) fn fail_checks(world: &mut World, node: u8, weight: u16) {
+    let failed_checks = (weight != 0).then_some(FailedChecks { weight, are_minor: weight < MAJOR });
+    let machine = &mut world.machines[usize::from(node)];
+    let report = ServicesReport { is_last_resort: weight != 0, failed_checks, ..machine.services[0].report };
+    machine.send(Message::Services { group: GroupId::FIRST, report });
+    world.wake(node);
+    world.advance(100 * MS);
+}
+
+fn fail_minor_check_everywhere(world: &mut World) {
+    (0..world.plan.nodes).rev().for_each(|node| fail_checks(world, node, MINOR));
+    assert_eq!(world.count_transitions(10 * SECOND), 0);
+    assert_eq!(world.served_by(), [0]);
+}
+
+#[test]
+fn a_check_that_fails_everywhere_does_not_hide_another() {
+    let mut world = pair(false);
+    fail_minor_check_everywhere(&mut world);
+    assert_eq!(world.snapshot(1).groups[0].progress, agent_common::Progress::Serving);
+    fail_checks(&mut world, 0, MINOR + MAJOR);
+    assert_eq!(world.served_by(), [1]);
+    fail_checks(&mut world, 1, MINOR + MAJOR);
+    assert_eq!(world.count_transitions(20 * SECOND), 0);
+}
+
+#[test]
+fn a_check_that_fails_everywhere_hinders_no_command_and_no_failback() {
+    let mut world = pair(false);
+    fail_minor_check_everywhere(&mut world);
+    world.command_and_wait(0, OperatorCommand::Standby(WEB));
+    assert_eq!(world.served_by(), [1]);
+    world.command_and_wait(0, OperatorCommand::Takeover(WEB));
+    assert_eq!(world.served_by(), [0]);
+
+    let mut world = pair(true);
+    fail_minor_check_everywhere(&mut world);
+    fail_checks(&mut world, 0, MINOR + MAJOR);
+    fail_checks(&mut world, 0, MINOR);
+    assert_eq!(world.count_transitions(30 * SECOND), 1);
+    assert_eq!(world.served_by(), [0]);
+}
+
+#[test]
+fn a_check_that_fails_everywhere_does_not_hide_a_lost_carrier() {
+    let mut world = pair(false);
+    fail_minor_check_everywhere(&mut world);
+    world.machines[0].send(Message::NoCarrier { groups: agent_common::GroupSet(1) });
+    world.wake(0);
+    world.advance(100 * MS);
+    assert_eq!(world.served_by(), [1]);
+}
+
+#[test]
+fn once_checks_are_stable_a_healthiest_node_holds_the_group() {
+    for seed in 0..20 {
+        let mut rng = Rng::new(seed);
+        let plan = Plan { auto_failback: seed % 2 == 0, ..quiet_plan(3 + seed as u8 % 3, Policy::Majority) };
+        let mut world = serving(plan, seed, |_| {}, None);
+        let mut weights = vec![0; usize::from(world.plan.nodes)];
+        for _ in 0..12 {
+            let node = rng.below(weights.len() as u64) as u8;
+            weights[usize::from(node)] = [0, MINOR, 2 * MINOR, MAJOR, MINOR + MAJOR][rng.below(5) as usize];
+            fail_checks(&mut world, node, weights[usize::from(node)]);
+        }
+        world.advance(45 * SECOND);
+        let served_with = Vec::from_iter(world.served_by().iter().map(|node| weights[usize::from(*node)]));
+        assert_eq!(served_with, Vec::from_iter(weights.iter().copied().min()), "seed {seed}: {weights:?}");
+        assert_eq!(world.count_transitions(5 * SECOND), 0, "seed {seed}");
+    }
+}
+
+/// Lets a fault follow the group: `set` gives it to a node once that has served for `onset`, and ends it when the
+/// group leaves. Asserts that the moves become ever rarer.
+pub(super) fn assert_backoff(world: &mut World, onset: u64, set: fn(&mut World, u8, bool)) {
+    let mut moves = Vec::new();
+    while moves.len() < 10 {
+        let holder = world.served_by()[0];
+        world.advance(onset);
+        set(world, holder, true);
+        while world.served_by().first().is_none_or(|node| *node == holder) {
+            world.advance(100 * MS);
+            assert!(world.now < 1000 * SECOND, "the group stays after {moves:?}");
+        }
+        set(world, holder, false);
+        moves.push(world.now / SECOND);
+    }
+    let [first, .., third_last, _, last] = moves[..] else { unreachable!() };
+    assert!(last - third_last >= 40 && last - third_last > (third_last - first) / 3, "{moves:?}");
+}
+
+#[test]
+fn a_check_that_fails_under_load_moves_the_group_ever_more_rarely() {
+    for auto_failback in [false, true] {
+        assert_backoff(&mut pair(auto_failback), 10 * SECOND, |world, node, fails| {
+            fail_checks(world, node, if fails { MAJOR } else { 0 })
+        });
+    }
+}
