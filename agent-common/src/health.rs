@@ -6,27 +6,44 @@ use core::cmp::Ordering;
 /// A reason why a node ranks lower, from the mildest to the worst.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Fault {
+    /// Only this node keeps losing frames on the clients' network.
+    Lossy,
     /// The operator has put the node on standby, a second host uses its ID, or its services do not stop.
     Standby,
+    /// The node is cut off on some of the clients' interfaces.
+    PartlyUnreachable,
     /// Some of the VIPs cannot be added.
     MissingVip,
     /// Checks with `mode = "prefer"` fail. [`Health::failed_weight`] ranks such nodes.
     Checks,
+    /// The node is cut off on all of the clients' interfaces, although they may have a carrier.
+    Unreachable,
     /// The node cannot serve the group: it lacks a carrier, or its services or a required check fail.
     Down,
 }
 
 impl Fault {
     /// All faults, the worst first.
-    pub const ALL: [Self; 4] = [Self::Down, Self::Checks, Self::MissingVip, Self::Standby];
+    pub const ALL: [Self; 7] = [
+        Self::Down,
+        Self::Unreachable,
+        Self::Checks,
+        Self::MissingVip,
+        Self::PartlyUnreachable,
+        Self::Standby,
+        Self::Lossy,
+    ];
 
     /// Returns its bits in a [`Health`]. The gaps leave room for later releases.
     const fn mask(self) -> u32 {
         match self {
             Self::Down => 1 << 29,
+            Self::Unreachable => 1 << 27,
             Self::Checks => (u16::MAX as u32) << WEIGHT_SHIFT,
             Self::MissingVip => 1 << 8,
+            Self::PartlyUnreachable => 1 << 6,
             Self::Standby => 1 << 4,
+            Self::Lossy => 1 << 2,
         }
     }
 }
@@ -76,6 +93,11 @@ impl Health {
 
     pub const fn without(self, fault: Fault) -> Self {
         Self(self.0 & !fault.mask())
+    }
+
+    /// Removes the faults that are inferred from heartbeats, which the operator may overrule.
+    pub const fn without_network(self) -> Self {
+        self.without(Fault::Unreachable).without(Fault::PartlyUnreachable).without(Fault::Lossy)
     }
 
     /// Marks the faults as past ones, which still count because the node gave the group up for them.

@@ -21,6 +21,7 @@ pub mod format;
 pub mod frame;
 pub mod health;
 pub mod ids;
+pub mod link_report;
 pub mod maps;
 pub mod receive;
 pub mod reject;
@@ -37,6 +38,7 @@ pub use cause::Cause;
 pub use datagram::Datagram;
 pub use health::{Fault, Health};
 pub use ids::{GroupId, GroupSet, KeyId, LinkId, LinkSet, NodeId, NodeSet};
+pub use link_report::{LinkReport, Reception};
 pub use maps::{layout, loss, slot};
 #[cfg(not(target_arch = "bpf"))]
 pub use receive::{Accepted, Keys, receive};

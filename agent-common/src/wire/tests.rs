@@ -483,13 +483,26 @@ fn health_is_an_extension_of_the_votes() {
     beat.claims[3] = Claim { epoch: 9, ..Claim::NONE };
     beat.claims[7] = Claim { flags: Claim::MANUAL, health, ..Claim::NONE };
     let encoded = body(&beat);
-    let expected = [&[15, 0, 12][..], &0b10_u64.to_be_bytes(), &[0x20, 0, 0x14, 0]].concat();
+    let expected = [&[15, 0, 13][..], &0b10_u64.to_be_bytes(), &[0x20, 0, 0x14, 0], &[0]].concat();
     assert!(encoded.windows(expected.len()).any(|part| part == expected));
     assert_eq!(read(&encoded), Ok(beat.clone()));
     assert_eq!(read(&body(&Beat { has_claims: false, ..beat })), Ok(steady()));
     let mut full = largest();
     full.claims[0].health = health;
     assert_eq!(read(&body(&full)), Ok(largest()), "there is no room for it");
+}
+
+#[test]
+fn the_link_report_follows_the_health() {
+    use crate::Reception::{Gaps, Silent, Unmeasured};
+    let mut beat = steady();
+    let [second, third] = [1, 2].map(|raw| LinkId::new(raw).unwrap());
+    beat.link_report.insert(second, [(node(0), Silent), (node(2), Gaps(7)), (node(3), Unmeasured)]);
+    beat.link_report.insert(third, []);
+    let encoded = body(&beat);
+    let expected = [&[15, 0, 20][..], &[0; 8], &[0b110], &[0, 0, 0, 0b1101, 255, 7, 254], &[0; 4]].concat();
+    assert!(encoded.windows(expected.len()).any(|part| part == expected));
+    assert_eq!(read(&encoded), Ok(beat));
 }
 
 /// An older release reads the maintenance command, and skips the rest of the extension.

@@ -53,7 +53,10 @@ macro_rules! words {
 words! {
     PeerState { Unknown = "unknown", Up = "up", Late = "late", Dead = "dead", Leaving = "leaving" }
     LinkState { Unknown = "unknown", Up = "up", Late = "late", Dead = "dead" }
-    Fault { Down = "down", Checks = "checks", MissingVip = "missing_vip", Standby = "standby" }
+    Fault {
+        Down = "down", Unreachable = "unreachable", Checks = "checks", MissingVip = "missing_vip",
+        PartlyUnreachable = "partly_unreachable", Standby = "standby", Lossy = "lossy"
+    }
     PingState { Unknown = "unknown", Up = "up", Dead = "dead" }
     SessionState {
         Idle = "idle", Connect = "connect", OpenSent = "open_sent", OpenConfirm = "open_confirm",
@@ -109,7 +112,7 @@ words! {
         Reserved = "reserved", Standby = "standby", Maintenance = "maintenance", Waiting = "waiting",
         Unhealthy = "unhealthy", NotCleanlyStopped = "not_at_rest", NoWatchdog = "unguarded",
         MightRunElsewhere = "may_run_elsewhere", MembershipChanging = "votes_changing", MembershipUnknown = "not_begun",
-        Duplicate = "duplicate", Superseded = "superseded"
+        Duplicate = "duplicate", Superseded = "superseded", Unreachable = "unreachable", Lossy = "lossy"
     }
     Cause {
         Unknown = "unknown", Silent = "silent", Standby = "standby", Takeover = "takeover", Stopped = "stopped",

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use agent_common::wire::Names;
-use agent_common::{GroupId, LinkId, NodeId, NodeSet};
+use agent_common::{GroupId, LinkId, LinkSet, NodeId, NodeSet};
 use agent_core::AddressRef;
 use agent_core::config::{Fencing, Quorum, Timing};
 
@@ -263,6 +263,15 @@ impl Settings {
         names
     }
 
+    /// Returns the first link on each of a group's client interfaces.
+    pub fn client_links(&self, group: &GroupSettings) -> LinkSet {
+        let first_on = |name: &String| {
+            let mut own = self.links.iter().filter(|link| link.reaches(self.me));
+            own.find(|link| link.network().is_some_and(|network| network.interface == *name))
+        };
+        group.client_interfaces.iter().filter_map(first_on).map(|link| link.id).collect()
+    }
+
     /// Returns the name of a link in `status`, events and metrics: `ucast:eth0`, or `ucast:eth0#3` if the
     /// third link has the same type and interface as an earlier one.
     pub fn link_name(&self, link: LinkId) -> String {
@@ -431,6 +440,8 @@ pub struct GroupSettings {
     pub alert_missing_clients: bool,
     /// The TCP port on which the node with the open gate answers the probes of load balancers.
     pub probe_port: Option<u16>,
+    /// The interfaces through which clients reach this node.
+    pub client_interfaces: Vec<String>,
 }
 
 /// A group that was removed from the file. Until its agent stops, this node still votes for the nodes that

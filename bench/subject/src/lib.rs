@@ -202,6 +202,7 @@ fn config(nodes: u8) -> Option<Config> {
                 services: ServicesKind::None,
                 has_required_check: false,
                 has_single_path: true,
+                client_links: agent_common::LinkSet(1),
             })
             .collect(),
         shared: Vec::new(),

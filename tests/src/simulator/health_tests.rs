@@ -98,9 +98,13 @@ pub(super) fn assert_backoff(world: &mut World, onset: u64, set: fn(&mut World, 
     let mut moves = Vec::new();
     while moves.len() < 10 {
         let holder = world.served_by()[0];
-        world.advance(onset);
-        set(world, holder, true);
+        let fails_at = world.now + onset;
+        let mut has_failed = false;
         while world.served_by().first().is_none_or(|node| *node == holder) {
+            if !has_failed && world.now >= fails_at {
+                has_failed = true;
+                set(world, holder, true);
+            }
             world.advance(100 * MS);
             assert!(world.now < 1000 * SECOND, "the group stays after {moves:?}");
         }

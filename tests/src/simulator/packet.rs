@@ -1,6 +1,8 @@
 //! Simulated heartbeats in flight. Each is stored once, and shared by all links, receivers and replay attacks.
 
-use agent_common::{Ack, Beat, Claim, Datagram, Maintenance, NodeId, NodeSet, NodeState, VoterConfig};
+use agent_common::{
+    Ack, Beat, Claim, Datagram, LinkReport, Maintenance, NodeId, NodeSet, NodeState, VoterConfig,
+};
 
 /// Maximum number of nodes in a simulated cluster.
 pub(super) const NODES: usize = 8;
@@ -30,6 +32,7 @@ pub(super) struct Packet {
     pub(super) acks: [Ack; NODES],
     pub(super) dead_nodes: Option<NodeSet>,
     pub(super) duplicates: NodeSet,
+    pub(super) link_report: LinkReport,
     pub(super) has_claims: bool,
     /// The sender's votes, whether or not the frame carries them.
     pub(super) claims: [Claim; GROUPS],
@@ -59,6 +62,7 @@ impl Packet {
             acks: [Ack::default(); NODES],
             dead_nodes: beat.dead_nodes,
             duplicates: beat.duplicates,
+            link_report: beat.link_report,
             has_claims: beat.has_claims,
             claims: [Claim::default(); GROUPS],
             maintenance: beat.maintenance,
@@ -90,6 +94,7 @@ impl Packet {
         beat.dead_nodes = self.dead_nodes;
         beat.duplicates = self.duplicates;
         beat.datagram = self.datagram;
+        beat.link_report = self.link_report;
         beat.has_claims = self.has_claims;
         let none = [Claim::default(); GROUPS];
         let claims = if self.has_claims { &self.claims } else { &none };

@@ -399,6 +399,7 @@ impl Plan {
                 services: self.services(),
                 has_required_check: false,
                 has_single_path: true,
+                client_links: agent_common::LinkSet(1),
             }
         });
         Config {

@@ -17,6 +17,7 @@ const ISOLATED: &[Code] = &[
     Code::NodeDown,
     Code::NodeNeverHeard,
     Code::NodeDeaf,
+    Code::ClientNetworkLost,
     Code::LinkDown,
     Code::SplitBrainPossible,
     Code::TieBreakUnreachable,
@@ -291,6 +292,20 @@ problems! {
         warning("{node} does not receive heartbeats from {reporters}.")
         .remedy("Check the link<, and allow UDP port {ports} in both firewalls>: see $(xbeat doctor) on {node}.")
         .notifies().costs(Membership).explains(&[&[Code::NoRedundancy]]);
+
+    /// On an interface through which the group's clients connect, the node exchanges no heartbeats with any peer,
+    /// while other nodes still do. The interface may have a carrier.
+    ClientNetworkLost = "client_network_lost" {} =>
+        warning("{node} is cut off from a network of the clients of {group}.")
+        .remedy("Check its switch port, VLAN, uplink and firewall: see $(xbeat doctor) on {node}.")
+        .notifies().explains(&[CANNOT_RUN, &[Code::VipUnreachable, Code::PortUnreachable]]);
+
+    /// The node loses far more heartbeats there than the other nodes do. A database or an exclusive group does not
+    /// move for that.
+    ClientNetworkLossy = "client_network_lossy" {} =>
+        warning("{node} keeps losing packets on the network of the clients of {group}.")
+        .remedy("Check its cable, switch port and load: see $(ip -s link) on {node}.")
+        .notifies().explains(&[&[Code::GroupOnStandby]]);
 
     /// The node is up, but one of its redundant links carries no heartbeats.
     LinkDown = "link_down" { link: String, port: Option<u64> } =>

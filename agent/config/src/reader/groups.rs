@@ -12,6 +12,7 @@ use agent_common::wire::group_hash;
 
 use crate::machine::ThisMachine;
 use crate::reader::checks::CheckedGroup;
+use crate::reader::client_interfaces;
 use crate::reader::cluster::Nodes;
 use crate::reader::conflicts::{self, ListedService};
 use crate::reader::replication::EligibleNodes;
@@ -48,13 +49,14 @@ struct Earlier<'l> {
     has_bgp: bool,
 }
 
+/// Returns the groups, and the `client_interfaces` of each. Their default depends on other sections.
 pub(super) fn groups(
     root: &Section<'_>,
     nodes: &Nodes,
     links: &[At<LinkSettings>],
     local: &LocalNode<'_>,
     metrics: Option<SocketAddr>,
-) -> Vec<GroupSettings> {
+) -> (Vec<GroupSettings>, Vec<client_interfaces::Written>) {
     let keys = [
         "name",
         "prefer",
@@ -62,6 +64,7 @@ pub(super) fn groups(
         "end_connections",
         "alert_missing_clients",
         "probe_port",
+        "client_interfaces",
         "restarts",
         "resource",
         "check",
@@ -90,7 +93,7 @@ pub(super) fn groups(
         .collect();
     conflicts::check(&earlier.services, &earlier.addresses, root.findings);
     probe_ports::check(&groups, metrics);
-    groups.into_iter().map(|(_, group)| group).collect()
+    groups.into_iter().map(|(section, group)| (group, client_interfaces::read(section))).unzip()
 }
 
 fn group(
@@ -145,6 +148,7 @@ fn group(
         undecided: undecided.into_iter().map(|unit| unit.value).collect(),
         removed: None,
         probe_port: probe_ports::probe_port(section),
+        client_interfaces: Vec::new(),
         alert_missing_clients: section.boolean("alert_missing_clients").is_some_and(|at| at.value),
         end_connections: section.boolean("end_connections").is_none_or(|at| at.value),
     })

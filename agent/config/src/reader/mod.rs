@@ -4,6 +4,7 @@
 mod autojoin;
 mod bgp;
 mod checks;
+mod client_interfaces;
 mod cluster;
 mod conflicts;
 mod fences;
@@ -159,7 +160,7 @@ fn read(
     let found = RefCell::default();
     let local = LocalNode { me, machine, has_majority, found: &found };
     let metrics_listen = runtime::metrics(root);
-    let groups = groups::groups(root, &nodes, &links, &local, metrics_listen);
+    let (groups, client_interfaces) = groups::groups(root, &nodes, &links, &local, metrics_listen);
     links::find_interfaces(&mut links, &groups, &nodes, &local, root.findings);
     size_heartbeats(root, &nodes, &groups, &mut links, has_voters, timing);
     let rule = quorum.as_mut().and_then(|parsed| parsed.ping.take());
@@ -214,9 +215,15 @@ fn read(
     settings.etcd = etcd.map(|etcd| etcd_settings(&settings, etcd));
     settings.bgp = bgp.map(|bgp| bgp.into_settings(root, &settings));
     voters.iter().for_each(|voters| voters.add_unlisted_voters(&mut settings));
-    fences::warn_of_missing_devices(root, &nodes, &settings);
-    timing::warn_of_vm_pauses(root, &settings, machine);
+    client_interfaces::resolve(client_interfaces, &mut settings, machine, root.findings);
+    warn_of_risks(root, &nodes, &settings, machine);
     Some(settings)
+}
+
+/// Adds the warnings that depend on several sections.
+fn warn_of_risks(root: &Section<'_>, nodes: &Nodes, settings: &Settings, machine: &ThisMachine) {
+    fences::warn_of_missing_devices(root, nodes, settings);
+    timing::warn_of_vm_pauses(root, settings, machine);
 }
 
 /// Checks that the groups fit in a heartbeat, and sets the intervals of serial links for its size.

@@ -1,10 +1,15 @@
 //! Defines the interface between a group's lease and its resources: commands in one direction, status in the
 //! other. `groups` passes both, so neither side depends on the other.
 
-use agent_common::{Fault, Health};
+use core::time::Duration;
+
+use agent_common::{Fault, Health, NodeSet};
 
 use super::services::{FailedChecks, LocalServicesState};
 use super::time::Instant;
+
+/// The time within which all ports of a switch are expected to go down, or to come up.
+pub(crate) const SWITCH_SETTLE: Duration = Duration::from_secs(5);
 
 /// A command from the lease to the group's resources.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,6 +67,20 @@ pub(crate) enum Carrier {
     Lost,
 }
 
+/// What heartbeats show about the interfaces through which a group's clients reach this node.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Reachability {
+    /// The time of the last contact, if one of them is cut off.
+    pub(crate) cut_off_since: Option<Instant>,
+    /// True if all of them are.
+    pub(crate) is_unreachable: bool,
+    pub(crate) lossy_since: Option<Instant>,
+    /// True if there is evidence of a fault, even if it has not lasted yet.
+    pub(crate) is_suspect: bool,
+    /// The eligible nodes that are still connected where this one is cut off.
+    pub(crate) connected: NodeSet,
+}
+
 /// The share of a group's VIPs that can be added here, as far as is known.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Addable {
@@ -76,6 +95,7 @@ pub(crate) enum Addable {
 pub(crate) struct LocalStatus {
     pub(crate) phase: GroupPhase,
     pub(crate) carrier: Carrier,
+    pub(crate) reachability: Reachability,
     pub(crate) addable: Addable,
     /// True if the last start failed.
     pub(crate) start_failed: bool,
@@ -108,12 +128,19 @@ impl LocalStatus {
     /// Returns this node's health, apart from an operator's standby and a probation.
     pub(crate) fn health(&self) -> Health {
         let services_fail = self.is_unhealthy && self.failed_checks.is_none();
+        let network = self.reachability;
         let vips_fail = self.phase.has_failed() || self.addable == Addable::None;
         Health::from_failed_weight(self.failed_checks.map_or(0, |checks| checks.weight))
             .with(
                 Fault::Down,
                 services_fail || vips_fail || self.carrier != Carrier::Up,
             )
+            .with(Fault::Unreachable, network.is_unreachable)
+            .with(
+                Fault::PartlyUnreachable,
+                network.cut_off_since.is_some() && !network.is_unreachable,
+            )
+            .with(Fault::Lossy, network.lossy_since.is_some())
             .with(Fault::MissingVip, self.addable == Addable::Some)
             .with(Fault::Standby, self.is_contested || self.stop_failed)
     }

@@ -50,7 +50,9 @@ pub(crate) use handover::{
 #[cfg(test)]
 pub(crate) use lifecycle::{DRAIN_TIMEOUT, LEAVING_HEARTBEATS};
 pub(crate) use lifecycle::{Lifecycle, LifecycleEvent};
-pub(crate) use local_status::{Addable, Carrier, GroupPhase, LocalStatus, ResourceCommand};
+pub(crate) use local_status::{
+    Addable, Carrier, GroupPhase, LocalStatus, Reachability, ResourceCommand, SWITCH_SETTLE,
+};
 pub(crate) use membership::{Membership, PairMode};
 pub(crate) use predecessor::{Predecessor, Sighting};
 pub(crate) use queue::{ActionQueue, PENDING_MAX};

@@ -35,6 +35,8 @@ reasons! {
         Takeover = "`xbeat takeover` moves it to another node",
         Connectivity = "a node that reaches more ping groups takes it",
         NoCarrier = "a carrier, BGP session or probe port is missing here",
+        Unreachable = "this node is cut off from the clients' network",
+        Lossy = "this node keeps losing packets on the clients' network",
         Duplicate = "another host uses this node's ID",
         Superseded = "the cluster knows a later state of this node, as after a clone or a restore",
         Campaigning = "this node has requested it, and waits for votes",
@@ -77,6 +79,8 @@ impl Reason {
             | Self::ClaimsUnknown
             | Self::Failed
             | Self::NoCarrier
+            | Self::Unreachable
+            | Self::Lossy
             | Self::Duplicate
             | Self::Superseded
             | Self::HeldOff
@@ -117,6 +121,8 @@ reasons! {
         Failback = "failback to a more preferred node",
         Connectivity = "switchover to a node that reaches more ping groups",
         NoCarrier = "a carrier, BGP session or probe port is missing here, and another node is ready",
+        Unreachable = "this node is cut off from the clients' network, and another node is not",
+        Lossy = "this node keeps losing packets on the clients' network, and another node does not",
         Duplicate = "another host uses this node's ID, and another node is ready",
         Superseded = "the cluster knows a later state of this node, as after a clone or a restore",
         Standby = "`xbeat standby` moves it to another node",
@@ -139,6 +145,8 @@ impl From<LeaseReason> for Reason {
             LeaseReason::Leaving => Self::Leaving,
             LeaseReason::Standby => Self::Standby,
             LeaseReason::NoCarrier => Self::NoCarrier,
+            LeaseReason::Unreachable => Self::Unreachable,
+            LeaseReason::Lossy => Self::Lossy,
             LeaseReason::Duplicate => Self::Duplicate,
             LeaseReason::Superseded => Self::Superseded,
             LeaseReason::Takeover => Self::Takeover,

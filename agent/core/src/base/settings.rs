@@ -4,7 +4,7 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use agent_common::ids::MAX_LINKS;
-use agent_common::{GroupId, NodeId, NodeSet};
+use agent_common::{GroupId, LinkSet, NodeId, NodeSet};
 
 use super::config::{Config, Fencing, GateKind, NodeConfig, ServicesKind, Start, Timing};
 use super::slew::Slew;
@@ -92,6 +92,7 @@ pub(crate) struct Group {
     pub(crate) auto_failback: bool,
     pub(crate) services: ServicesKind,
     pub(crate) has_single_path: bool,
+    pub(crate) client_links: LinkSet,
 }
 
 impl Group {
@@ -108,6 +109,7 @@ impl Group {
                 auto_failback: group.auto_failback,
                 services: group.services,
                 has_single_path: group.has_single_path,
+                client_links: group.client_links,
             }
         })
     }

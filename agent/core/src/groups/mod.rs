@@ -10,8 +10,8 @@ use agent_common::{Explanation, GroupId, GroupSet, NodeId, Progress};
 
 use crate::base::{
     Action, ActionQueue, AddressRef, Change, Config, GateKind, Group, GroupConfig, GroupPhase, GroupState,
-    HandoverGroup, HandoverServices, Instant, Lifecycle, LocalServicesState, LocalStatus, Reason,
-    ResourceCommand, ServicesKind, ServicesReport, Start,
+    HandoverGroup, HandoverServices, Instant, LeaseReason, Lifecycle, LocalServicesState, LocalStatus,
+    Reason, ResourceCommand, ServicesKind, ServicesReport, Start,
 };
 use crate::lease::{GroupContext, Lease, PeerClaims};
 use crate::peers::Peer;
@@ -38,6 +38,8 @@ pub(crate) struct GroupEntry {
     serving_node: ServingNode,
     /// The time until which this node last responded to clients, or [`Instant::ZERO`] if unknown.
     responsive_until: Instant,
+    /// The onset of the network fault that keeps clients from this node, or for which it gave the group up.
+    unreachable_since: Instant,
     /// True if the previous process served the group, and this one has not resumed it yet.
     is_resuming: bool,
 }
@@ -376,6 +378,7 @@ impl GroupEntry {
             },
             serving_node: ServingNode::default(),
             responsive_until: Instant::ZERO,
+            unreachable_since: Instant::NEVER,
             is_resuming: was_served,
         }
     }
@@ -458,11 +461,16 @@ impl GroupEntry {
             status.is_unhealthy = true;
             status.failed_checks = None;
         }
+        if is_eligible {
+            status.reachability = cluster
+                .paths
+                .reachability(self.group.client_links, self.group.eligible_nodes);
+        }
         status.is_contested = is_eligible && cluster.identity != Identity::Unique;
         status
     }
 
-    /// Returns whether a peer could take the group that is no less healthy than this node.
+    /// Returns whether a peer could take the group that is no less healthy than this node, apart from its network.
     pub(crate) fn has_equal_successor(&self, cluster: &Cluster) -> bool {
         let context = GroupContext {
             group: &self.group,
@@ -527,9 +535,25 @@ impl GroupEntry {
                 break;
             }
         }
+        self.unreachable_since = self.network_fault_onset(cluster).unwrap_or(Instant::NEVER);
         self.announce(out);
         self.self_fence_if_stuck(cluster, out);
         self.report_changes(cluster, out);
+    }
+
+    /// Returns since when clients have not reached this node. A partial fault counts only once the group leaves
+    /// for it.
+    fn network_fault_onset(&self, cluster: &Cluster) -> Option<Instant> {
+        let network = cluster
+            .paths
+            .reachability(self.group.client_links, self.group.eligible_nodes);
+        if network.is_unreachable || self.lease.switchover.left_for == Some(LeaseReason::Unreachable) {
+            network.cut_off_since
+        } else {
+            network
+                .lossy_since
+                .filter(|_| self.lease.switchover.left_for == Some(LeaseReason::Lossy))
+        }
     }
 
     /// Returns whether nothing prevents this node from serving the group again.

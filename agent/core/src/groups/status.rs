@@ -148,7 +148,10 @@ impl GroupEntry {
     /// the services failed.
     fn served_until(&self, now: Instant) -> Instant {
         let unresponsive_since = self.resources.unresponsive_since().unwrap_or(now);
-        self.lease.gate_closed_at(now).min(unresponsive_since)
+        self.lease
+            .gate_closed_at(now)
+            .min(unresponsive_since)
+            .min(self.unreachable_since)
     }
 
     /// Returns the group's holder as seen from this node, and its epoch (0 for none).

@@ -186,6 +186,8 @@ fn wait_reason(rank: u32, priority: Priority, context: &GroupContext<'_>) -> Rea
     if priority.is_last_resort(context) {
         match context.local.carrier {
             Carrier::Up if context.local.is_contested => Reason::Duplicate,
+            Carrier::Up if context.local.reachability.cut_off_since.is_some() => Reason::Unreachable,
+            Carrier::Up if context.local.reachability.lossy_since.is_some() => Reason::Lossy,
             Carrier::Up => Reason::Standby,
             Carrier::Missing { .. } | Carrier::Lost => Reason::NoCarrier,
         }

@@ -6,12 +6,10 @@
 
 use core::time::Duration;
 
-use crate::base::{Carrier, Instant, ServicesKind};
+use crate::base::{Carrier, Instant, SWITCH_SETTLE, ServicesKind};
 
 use super::GroupContext;
 
-/// The time within which all ports of a switch are expected to go down, or to come up.
-const SWITCH_SETTLE: Duration = Duration::from_secs(5);
 /// The time for which a group stays after it came back because no other node took it.
 const BACKOFF: Duration = Duration::from_secs(10);
 

@@ -102,7 +102,7 @@ impl Lease {
     }
 }
 
-/// Returns whether a VIP, a service or a health check of the group fails here.
+/// Returns whether a VIP, a service or a health check of the group fails here, or clients cannot reach it.
 fn is_failing(local: LocalStatus) -> bool {
-    local.phase.has_failed() || !local.can_serve()
+    local.phase.has_failed() || !local.can_serve() || local.reachability.is_unreachable
 }

@@ -44,7 +44,8 @@ impl Connectivity {
         let cluster = context.cluster;
         let own_score = cluster.score(cluster.settings.me);
         let holder_score = cluster.score(holder);
-        let is_below = own_score < holder_score || context.local.carrier != Carrier::Up;
+        let is_cut_off = context.local.carrier != Carrier::Up || context.local.reachability.is_unreachable;
+        let is_below = own_score < holder_score || is_cut_off;
         self.set_on_par(!is_below, cluster.now);
         if own_score <= holder_score {
             self.ahead_of = None;

@@ -72,11 +72,11 @@ impl GroupContext<'_> {
             .filter(|(_, health)| !health.has(Fault::Down))
     }
 
-    /// Returns the successors that are no less healthy than this node.
+    /// Returns the successors that are no less healthy than this node, apart from their network.
     pub(crate) fn equals(&self) -> NodeSet {
-        let own = self.local.health().without(Fault::Standby);
+        let own = self.local.health().without_network().without(Fault::Standby);
         self.successors()
-            .filter(|(_, health)| health.fault_beyond(own).is_none())
+            .filter(|(_, health)| health.without_network().fault_beyond(own).is_none())
             .map(|(node, _)| node)
             .collect()
     }

@@ -6,15 +6,15 @@
 
 use core::time::Duration;
 
-use agent_common::Fault;
+use agent_common::{Fault, Health, NodeId};
 
-use crate::base::{Instant, LeaseReason};
+use crate::base::{Carrier, Instant, LeaseReason};
 
 use super::GroupContext;
 use super::probation::Probation;
 
-/// The time for which a successor with faults of its own must be healthier, before a database or an exclusive
-/// group moves there: this many deadtimes, and at least [`STATEFUL_DELAY_MIN`].
+/// The time for which a database or an exclusive group waits before it moves for its network, or to a successor
+/// with faults of its own: this many deadtimes, and at least [`STATEFUL_DELAY_MIN`].
 const STATEFUL_DEADTIMES: u32 = 6;
 const STATEFUL_DELAY_MIN: Duration = Duration::from_secs(5);
 
@@ -24,6 +24,8 @@ pub(super) struct Ranking {
     outranked_since: Option<Instant>,
     /// The delay of the next attempt, while no successor has taken the group.
     retry: Probation,
+    /// The best health of this node since `xbeat takeover`, which overrules the network faults that it had.
+    pinned_with: Health,
     /// The reason why this node must release the group now.
     pub(super) due: Option<LeaseReason>,
     /// The time at which `due` may change without further events.
@@ -35,20 +37,32 @@ impl Ranking {
         Self {
             outranked_since: None,
             retry: Probation::default(),
+            pinned_with: Health::GOOD,
             due: None,
             next_wakeup: Instant::NEVER,
         }
     }
 
     /// Compares this node, which holds the group or campaigns for it, with its successors.
-    pub(super) fn observe(&mut self, is_holding: bool, context: &GroupContext<'_>) {
+    pub(super) fn observe(&mut self, is_holding: bool, is_pinned: bool, context: &GroupContext<'_>) {
         let now = context.cluster.now;
-        let found = deciding_fault(context).and_then(|fault| Some((fault, reason(fault, context)?)));
+        let health = context.local.health();
+        self.pinned_with = if is_pinned && is_holding {
+            self.pinned_with.max(health)
+        } else {
+            health
+        };
+        // A standby moves the group once, through its own command.
+        let mut own = health.without(Fault::Standby);
+        if is_pinned && health >= self.pinned_with {
+            own = own.without_network();
+        }
+        let found = deciding_fault(own, context).and_then(|fault| Some((fault, reason(fault, context)?)));
         let since = self.outranked_since.filter(|_| is_holding).unwrap_or(now);
         self.outranked_since = found.map(|_| since);
         let due_at = match found {
             None => Instant::NEVER,
-            Some(_) if !context.claims.ready().is_empty() => now,
+            Some((fault, _)) if is_local(fault) && !context.claims.ready().is_empty() => now,
             // The successor may be unable to campaign, and then this node is better than none.
             Some(_) if !is_holding => Instant::NEVER,
             Some((fault, _)) => since.after(delay(fault, context)).max(self.retry.ends_at()),
@@ -68,24 +82,50 @@ impl Ranking {
     }
 }
 
-/// Returns the fault for which this node ranks below its best successor.
-fn deciding_fault(context: &GroupContext<'_>) -> Option<Fault> {
-    // A standby moves the group once, through its own command.
-    let own = context.local.health().without(Fault::Standby);
+/// Returns the fault for which `own` ranks below the best successor.
+fn deciding_fault(own: Health, context: &GroupContext<'_>) -> Option<Fault> {
     if own.is_good() {
         return None;
     }
-    context
-        .successors()
-        .filter_map(|(_, health)| own.fault_beyond(health))
-        .max()
+    let cluster = context.cluster;
+    let faults = context.successors().filter_map(|(node, health)| {
+        // A node that reaches fewer ping groups would have to give the group back.
+        let is_less_connected = cluster.score(node) < cluster.score;
+        own.fault_beyond(health)
+            .filter(|fault| *fault != Fault::Lossy || !is_less_connected)
+    });
+    let has_hidden = own.has(Fault::Unreachable) && has_hidden_successor(context);
+    faults.max().or(has_hidden.then_some(Fault::Unreachable))
+}
+
+/// Returns whether a peer still receives an eligible node on the clients' network that this node cannot reach at
+/// all. Such a node could get neither the latest data nor the confirmation that exclusive services have stopped.
+fn has_hidden_successor(context: &GroupContext<'_>) -> bool {
+    let is_hidden = |node: NodeId| {
+        context
+            .cluster
+            .peer(node)
+            .is_some_and(|peer| !peer.is_reachable())
+    };
+    !context.group.awaits_stop() && context.local.reachability.connected.iter().any(is_hidden)
+}
+
+/// Returns whether this node observes the fault itself, rather than inferring it from heartbeats.
+const fn is_local(fault: Fault) -> bool {
+    match fault {
+        Fault::Down | Fault::Checks | Fault::MissingVip | Fault::Standby => true,
+        Fault::Unreachable | Fault::PartlyUnreachable | Fault::Lossy => false,
+    }
 }
 
 /// Returns the reason for a switchover, or `None` if the fault causes none here.
 fn reason(fault: Fault, context: &GroupContext<'_>) -> Option<LeaseReason> {
     match fault {
         Fault::Down | Fault::Checks => context.local.is_unhealthy.then_some(LeaseReason::Unhealthy),
+        Fault::Unreachable | Fault::PartlyUnreachable => Some(LeaseReason::Unreachable),
         Fault::MissingVip => Some(LeaseReason::Failed),
+        // Restarting a database may cost more than the loss does.
+        Fault::Lossy => (!context.group.awaits_stop()).then_some(LeaseReason::Lossy),
         Fault::Standby => None,
     }
 }
@@ -95,7 +135,10 @@ fn delay(fault: Fault, context: &GroupContext<'_>) -> Duration {
     let deadtime = context.cluster.settings.timing.deadtime;
     if fault != Fault::Down && context.group.awaits_stop() {
         STATEFUL_DELAY_MIN.max(deadtime.saturating_mul(STATEFUL_DEADTIMES))
-    } else {
+    } else if is_local(fault) || context.local.carrier == Carrier::Lost {
         Duration::ZERO
+    } else {
+        // A successor that has the same fault reports it within this time.
+        deadtime / 2
     }
 }

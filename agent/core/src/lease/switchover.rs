@@ -63,6 +63,8 @@ pub(crate) struct Switchover {
     pub(super) failback_delay: FailbackDelay,
     probation: Probation,
     is_on_probation: bool,
+    /// The reason for which this node last stepped down, until it wins again.
+    pub(crate) left_for: Option<LeaseReason>,
     /// The time at which a timer may make this node request the group.
     pub(super) next_wakeup: Instant,
 }
@@ -89,6 +91,7 @@ impl Switchover {
             failback_delay: FailbackDelay::default(),
             probation: Probation::default(),
             is_on_probation: false,
+            left_for: None,
             next_wakeup: Instant::NEVER,
         }
     }
@@ -162,6 +165,7 @@ impl Switchover {
     pub(super) fn begin(&mut self, reason: LeaseReason, context: &GroupContext<'_>) {
         let local = context.local;
         self.preparing_since = None;
+        self.left_for = Some(reason);
         if reason == LeaseReason::NoCarrier {
             self.carrier_loss.switchover_started(context.cluster.now);
         }
@@ -169,7 +173,9 @@ impl Switchover {
         // idle nodes.
         let has_only_checks =
             context.group.services == ServicesKind::None && local.healthy_until == Instant::NEVER;
-        if reason == LeaseReason::Unhealthy && (has_only_checks || local.failed_checks.is_some()) {
+        let is_for_check =
+            reason == LeaseReason::Unhealthy && (has_only_checks || local.failed_checks.is_some());
+        if is_for_check || matches!(reason, LeaseReason::Unreachable | LeaseReason::Lossy) {
             self.probation
                 .begin(local.health().without(Fault::Standby), context.cluster.now);
             self.is_on_probation = true;
@@ -266,8 +272,11 @@ impl Switchover {
         };
         self.ranking.holder_seen();
         let better_connected_at = self.connectivity.compare(holder.node, context);
-        let due_at = better_connected_at.min(self.failback_at(holder, context));
-        let can_take = can_take(context) && self.fault_beyond(holder, context).is_none();
+        let fault = self.fault_beyond(holder, context);
+        let failback_at = fault.map_or_else(|| self.failback_at(holder, context), |_| Instant::NEVER);
+        let due_at = better_connected_at.min(failback_at);
+        // Reaching more ping groups outweighs loss.
+        let can_take = can_take(context) && fault.is_none_or(|fault| fault == Fault::Lossy);
         let wants = match self.operator_override {
             OperatorOverride::Takeover => true,
             OperatorOverride::Nothing if !context.local.is_contested => can_take && due_at <= now,
@@ -314,6 +323,7 @@ impl Switchover {
     /// Records that this node has the lease. `is_new` is false if it has only regained a lost one.
     pub(super) fn won(&mut self, is_new: bool, context: &GroupContext<'_>) {
         self.tried_at = None;
+        self.left_for = None;
         if is_new {
             self.is_on_probation = false;
             self.failback_delay
@@ -325,7 +335,8 @@ impl Switchover {
 
     /// Updates the holder's reasons and delays for a switchover.
     pub(super) fn observe_as_holder(&mut self, is_holding: bool, context: &GroupContext<'_>) {
-        self.ranking.observe(is_holding, context);
+        let is_pinned = self.operator_override == OperatorOverride::Takeover;
+        self.ranking.observe(is_holding, is_pinned, context);
         self.connectivity.observe_as_holder(context);
         self.carrier_loss.observe(context);
         if context.local.phase == GroupPhase::Serving {
@@ -413,7 +424,9 @@ const fn may_wait(reason: LeaseReason) -> bool {
 fn can_take(context: &GroupContext<'_>) -> bool {
     let local = context.local;
     let is_healthy = !local.start_failed && !local.has_major_failure();
-    is_healthy && local.carrier == Carrier::Up && local.addable == Addable::All
+    // Evidence that has not lasted yet would soon send the group back.
+    let is_in_doubt = local.reachability.is_suspect && local.health().without_network() == local.health();
+    is_healthy && !is_in_doubt && local.carrier == Carrier::Up && local.addable == Addable::All
 }
 
 /// Returns whether this node could campaign as soon as the holder has released the group.

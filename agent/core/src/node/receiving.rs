@@ -1,6 +1,7 @@
 //! Processes samples of the peers' heartbeats, and runs failure detection.
 
 use crate::base::{Instant, PeerSample};
+use crate::peers::Paths;
 use crate::votes::Cluster;
 
 use super::{Node, Work};
@@ -18,6 +19,7 @@ impl Node {
             settings,
             now,
             configs,
+            paths,
             ..
         } = &mut self.cluster;
         let Some(peer) = peers.get_mut(index) else { return };
@@ -33,6 +35,7 @@ impl Node {
             // This promises nothing, since the peer rejects it. It shows that this host is no replay.
             peer.acknowledge(sample);
         }
+        paths.is_active |= Paths::is_affected_by(peer, *now);
         let mut has_changed = outcome.changed;
         if outcome.restarted {
             // *Incarnation*: discard the promises from the previous incarnation.
@@ -81,12 +84,19 @@ impl Node {
             self.work = Work::Everything;
         }
         let Cluster {
-            peers, settings, now, ..
+            peers,
+            paths,
+            settings,
+            now,
+            ..
         } = &mut self.cluster;
         for peer in peers.iter_mut().filter(|peer| peer.check_at <= *now) {
             if peer.check_timeouts(settings, *now, &mut self.actions) {
                 self.work = Work::Everything;
             }
+        }
+        if paths.is_active && paths.evaluate(peers, settings, *now) {
+            self.work = Work::Everything;
         }
     }
 }

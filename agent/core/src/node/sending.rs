@@ -42,6 +42,12 @@ impl Node {
         outgoing.beat.voter_config = membership.voter_config;
         outgoing.beat.deadtime_us = micros(cluster.promises.advertised);
         outgoing.beat.score = cluster.score;
+        outgoing.beat.link_report.clear();
+        if cluster.paths.is_active && send_links.slow.is_empty() {
+            cluster
+                .paths
+                .report(&cluster.peers, &mut outgoing.beat.link_report);
+        }
         let items = match send_links.slow {
             _ if must_be_short => 0,
             LinkSet::EMPTY => CONFIG_ITEMS_MAX,

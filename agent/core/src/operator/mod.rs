@@ -3,13 +3,14 @@
 
 use core::time::Duration;
 
-use agent_common::{Beat, GroupId, GroupSet, Progress};
+use agent_common::{Beat, Fault, GroupId, GroupSet, Progress};
 
 use crate::base::{
     Action, ActionQueue, Addable, CommandReply, GroupPhase, Instant, Lifecycle, OperatorOverride,
     PENDING_MAX, Refusal, ServicesKind,
 };
 use crate::groups::{GroupEntry, Groups};
+use crate::lease::Holder;
 use crate::peers::Peer;
 use crate::votes::Cluster;
 
@@ -379,7 +380,11 @@ impl Goal {
         match self {
             Self::Standby => {
                 let holder = entry.claims.holder;
-                !is_held && holder.is_some_and(|holder| holder.progress == Progress::Serving)
+                // The operator may know better than the evidence against the new holder's network.
+                let serves = |holder: Holder| {
+                    holder.progress == Progress::Serving || holder.health.has(Fault::Unreachable)
+                };
+                !is_held && holder.is_some_and(serves)
             }
             Self::Takeover => is_held && entry.resources.status().phase == GroupPhase::Serving,
             Self::Reserve => entry.lease.reservation.commit.has_majority,
@@ -428,11 +433,8 @@ fn takeover_failure(entry: &GroupEntry, cluster: &Cluster) -> Option<Refusal> {
     let holder = entry.claims.holder.map(|holder| holder.node);
     let serves_all = holder.is_some_and(|holder| !entry.claims.last_resort.contains(holder));
     let would_lose_it = local.addable == Addable::None || local.addable == Addable::Some && serves_all;
-    let holder_weight = entry
-        .claims
-        .holder
-        .map_or(0, |holder| holder.health.failed_weight());
-    let fails_more_checks = local.health().failed_weight() > holder_weight;
+    let holder_weight = entry.claims.holder.map(|holder| holder.health.failed_weight());
+    let fails_more_checks = holder_weight.is_some_and(|weight| local.health().failed_weight() > weight);
     if local.has_major_failure() || fails_more_checks || would_lose_it {
         return Some(Refusal::Failed);
     }

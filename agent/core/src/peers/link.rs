@@ -13,9 +13,11 @@
 
 use core::time::Duration;
 
+use agent_common::Reception;
+
 use crate::base::{Instant, LinkSample, LinkState, LinkView};
 
-use super::loss::LossWindow;
+use super::loss::{GapHistory, LossWindow};
 use super::round_trip::RoundTrip;
 
 /// The number of frames that a late or dead link must deliver before it is up again. A broken cable may still
@@ -68,6 +70,7 @@ pub(crate) struct Link {
     frames_at_fault: u64,
     timing: LinkTiming,
     loss: LossWindow,
+    gaps: GapHistory,
     pub(super) round_trip: RoundTrip,
 }
 
@@ -77,6 +80,7 @@ impl Link {
         self.frames = 0;
         self.frames_at_fault = 0;
         self.loss.reset();
+        self.gaps = GapHistory::default();
         self.round_trip.reset();
     }
 
@@ -105,6 +109,7 @@ impl Link {
             }
             self.frames = sample.frames;
             self.loss.record(sample, at);
+            self.gaps.record(sample);
             self.round_trip.arrived(at, sample.sent_ns);
         }
         self.at = Some(at);
@@ -134,6 +139,23 @@ impl Link {
     /// Returns whether heartbeats arrive on this link.
     pub(crate) const fn is_up(&self) -> bool {
         matches!(self.state, LinkState::Up | LinkState::Late)
+    }
+
+    /// Returns how the peer is received. Unlike the state, this recovers with the first frame.
+    pub(crate) fn reception(&self) -> Reception {
+        match self.state {
+            LinkState::Unknown => Reception::Unknown,
+            LinkState::Late | LinkState::Dead if self.frames == self.frames_at_fault => Reception::Silent,
+            // A slow link skips sequence numbers.
+            _ if self.timing.interval.is_some() => Reception::Unmeasured,
+            LinkState::Up | LinkState::Late | LinkState::Dead => self.gaps.reception(),
+        }
+    }
+
+    /// Returns whether the link is late or dead, or has recently lost a frame.
+    pub(crate) fn has_fault(&self) -> bool {
+        let has_lost = self.gaps.has_any() && self.timing.interval.is_none();
+        has_lost || matches!(self.state, LinkState::Late | LinkState::Dead)
     }
 
     /// Returns the one-way delay that is sent to the peer, which computes the round-trip time from it.

@@ -3,6 +3,8 @@
 
 use core::time::Duration;
 
+use agent_common::Reception;
+
 use crate::base::{Instant, LinkSample};
 
 /// The number of records. The window is between `MARKS - 1` and `MARKS` steps long.
@@ -91,6 +93,38 @@ impl LossWindow {
         self.marks.rotate_left(1);
         self.marks[MARKS - 1] = mark;
         self.len = (self.len + 1).min(MARKS);
+    }
+}
+
+/// Which of a link's last [`Reception::WINDOW`] arrivals followed a loss. An outage counts once, however long it
+/// lasts, so only lasting loss adds up.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct GapHistory {
+    /// The newest arrival is the lowest bit.
+    bits: u64,
+    arrivals: u8,
+    /// The link's highest sequence number minus its frame count, which grows with each loss.
+    missed: u64,
+}
+
+impl GapHistory {
+    /// Records that frames have arrived.
+    pub(crate) fn record(&mut self, link: &LinkSample) {
+        let missed = link.seq.saturating_sub(link.frames);
+        let is_gap = self.arrivals != 0 && missed > self.missed;
+        self.bits = self.bits << 1 | u64::from(is_gap);
+        self.arrivals = self.arrivals.saturating_add(1);
+        self.missed = missed;
+    }
+
+    pub(crate) const fn has_any(&self) -> bool {
+        self.bits != 0
+    }
+
+    pub(crate) fn reception(&self) -> Reception {
+        let gaps = u8::try_from(self.bits.count_ones()).ok();
+        gaps.filter(|_| self.arrivals >= Reception::WINDOW)
+            .map_or(Reception::Unmeasured, Reception::Gaps)
     }
 }
 

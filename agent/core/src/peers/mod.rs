@@ -4,10 +4,12 @@
 mod config_comparison;
 mod link;
 mod loss;
+mod paths;
 mod peer;
 mod round_trip;
 
 pub(crate) use config_comparison::ConfigComparison;
+pub(crate) use paths::Paths;
 pub(crate) use peer::Peer;
 #[cfg(test)]
 pub(crate) use peer::live_peer;

@@ -29,8 +29,8 @@ use agent_common::GroupId;
 
 use crate::base::{
     Action, ActionQueue, Addable, AddressRef, Carrier, Change, Failure, GateKind, GroupConfig, GroupPhase,
-    GroupState, HandoverServices, Instant, LocalStatus, ResourceCommand, ServicesCommand, ServicesKind,
-    ServicesReport,
+    GroupState, HandoverServices, Instant, LocalStatus, Reachability, ResourceCommand, ServicesCommand,
+    ServicesKind, ServicesReport,
 };
 
 use address::{Address, AddressEvent, AddressState};
@@ -157,6 +157,7 @@ impl Resources {
         LocalStatus {
             phase: self.phase,
             carrier: self.carrier,
+            reachability: Reachability::default(),
             addable: self.addable,
             start_failed: self.failures > 0,
             services: self.services.state,

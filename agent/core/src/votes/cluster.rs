@@ -7,7 +7,7 @@ use core::time::Duration;
 use agent_common::{Maintenance, NodeId, NodeSet};
 
 use crate::base::{Config, Instant, Lifecycle, PeerState, Settings, Start, TieBreak};
-use crate::peers::{ConfigComparison, Peer};
+use crate::peers::{ConfigComparison, Paths, Peer};
 
 use super::reboot_lock::{RebootContext, RebootCoordinator};
 use super::voters::MembershipContext;
@@ -37,6 +37,7 @@ pub(crate) struct Cluster {
     /// All other nodes, by id.
     pub(crate) peers: Vec<Peer>,
     pub(crate) configs: ConfigComparison,
+    pub(crate) paths: Paths,
     pub(crate) promises: Promises,
     /// The number of ping groups that this node reaches.
     pub(crate) score: u8,
@@ -69,6 +70,7 @@ impl Cluster {
             duplicates: NodeSet::EMPTY,
             peers,
             configs: ConfigComparison::new(config),
+            paths: Paths::default(),
             promises,
             score: 0,
             has_watchdog: false,

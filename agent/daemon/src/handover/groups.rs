@@ -35,5 +35,6 @@ fn removed(group: &GroupSnapshot, me: NodeId) -> GroupSettings {
         end_connections: false,
         alert_missing_clients: false,
         probe_port: None,
+        client_interfaces: Vec::new(),
     }
 }

@@ -368,7 +368,7 @@ fn core_config(
             .groups
             .iter()
             .zip(GroupId::all())
-            .map(|(group, _)| group_config(group, settings.me))
+            .map(|(group, _)| group_config(group, settings))
             .collect(),
         shared: consistency::items(settings),
         reachtime: settings.reachtime,
@@ -386,8 +386,8 @@ fn core_config(
     }
 }
 
-fn group_config(group: &GroupSettings, me: NodeId) -> config::GroupConfig {
-    let local = group.services.on(me);
+fn group_config(group: &GroupSettings, settings: &Settings) -> config::GroupConfig {
+    let local = group.services.on(settings.me);
     // All nodes must agree on which groups are exclusive.
     let services = if group.is_exclusive() {
         ServicesKind::Exclusive
@@ -406,6 +406,7 @@ fn group_config(group: &GroupSettings, me: NodeId) -> config::GroupConfig {
         services,
         has_required_check: local.checks.iter().any(|check| check.mode == CheckMode::Require),
         has_single_path: interfaces.len() + usize::from(group.probe_port.is_some()) <= 1,
+        client_links: settings.client_links(group),
     }
 }
 
@@ -452,7 +453,7 @@ mod tests {
             ("beta", true, Exclusive, true),
         ] {
             let (settings, _) = agent_config::parse("f", &file(exclusive), node).unwrap();
-            let group = group_config(&settings.groups[0], settings.me);
+            let group = group_config(&settings.groups[0], &settings);
             assert_eq!(
                 (group.services, group.has_required_check),
                 (services, must_pass),
@@ -461,7 +462,7 @@ mod tests {
 
             let mut with_database = settings.groups[0].clone();
             with_database.services.services.push(postgresql());
-            let group = group_config(&with_database, settings.me);
+            let group = group_config(&with_database, &settings);
             assert_eq!(group.services, if exclusive { Exclusive } else { Replicated }, "{node}");
         }
     }

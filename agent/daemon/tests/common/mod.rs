@@ -122,6 +122,7 @@ fn settings(me: u8, port: u16) -> Settings {
             end_connections: true,
             alert_missing_clients: false,
             probe_port: None,
+            client_interfaces: Vec::new(),
         }],
         pings: Vec::new(),
         tie_break_ping: None,
@@ -166,6 +167,7 @@ fn core_config(settings: &Settings, incarnation: u64, services: ServicesKind) ->
                 services,
                 has_required_check: false,
                 has_single_path: true,
+                client_links: agent_common::LinkSet(1),
             })
             .collect(),
         shared: Vec::new(),

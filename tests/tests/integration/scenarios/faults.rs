@@ -121,7 +121,8 @@ pub(super) fn carrier_lost() -> Fault {
         inject: Some(|bed| bed.machines.network().cut(front_port(bed.holder))),
         repair: Some(|bed| reconnect(bed, bed.gateway)),
         downtime: |setup| {
-            let is_quick = setup.has_second_link && !setup.service.is_managed();
+            // A standby that cannot receive the release must wait until its promise expires.
+            let is_quick = setup.has_second_link && !setup.has_uneven_links && !setup.service.is_managed();
             Some(if is_quick { KEEPALIVE * 2 } else { DEADTIME })
         },
         ..none()
@@ -138,7 +139,6 @@ pub(super) fn link_dead() -> Fault {
     Fault {
         inject: Some(|bed| drop_frames(bed, front_port(bed.holder), "")),
         repair: carrier_lost().repair,
-        // The manual states no time with a second link. This one leaves a deadtime to compare the nodes.
         downtime: |setup| Some(if setup.has_second_link { DEADTIME * 2 } else { DEADTIME }),
         detection: PROBED,
         ..none()
@@ -159,7 +159,6 @@ pub(super) fn lossy_port() -> Fault {
         inject: Some(|bed| {
             drop_frames(bed, front_port(bed.holder), "ether type ip numgen random mod 100 < 30")
         }),
-        // The manual states no time. This one suffices to tell lasting loss from a burst.
         downtime: |_| Some(Duration::from_secs(15)),
         ..link_dead()
     }

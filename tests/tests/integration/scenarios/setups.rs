@@ -31,6 +31,8 @@ pub(super) struct Setup {
     pub(super) keepalived: Option<fn(usize) -> String>,
     pub(super) has_witness: bool,
     pub(super) has_second_link: bool,
+    /// Set if the second link does not reach the standby.
+    pub(super) has_uneven_links: bool,
     pub(super) fails_back: bool,
     pub(super) access: Access,
     pub(super) service: Service,
@@ -98,6 +100,7 @@ pub(super) fn witness() -> Setup {
         keepalived: Some(keepalived::plain),
         has_witness: true,
         has_second_link: false,
+        has_uneven_links: false,
         fails_back: false,
         access: Access::Vip,
         service: Service::Nginx,
@@ -128,6 +131,7 @@ pub(super) fn two_links() -> Setup {
 pub(super) fn uneven_links() -> Setup {
     Setup {
         configure: |machines| Ok(init_with_witness(machines)? + &MANAGEMENT_LINK.replace("10.77.1.2", "none")),
+        has_uneven_links: true,
         ..two_links()
     }
 }

@@ -134,6 +134,7 @@ interface = "eth1"
 type = "process"
 name = "haproxy"
 interval = "2s"
+weight = 20
 [[group.check]]
 type = "exec"
 run = ["/etc/keepalived/link.sh", "--wan"]
@@ -146,6 +147,7 @@ type = "exec"
 run = ["/bin/grep", "-q", "1", "/sys/class/net/eth2/carrier"]
 name = "carrier of eth2"
 interval = "1s"
+weight = 5
 "#;
 
 const PAIR: &str =

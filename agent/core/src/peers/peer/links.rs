@@ -3,10 +3,10 @@
 
 use core::time::Duration;
 
-use agent_common::{Beat, LinkId, LinkSet};
+use agent_common::{Beat, LinkId, LinkSet, Reception};
 
 use crate::base::{ActionQueue, Change, Instant, LinkSample, PeerSample, Settings, micros};
-use crate::peers::link::LinkTiming;
+use crate::peers::link::{Link, LinkTiming};
 
 use super::Peer;
 
@@ -22,6 +22,7 @@ impl Peer {
         let deadtime = self.deadtime();
         let own_us = micros(settings.timing.keepalive);
         let peer_us = peer_interval_us(sample, settings).unwrap_or(own_us);
+        self.has_link_fault = false;
         let links = self.links.iter_mut().zip(LinkId::all());
         let samples = sample.links.iter().zip(&settings.links);
         for ((link, id), (newest, configured)) in links.zip(samples) {
@@ -39,6 +40,7 @@ impl Peer {
             // nothing about a link.
             let at = newest.at.filter(|_| sample.valid_at.is_some());
             let (from, to) = link.update(&LinkSample { at, ..*newest }, self.read_at, timing);
+            self.has_link_fault |= link.has_fault();
             if from != to {
                 let change = Change::Link {
                     peer: self.known.node,
@@ -72,6 +74,14 @@ impl Peer {
         if let (Some(link), Some(remote_delay)) = (self.links.get_mut(echo.link.index()), remote_delay) {
             link.round_trip.echoed(*remote_delay);
         }
+    }
+
+    /// Returns how this node receives the peer on `link`.
+    pub(crate) fn reception(&self, link: LinkId) -> Reception {
+        self.links
+            .get(link.index())
+            .map(Link::reception)
+            .unwrap_or_default()
     }
 
     /// Returns the one-way delay of the peer's heartbeats on `link`, if that link works.

@@ -237,6 +237,11 @@ impl Peer {
         self.known.flags = beat.flags;
         self.known.score = beat.score;
         self.considers_dead = beat.dead_nodes.unwrap_or_default();
+        // A heartbeat that is also sent on a slow link has no report, so the last one stays for a while.
+        if !beat.link_report.links().is_empty() {
+            self.link_report = beat.link_report;
+            self.link_report_until = at.after(self.deadtime());
+        }
         self.newest_table = beat.votes_version;
         outcome.changed |= before != self.advertised_state();
         let lacks_table = self.known.lacks_groups || self.known.claims_version != beat.votes_version;

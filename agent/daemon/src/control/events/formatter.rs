@@ -478,6 +478,8 @@ const fn is_unplanned(reason: LeaseReason) -> bool {
         | LeaseReason::Preempted
         | LeaseReason::PingLost
         | LeaseReason::NoCarrier
+        | LeaseReason::Unreachable
+        | LeaseReason::Lossy
         | LeaseReason::Duplicate
         | LeaseReason::Superseded
         | LeaseReason::FencingFailed

@@ -1,7 +1,9 @@
 //! Detects why a node ranks lower for a group, where no other problem says so.
 
 use agent_api::problem::{Details, Problem};
+use agent_api::states::Word::Known;
 use agent_api::status::{NodeHealth, Status};
+use agent_common::Fault;
 
 pub(super) fn detect(status: &Status) -> Vec<Problem> {
     let mut found = Vec::new();
@@ -13,14 +15,22 @@ pub(super) fn detect(status: &Status) -> Vec<Problem> {
 }
 
 fn details(health: &NodeHealth) -> Option<Details> {
-    health.probation.then_some(Details::GroupOnProbation {})
+    let has = |fault| health.faults.contains(&Known(fault));
+    if health.probation {
+        Some(Details::GroupOnProbation {})
+    } else if has(Fault::Down) {
+        // The node reports the cause itself, such as a lost carrier.
+        None
+    } else if has(Fault::Unreachable) || has(Fault::PartlyUnreachable) {
+        Some(Details::ClientNetworkLost {})
+    } else {
+        has(Fault::Lossy).then_some(Details::ClientNetworkLossy {})
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use agent_api::problem::Code;
-    use agent_api::states::Word::Known;
-    use agent_common::Fault;
 
     use super::*;
     use crate::control::problems::testing::{assert_raised, names};
@@ -34,10 +44,10 @@ mod tests {
 
     #[test]
     fn a_lower_rank_is_not_taken_for_a_standby() {
-        assert_raised(&[(
-            |status| lower(status, Fault::Checks, true),
-            Code::GroupOnProbation,
-            "beta gave web up",
-        )]);
+        assert_raised(&[
+            (|status| lower(status, Fault::Checks, true), Code::GroupOnProbation, "beta gave web up"),
+            (|status| lower(status, Fault::Unreachable, false), Code::ClientNetworkLost, "beta is cut off"),
+            (|status| lower(status, Fault::Lossy, false), Code::ClientNetworkLossy, "beta keeps losing"),
+        ]);
     }
 }

@@ -317,6 +317,16 @@ impl Evidence {
                     .carrier_loss_cause(at, context)
                     .unwrap_or_else(|| unreachable_cause(group, context.settings)),
             },
+            LeaseReason::Unreachable => {
+                self.carrier_loss_cause(at, context).unwrap_or_else(|| CauseDetails {
+                    detail: "the clients' network: it was cut off from the other nodes".to_owned(),
+                    ..CauseDetails::new(Cause::Failed)
+                })
+            }
+            LeaseReason::Lossy => CauseDetails {
+                detail: "the clients' network: it kept losing packets".to_owned(),
+                ..CauseDetails::new(Cause::Failed)
+            },
             LeaseReason::Failed
             | LeaseReason::Unhealthy
             | LeaseReason::FencingFailed

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use agent_common::{GroupId, GroupSet};
 use agent_config::machine::ThisMachine;
-use agent_config::settings::AddressSettings;
 use agent_core::Instant;
 use agent_kernel::clock;
 use agent_kernel::net::changes::{Change, Changes};
@@ -214,11 +213,14 @@ impl Monitor {
         }
     }
 
-    /// Reports to the realtime thread which groups have an address on an interface without a carrier.
+    /// Reports to the realtime thread which groups lack a carrier: on the interface of any address, or on all
+    /// client interfaces.
     fn report_carriers(&mut self) {
         let mut groups = GroupSet::EMPTY;
         for (id, group) in GroupId::all().zip(&self.setup.settings.groups) {
-            if group.addresses.iter().any(|address| self.lacks_carrier(address)) {
+            let interfaces = &group.client_interfaces;
+            let lacks_all = !interfaces.is_empty() && interfaces.iter().all(|name| self.lacks_carrier(name));
+            if lacks_all || group.addresses.iter().any(|address| self.lacks_carrier(&address.interface)) {
                 groups.insert(id);
             }
         }
@@ -228,9 +230,9 @@ impl Monitor {
         }
     }
 
-    fn lacks_carrier(&self, address: &AddressSettings) -> bool {
+    fn lacks_carrier(&self, interface: &str) -> bool {
         // An address outside all networks of this machine is skipped, and the others are served.
         let mut named = self.interfaces.iter().filter(|known| !known.is_unnamed());
-        named.any(|known| known.name == address.interface && !known.view.has_carrier)
+        named.any(|known| known.name == interface && !known.view.has_carrier)
     }
 }

@@ -1,0 +1,265 @@
+//! Infers from heartbeats whether this node's own port on a link works.
+//!
+//! A *path* joins two nodes on one link. Trouble on all of this node's paths may also be trouble of the whole
+//! network, so it counts only while a path between two other nodes is fine. Nodes learn that from *link reports*,
+//! which are sent only while a link has a fault. A path that has never worked is no evidence.
+//!
+//! | verdict | all paths of this node | a path between two other nodes |
+//! |---|---|---|
+//! | cut off | are silent in at least one direction | works |
+//! | lossy | have far more gaps than the other path | is measured in both directions |
+
+use core::time::Duration;
+
+use agent_common::ids::MAX_LINKS;
+use agent_common::{LinkId, LinkReport, LinkSet, NodeId, NodeSet, Reception};
+
+use crate::base::{Instant, Reachability, SWITCH_SETTLE, Settings};
+
+use super::Peer;
+
+/// The gaps in one direction from which a link is reported.
+const REPORTED_GAPS: u8 = 4;
+/// A path is lossy if its gaps in both directions exceed twice those of the reference by this many. Against a
+/// clean reference, that is 12.5 % loss each way, or 25 % one way. Equal loss everywhere practically never gets
+/// there, whatever its rate.
+const LOSSY_GAPS: u8 = 16;
+/// The time for which loss must last, because a short keepalive fills the window within a single burst.
+const LOSS_TIME: Duration = Duration::from_secs(3);
+/// The number of heartbeats that still report a link after its fault, so that the peers learn of the recovery.
+const FINAL_REPORTS: u8 = 8;
+
+/// What is known about this node's port on one link.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Verdict {
+    /// The time of the last contact, if the node is cut off.
+    cut_off_since: Option<Instant>,
+    /// True if there is evidence for that, even if it has not lasted yet.
+    is_suspect: bool,
+    lossy_since: Option<Instant>,
+    /// While there is evidence: the live peers that do not report the link.
+    not_reporting: NodeSet,
+    /// While the node is cut off: the peers that still receive another one, or are received by one.
+    connected: NodeSet,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Port {
+    /// The time since which no path has worked, and the time at which the evidence will have lasted.
+    isolated_since: Option<Instant>,
+    cut_off_at: Option<Instant>,
+    losing_since: Option<Instant>,
+    reports_left: u8,
+    verdict: Verdict,
+}
+
+/// This node's ports, by link id.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Paths {
+    ports: [Port; MAX_LINKS],
+    /// False while no link has a fault, so that a steady state costs nothing.
+    pub(crate) is_active: bool,
+}
+
+/// The paths of one link.
+struct LinkPaths<'a> {
+    link: LinkId,
+    me: NodeId,
+    peers: &'a [Peer],
+    now: Instant,
+}
+
+impl Paths {
+    /// Returns whether the latest sample of `peer` may be evidence.
+    pub(crate) fn is_affected_by(peer: &Peer, now: Instant) -> bool {
+        peer.has_link_fault || now < peer.link_report_until
+    }
+
+    /// Updates the verdicts, and returns whether one has changed. Each round calls this, so at least one per
+    /// keepalive.
+    pub(crate) fn evaluate(&mut self, peers: &[Peer], settings: &Settings, now: Instant) -> bool {
+        let mut has_changed = false;
+        self.is_active = peers.iter().any(|peer| Self::is_affected_by(peer, now));
+        for (port, link) in self
+            .ports
+            .iter_mut()
+            .zip(LinkId::all())
+            .take(settings.links.len())
+        {
+            let me = settings.me;
+            let before = port.verdict;
+            port.update(&LinkPaths { link, me, peers, now }, settings);
+            has_changed |= port.verdict != before;
+            self.is_active |= port.reports_left != 0;
+        }
+        has_changed
+    }
+
+    /// Writes the link report of the next heartbeat to `report`, which is empty.
+    pub(crate) fn report(&mut self, peers: &[Peer], report: &mut LinkReport) {
+        for (port, link) in self.ports.iter_mut().zip(LinkId::all()) {
+            if port.reports_left != 0 {
+                port.reports_left -= 1;
+                report.insert(link, peers.iter().map(|peer| (peer.id(), peer.reception(link))));
+            }
+        }
+    }
+
+    /// Returns whether a group's clients reach this node through `links`. There is no verdict while a live
+    /// `eligible` peer sends no report, as before release 0.5.0, since that peer may be no better off.
+    pub(crate) fn reachability(&self, links: LinkSet, eligible: NodeSet) -> Reachability {
+        let mut found = Reachability::default();
+        if !self.is_active {
+            return found;
+        }
+        let mut cut_off = 0;
+        let verdicts = links
+            .iter()
+            .filter_map(|link| Some(self.ports.get(link.index())?.verdict));
+        for verdict in verdicts.filter(|verdict| (verdict.not_reporting & eligible).is_empty()) {
+            found.is_suspect |= verdict.is_suspect;
+            found.lossy_since = found.lossy_since.max(verdict.lossy_since);
+            found.cut_off_since = found.cut_off_since.max(verdict.cut_off_since);
+            found.connected = found.connected | verdict.connected & eligible;
+            cut_off += usize::from(verdict.cut_off_since.is_some());
+        }
+        found.is_unreachable = cut_off != 0 && cut_off == links.len();
+        found
+    }
+}
+
+impl Port {
+    fn update(&mut self, paths: &LinkPaths<'_>, settings: &Settings) {
+        let now = paths.now;
+        if paths.must_be_reported() {
+            self.reports_left = FINAL_REPORTS;
+        }
+        self.isolated_since = paths.is_isolated().then(|| self.isolated_since.unwrap_or(now));
+        let connected = self.isolated_since.map_or(NodeSet::EMPTY, |_| paths.connected());
+        let with_evidence = self.isolated_since.filter(|_| !connected.is_empty());
+        self.cut_off_at = with_evidence.map(|since| {
+            // If the other nodes were isolated too, a switch is restarting, and this port may be the next.
+            let is_recovering = now > since.after(settings.timing.deadtime);
+            let delay = if is_recovering {
+                SWITCH_SETTLE
+            } else {
+                settings.timing.deadtime / 2
+            };
+            self.cut_off_at.unwrap_or(now.after(delay))
+        });
+        let is_losing = paths.is_losing(self.losing_since.is_some());
+        self.losing_since = is_losing.then(|| self.losing_since.unwrap_or(now));
+
+        let is_cut_off = self.cut_off_at.is_some_and(|at| at <= now);
+        let has_evidence = with_evidence.is_some() || is_losing;
+        self.verdict = Verdict {
+            cut_off_since: with_evidence
+                .filter(|_| is_cut_off)
+                .map(|since| since.before(settings.timing.warntime)),
+            is_suspect: has_evidence,
+            lossy_since: self.losing_since.filter(|since| since.after(LOSS_TIME) <= now),
+            not_reporting: if has_evidence {
+                paths.not_reporting()
+            } else {
+                NodeSet::EMPTY
+            },
+            connected: if is_cut_off { connected } else { NodeSet::EMPTY },
+        };
+    }
+}
+
+impl LinkPaths<'_> {
+    fn is_reporting(&self, peer: &Peer) -> bool {
+        peer.is_alive() && self.now < peer.link_report_until && peer.link_report.links().contains(self.link)
+    }
+
+    fn not_reporting(&self) -> NodeSet {
+        let live = self.peers.iter().filter(|peer| peer.is_alive());
+        live.filter(|peer| !self.is_reporting(peer))
+            .map(Peer::id)
+            .collect()
+    }
+
+    /// Returns how `peer` receives `node`, as far as it has reported.
+    fn reported(&self, peer: &Peer, node: NodeId) -> Reception {
+        if self.is_reporting(peer) {
+            peer.link_report.get(self.link, node)
+        } else {
+            Reception::Unknown
+        }
+    }
+
+    /// Returns both directions of the path to `peer`.
+    fn directions(&self, peer: &Peer) -> [Reception; 2] {
+        [peer.reception(self.link), self.reported(peer, self.me)]
+    }
+
+    /// Returns whether a path to a live peer has a fault. A dead peer has no use for a report.
+    fn must_be_reported(&self) -> bool {
+        let is_bad =
+            |reception: Reception| reception == Reception::Silent || reception.gaps() >= Some(REPORTED_GAPS);
+        let mut live = self.peers.iter().filter(|peer| peer.is_alive());
+        live.any(|peer| self.directions(peer).into_iter().any(is_bad))
+    }
+
+    /// Returns whether a path has failed, and none works.
+    fn is_isolated(&self) -> bool {
+        let mut has_failed = false;
+        for peer in self.peers {
+            let [inbound, outbound] = self.directions(peer);
+            let is_deaf =
+                outbound == Reception::Silent || peer.is_alive() && peer.considers_dead.contains(self.me);
+            if inbound.is_receiving() && !is_deaf {
+                return false;
+            }
+            has_failed |= inbound == Reception::Silent || outbound == Reception::Silent;
+        }
+        has_failed
+    }
+
+    /// Returns the ends of the working paths between other nodes.
+    fn connected(&self) -> NodeSet {
+        let mut nodes = NodeSet::EMPTY;
+        for peer in self.peers.iter().filter(|peer| self.is_reporting(peer)) {
+            let mut received = peer.link_report.select(self.link, Reception::is_receiving);
+            received.remove(self.me);
+            if !received.is_empty() {
+                nodes = nodes | received;
+                nodes.insert(peer.id());
+            }
+        }
+        nodes
+    }
+
+    /// Returns whether even this node's best path loses far more than the best one between other nodes. Half the
+    /// margin is enough if it `was_losing`.
+    fn is_losing(&self, was_losing: bool) -> bool {
+        let working = self
+            .peers
+            .iter()
+            .filter(|peer| peer.reception(self.link).is_receiving());
+        let totals = working.map(|peer| {
+            self.directions(peer)
+                .into_iter()
+                .filter_map(Reception::gaps)
+                .sum::<u8>()
+        });
+        let margin = if was_losing { LOSSY_GAPS / 2 } else { LOSSY_GAPS };
+        let Some(excess) = totals.min().and_then(|gaps| gaps.checked_sub(margin)) else {
+            return false;
+        };
+        self.reference_gaps().is_some_and(|gaps| gaps <= excess / 2)
+    }
+
+    /// Returns the gaps of the best path between other nodes.
+    fn reference_gaps(&self) -> Option<u8> {
+        let pairs = self
+            .peers
+            .iter()
+            .flat_map(|one| self.peers.iter().map(move |other| (one, other)));
+        let gaps = |from: &Peer, to: &Peer| self.reported(to, from.id()).gaps();
+        pairs
+            .filter_map(|(one, other)| Some(gaps(one, other)? + gaps(other, one)?))
+            .min()
+    }
+}
