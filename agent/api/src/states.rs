@@ -7,7 +7,7 @@ use std::ops::Deref;
 use crate::executor::protocol::{Commits, OffReason, ReplicationRole};
 use crate::executor::service::Phase;
 use crate::problem::{Code, Severity};
-use agent_common::{Cause, Progress};
+use agent_common::{Cause, Fault, Progress};
 use agent_core::config::GateKind;
 use agent_core::reports::Accuracy;
 use agent_core::{GateActor, GroupState, LinkState, PeerState, Reason, ServicesState};
@@ -53,6 +53,10 @@ macro_rules! words {
 words! {
     PeerState { Unknown = "unknown", Up = "up", Late = "late", Dead = "dead", Leaving = "leaving" }
     LinkState { Unknown = "unknown", Up = "up", Late = "late", Dead = "dead" }
+    Fault {
+        Down = "down", Unreachable = "unreachable", Checks = "checks", MissingVip = "missing_vip",
+        PartlyUnreachable = "partly_unreachable", Standby = "standby", Lossy = "lossy"
+    }
     PingState { Unknown = "unknown", Up = "up", Dead = "dead" }
     SessionState {
         Idle = "idle", Connect = "connect", OpenSent = "open_sent", OpenConfirm = "open_confirm",
@@ -108,7 +112,7 @@ words! {
         Reserved = "reserved", Standby = "standby", Maintenance = "maintenance", Waiting = "waiting",
         Unhealthy = "unhealthy", NotCleanlyStopped = "not_at_rest", NoWatchdog = "unguarded",
         MightRunElsewhere = "may_run_elsewhere", MembershipChanging = "votes_changing", MembershipUnknown = "not_begun",
-        Duplicate = "duplicate", Superseded = "superseded"
+        Duplicate = "duplicate", Superseded = "superseded", Unreachable = "unreachable", Lossy = "lossy"
     }
     Cause {
         Unknown = "unknown", Silent = "silent", Standby = "standby", Takeover = "takeover", Stopped = "stopped",

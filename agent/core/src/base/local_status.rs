@@ -1,8 +1,15 @@
 //! Defines the interface between a group's lease and its resources: commands in one direction, status in the
 //! other. `groups` passes both, so neither side depends on the other.
 
-use super::services::LocalServicesState;
+use core::time::Duration;
+
+use agent_common::{Fault, Health, NodeSet};
+
+use super::services::{FailedChecks, LocalServicesState};
 use super::time::Instant;
+
+/// The time within which all ports of a switch are expected to go down, or to come up.
+pub(crate) const SWITCH_SETTLE: Duration = Duration::from_secs(5);
 
 /// A command from the lease to the group's resources.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,6 +67,20 @@ pub(crate) enum Carrier {
     Lost,
 }
 
+/// What heartbeats show about the interfaces through which a group's clients reach this node.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Reachability {
+    /// The time of the last contact, if one of them is cut off.
+    pub(crate) cut_off_since: Option<Instant>,
+    /// True if all of them are.
+    pub(crate) is_unreachable: bool,
+    pub(crate) lossy_since: Option<Instant>,
+    /// True if there is evidence of a fault, even if it has not lasted yet.
+    pub(crate) is_suspect: bool,
+    /// The eligible nodes that are still connected where this one is cut off.
+    pub(crate) connected: NodeSet,
+}
+
 /// The share of a group's VIPs that can be added here, as far as is known.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Addable {
@@ -74,6 +95,7 @@ pub(crate) enum Addable {
 pub(crate) struct LocalStatus {
     pub(crate) phase: GroupPhase,
     pub(crate) carrier: Carrier,
+    pub(crate) reachability: Reachability,
     pub(crate) addable: Addable,
     /// True if the last start failed.
     pub(crate) start_failed: bool,
@@ -89,6 +111,8 @@ pub(crate) struct LocalStatus {
     pub(crate) is_used_externally: bool,
     /// True if the services failed here too often, or a health check fails.
     pub(crate) is_unhealthy: bool,
+    /// The failing checks, if they are the only reason for `is_unhealthy`.
+    pub(crate) failed_checks: Option<FailedChecks>,
     /// True if another host may use this node's ID.
     pub(crate) is_contested: bool,
     /// The time until which the required health checks allow this node to serve.
@@ -101,13 +125,37 @@ pub(crate) struct LocalStatus {
 }
 
 impl LocalStatus {
-    pub(crate) fn can_serve(&self) -> bool {
-        self.carrier != Carrier::Lost && !self.is_unhealthy && self.addable != Addable::None
+    /// Returns this node's health, apart from an operator's standby and a probation.
+    pub(crate) fn health(&self) -> Health {
+        let services_fail = self.is_unhealthy && self.failed_checks.is_none();
+        let network = self.reachability;
+        let vips_fail = self.phase.has_failed() || self.addable == Addable::None;
+        Health::from_failed_weight(self.failed_checks.map_or(0, |checks| checks.weight))
+            .with(
+                Fault::Down,
+                services_fail || vips_fail || self.carrier != Carrier::Up,
+            )
+            .with(Fault::Unreachable, network.is_unreachable)
+            .with(
+                Fault::PartlyUnreachable,
+                network.cut_off_since.is_some() && !network.is_unreachable,
+            )
+            .with(Fault::Lossy, network.lossy_since.is_some())
+            .with(Fault::MissingVip, self.addable == Addable::Some)
+            .with(Fault::Standby, self.is_contested || self.stop_failed)
     }
 
-    /// Returns whether this node should serve the group only if no other can.
+    /// Returns whether a service fails, or a check that is not minor.
+    pub(crate) fn has_major_failure(&self) -> bool {
+        self.is_unhealthy && !self.failed_checks.is_some_and(|checks| checks.are_minor)
+    }
+
+    pub(crate) fn can_serve(&self) -> bool {
+        self.carrier != Carrier::Lost && !self.has_major_failure() && self.addable != Addable::None
+    }
+
+    /// Returns whether this node should serve the group only if no healthier one can.
     pub(crate) fn is_last_resort(&self) -> bool {
-        let fails = self.phase.has_failed() || self.is_unhealthy || self.stop_failed;
-        fails || self.is_contested || self.carrier != Carrier::Up || self.addable != Addable::All
+        !self.health().is_good()
     }
 }

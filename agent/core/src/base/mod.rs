@@ -30,7 +30,9 @@ pub use handover::HandoverState;
 pub use peer_state::{LinkState, PeerState};
 pub use reason::{LeaseReason, Reason, Refusal};
 pub use reboot_lock::RebootLock;
-pub use services::{LocalServicesState, ServicesCommand, ServicesKind, ServicesReport, ServicesState};
+pub use services::{
+    FailedChecks, LocalServicesState, ServicesCommand, ServicesKind, ServicesReport, ServicesState,
+};
 pub use snapshot::{
     Differences, GroupState, GroupView, LinkView, MembershipBlocker, NodeView, PersistentGroupState,
     Snapshot, SplitBrain, VotersView,
@@ -48,7 +50,9 @@ pub(crate) use handover::{
 #[cfg(test)]
 pub(crate) use lifecycle::{DRAIN_TIMEOUT, LEAVING_HEARTBEATS};
 pub(crate) use lifecycle::{Lifecycle, LifecycleEvent};
-pub(crate) use local_status::{Addable, Carrier, GroupPhase, LocalStatus, ResourceCommand};
+pub(crate) use local_status::{
+    Addable, Carrier, GroupPhase, LocalStatus, Reachability, ResourceCommand, SWITCH_SETTLE,
+};
 pub(crate) use membership::{Membership, PairMode};
 pub(crate) use predecessor::{Predecessor, Sighting};
 pub(crate) use queue::{ActionQueue, PENDING_MAX};

@@ -29,8 +29,8 @@ use agent_common::GroupId;
 
 use crate::base::{
     Action, ActionQueue, Addable, AddressRef, Carrier, Change, Failure, GateKind, GroupConfig, GroupPhase,
-    GroupState, HandoverServices, Instant, LocalStatus, ResourceCommand, ServicesCommand, ServicesKind,
-    ServicesReport,
+    GroupState, HandoverServices, Instant, LocalStatus, Reachability, ResourceCommand, ServicesCommand,
+    ServicesKind, ServicesReport,
 };
 
 use address::{Address, AddressEvent, AddressState};
@@ -157,6 +157,7 @@ impl Resources {
         LocalStatus {
             phase: self.phase,
             carrier: self.carrier,
+            reachability: Reachability::default(),
             addable: self.addable,
             start_failed: self.failures > 0,
             services: self.services.state,
@@ -165,6 +166,7 @@ impl Resources {
             stop_failed: self.services.stop_failed(),
             is_used_externally: self.services.is_used_externally(),
             is_unhealthy: self.services.report.is_last_resort,
+            failed_checks: self.services.report.failed_checks,
             is_contested: false,
             healthy_until: self.services.report.healthy_until,
             sync_set_version: self.services.sync_set_version(),
