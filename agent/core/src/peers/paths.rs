@@ -36,6 +36,7 @@ struct Verdict {
     cut_off_since: Option<Instant>,
     /// True if there is evidence for that, even if it has not lasted yet.
     is_suspect: bool,
+    /// When the loss began, once it has lasted.
     lossy_since: Option<Instant>,
     /// While there is evidence: the live peers that do not report the link.
     not_reporting: NodeSet,
@@ -48,6 +49,8 @@ struct Port {
     /// The time since which no path has worked, and the time at which the evidence will have lasted.
     isolated_since: Option<Instant>,
     cut_off_at: Option<Instant>,
+    /// The time since which all working paths have had gaps, and since which these are significant.
+    gaps_since: Option<Instant>,
     losing_since: Option<Instant>,
     reports_left: u8,
     verdict: Verdict,
@@ -147,6 +150,8 @@ impl Port {
             };
             self.cut_off_at.unwrap_or(now.after(delay))
         });
+        let has_gaps = paths.fewest_gaps().is_some_and(|gaps| gaps != 0);
+        self.gaps_since = has_gaps.then(|| self.gaps_since.unwrap_or(now));
         let is_losing = paths.is_losing(self.losing_since.is_some());
         self.losing_since = is_losing.then(|| self.losing_since.unwrap_or(now));
 
@@ -157,7 +162,14 @@ impl Port {
                 .filter(|_| is_cut_off)
                 .map(|since| since.before(settings.timing.warntime)),
             is_suspect: has_evidence,
-            lossy_since: self.losing_since.filter(|since| since.after(LOSS_TIME) <= now),
+            lossy_since: self
+                .losing_since
+                .filter(|since| since.after(LOSS_TIME) <= now)
+                .map(|since| {
+                    // Older gaps had left the window, even if half of the heartbeats were lost.
+                    let window = settings.timing.keepalive * 2 * u32::from(Reception::WINDOW);
+                    self.gaps_since.unwrap_or(since).max(since.before(window))
+                }),
             not_reporting: if has_evidence {
                 paths.not_reporting()
             } else {
@@ -231,9 +243,8 @@ impl LinkPaths<'_> {
         nodes
     }
 
-    /// Returns whether even this node's best path loses far more than the best one between other nodes. Half the
-    /// margin is enough if it `was_losing`.
-    fn is_losing(&self, was_losing: bool) -> bool {
+    /// Returns the gaps of this node's best working path.
+    fn fewest_gaps(&self) -> Option<u8> {
         let working = self
             .peers
             .iter()
@@ -244,8 +255,14 @@ impl LinkPaths<'_> {
                 .filter_map(Reception::gaps)
                 .sum::<u8>()
         });
+        totals.min()
+    }
+
+    /// Returns whether even this node's best path loses far more than the best one between other nodes. Half the
+    /// margin is enough if it `was_losing`.
+    fn is_losing(&self, was_losing: bool) -> bool {
         let margin = if was_losing { LOSSY_GAPS / 2 } else { LOSSY_GAPS };
-        let Some(excess) = totals.min().and_then(|gaps| gaps.checked_sub(margin)) else {
+        let Some(excess) = self.fewest_gaps().and_then(|gaps| gaps.checked_sub(margin)) else {
             return false;
         };
         self.reference_gaps().is_some_and(|gaps| gaps <= excess / 2)

@@ -204,11 +204,16 @@ impl Checks {
         failures.max().map(|(_, what)| what)
     }
 
-    /// Returns when a failing `prefer` or `require` check last passed. Clients may have had no service since.
+    /// Returns when the `prefer` or `require` check that has failed most recently last passed. Clients may have
+    /// had no service since. One that failed earlier has not moved the group, and a minor one causes no outage.
     pub(crate) fn failing_since(&self) -> Option<Instant> {
-        let node_checks = self.checks.iter().filter(|check| check.settings.mode != CheckMode::Monitor);
-        let fails = node_checks.filter(|check| check.health.borrow().passes == Some(false));
-        fails.map(|check| check.passed_at.get()).filter(|passed_at| *passed_at != Instant::ZERO).min()
+        let are_minor = self.failed().is_some_and(|failed| failed.are_minor);
+        let checks = self
+            .with_mode(CheckMode::Prefer)
+            .filter(|_| !are_minor)
+            .chain(self.with_mode(CheckMode::Require));
+        let fails = checks.filter(|check| check.health.borrow().passes == Some(false));
+        fails.map(|check| check.passed_at.get()).filter(|passed_at| *passed_at != Instant::ZERO).max()
     }
 
     /// Returns the failing `prefer` checks, if there are any.
