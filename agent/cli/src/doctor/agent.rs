@@ -189,7 +189,7 @@ impl Agent {
             report.warn(
                 "agent",
                 format!("an agent (version {version}) runs here with a userspace gate: if it is killed, its virtual IPs stay up"),
-                "fix the findings about bpffs, programs and interfaces, then restart the agent",
+                "unless xdp = \"off\" is intended, fix the findings about bpffs, programs and interfaces, then restart the agent",
             );
         } else {
             let help = "a second one needs its own socket, state_dir and bpffs";

@@ -23,7 +23,7 @@ const HA_CLUSTER_PORT: u16 = 694;
 pub(super) struct Firewall {
     /// Tables that may drop heartbeats.
     pub(super) filters: Vec<String>,
-    /// Set if the rules mention the ports of all links.
+    /// Set if rules that do not drop mention the ports of all links.
     pub(super) mentions_ports: bool,
     /// The reason why the rules could not be read.
     pub(super) read_error: Option<String>,
@@ -53,7 +53,8 @@ pub(super) fn read(ruleset: &io::Result<String>, ports: &[u16]) -> Firewall {
 }
 
 fn read_rules(rules: &str, ports: &[u16]) -> Firewall {
-    let udp_rules = rules.lines().filter(|rule| nftables::may_match(rule, Protocol::Udp, |_, _| true));
+    let udp_rules =
+        rules.lines().filter(|rule| !drops(rule) && nftables::may_match(rule, Protocol::Udp, |_, _| true));
     let words: Vec<&str> =
         udp_rules.flat_map(|rule| rule.split(|c: char| !c.is_ascii_alphanumeric() && c != '-')).collect();
     let hits_heartbeats = |rule: &str| may_match_heartbeats(rule, ports);
@@ -150,7 +151,7 @@ impl Firewall {
         } else {
             report.warn(
                 "firewall",
-                format!("{filters}: packets are dropped, and no rule names {ports}"),
+                format!("{filters}: packets are dropped, and no rule accepts {ports}"),
                 format!(
                     "accept {ports} from and to the other nodes. Only XDP and classifiers receive before the filter"
                 ),
@@ -267,6 +268,11 @@ mod tests {
             (
                 format!("table inet f {{\n chain i {{\n {input} accept;\n tcp dport 80 drop\n }}\n}}"),
                 0,
+                false,
+            ),
+            (
+                format!("table inet f {{\n chain i {{\n {input} accept;\n udp dport 694 drop\n }}\n}}"),
+                1,
                 false,
             ),
             (String::new(), 0, false),

@@ -182,6 +182,10 @@ impl Kernel {
                 "this binary has no eBPF programs: heartbeats come through sockets, and nothing blocks the virtual IPs of a killed agent",
                 "use a little-endian machine: the programs are made for those",
             ),
+            Programs::Denied if configuration.xdp == Some(XdpSetting::Off) => report.ok(
+                "programs",
+                "this process is not permitted to load eBPF programs, and the configuration disables them",
+            ),
             Programs::Denied => report.warn(
                 "programs",
                 "this process is not permitted to load eBPF programs: an agent with its privileges has no gate",

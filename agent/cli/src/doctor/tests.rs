@@ -368,7 +368,7 @@ fn managers_and_filters() {
             };
         }
     };
-    assert_finding(filter(false), "firewall", Warn, "no rule names UDP 694");
+    assert_finding(filter(false), "firewall", Warn, "no rule accepts UDP 694");
     assert_finding(filter(true), "firewall", Ok, "UDP 694 is named");
     assert_finding(|_| (), "firewall", Ok, "no rule drops");
     assert_finding(|facts| facts.firewall.read_error = text("no nft"), "firewall", Ok, "not read: no nft");
