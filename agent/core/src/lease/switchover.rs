@@ -307,7 +307,8 @@ impl Switchover {
         let is_preferred = rank(context.cluster.settings.me) < rank(holder.node);
         let is_better = is_preferred || context.claims.last_resort.contains(holder.node);
         let may_move = !holder.is_pinned() && !holder.switchover_failed;
-        if context.group.auto_failback && is_better && may_move {
+        // On probation, this node would tie with a holder that has the same fault, and win by `prefer`.
+        if context.group.auto_failback && is_better && may_move && !self.is_on_probation {
             self.connectivity.may_fail_back_at(context)
         } else {
             Instant::NEVER
