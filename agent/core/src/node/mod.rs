@@ -184,7 +184,7 @@ impl Node {
             return;
         };
         if let Some(sent) = reached {
-            two_node.detect_return(sent, deadtime, self.cluster.settings.timing.initdead);
+            two_node.detect_return([sent, now], deadtime, self.cluster.settings.timing.initdead);
         }
         two_node.pinged(reached, now);
     }

@@ -65,14 +65,20 @@ impl TwoNode {
 
     /// Starts to wait for the peer if the reply to the request sent at `sent` ends an isolation. A peer that
     /// went silent together with the ping group has probably taken over. Call this before [`Self::pinged`].
-    pub(crate) fn detect_return(&mut self, sent: Instant, deadtime: Duration, initdead: Duration) {
+    pub(crate) fn detect_return(
+        &mut self,
+        [sent, now]: [Instant; 2],
+        deadtime: Duration,
+        initdead: Duration,
+    ) {
         let Some(previous) = self.state.reached else {
             return;
         };
         let was_isolated = self.tie_break == TieBreak::Ping && sent.since(previous) > deadtime;
         let was_peer_dead_before = previous >= self.peer_seen_at.after(deadtime).max(self.awaits_peer_until);
         if was_isolated && !was_peer_dead_before {
-            self.awaits_peer_until = sent.after(initdead.min(deadtime.saturating_add(RETRANS_TIMER)));
+            // The request may have waited for the link in the neighbor's queue.
+            self.awaits_peer_until = now.after(initdead.min(deadtime.saturating_add(RETRANS_TIMER)));
         }
     }
 

@@ -127,6 +127,17 @@ fn node_that_was_isolated_waits_for_its_peer_before_it_takes_over() {
 }
 
 #[test]
+fn wait_for_the_peer_counts_from_a_delayed_reply() {
+    let mut lab = holding(Ping);
+    ping_until(&mut lab, 200, &[1]);
+    isolate_until(&mut lab, 3_000);
+    lab.feed(Event::Ping {
+        reached: Some(at(2_100)),
+    });
+    assert_eq!(ping_until(&mut lab, 4_000, &[]), None);
+}
+
+#[test]
 fn interrupted_wait_for_the_peer_restarts() {
     let mut lab = holding(Ping);
     ping_until(&mut lab, 200, &[1]);
