@@ -160,6 +160,22 @@ pub(super) fn locate_socket(
     }
 }
 
+/// Connects to the control socket. That is closed for a moment while the agent restarts, which is no fault.
+fn connect_across_restart(path: &Path, is_running: impl Fn() -> bool) -> io::Result<UnixStream> {
+    const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+    const RETRIES: u32 = 40;
+    let is_closed = |error: &io::Error| {
+        matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused)
+    };
+    for _ in 0..RETRIES {
+        match UnixStream::connect(path) {
+            Err(error) if is_closed(&error) && is_running() => std::thread::park_timeout(RETRY_INTERVAL),
+            result => return result,
+        }
+    }
+    UnixStream::connect(path)
+}
+
 /// A connection to the agent.
 pub(super) struct Agent {
     path: PathBuf,
@@ -170,10 +186,10 @@ impl Agent {
     /// Connects to `socket`, or by default to the socket in the configuration.
     pub(super) fn connect(config: &Path, socket: Option<PathBuf>) -> Result<Self, Failure> {
         let (path, settings) = locate_socket(config, socket)?;
-        let stream = UnixStream::connect(&path).map_err(|error| {
+        let process = || settings.as_ref().and_then(instance::process);
+        let stream = connect_across_restart(&path, || process().is_some()).map_err(|error| {
             let socket_path = path.display();
-            let process = settings.as_ref().and_then(instance::process);
-            match (error.kind(), process) {
+            match (error.kind(), process()) {
                 (io::ErrorKind::PermissionDenied, _) => Failure::new(
                     Exit::NotPermitted,
                     format!("not permitted to talk to the agent on {socket_path}: run as root"),

@@ -63,6 +63,8 @@ fn evaluate_status(status: &Status) -> (Verdict, String) {
         )
     } else if !unchecked.is_empty() {
         (Verdict::Warning, format!("not checked: {}; {}", unchecked.join(", "), summarize(problems)))
+    } else if problems.is_empty() && status.has_problem(Code::ReportPending, None) {
+        (Verdict::Ok, format!("{}; waiting for the other nodes' reports", describe_holders(&status.groups)))
     } else if problems.is_empty() {
         (Verdict::Ok, describe_holders(&status.groups))
     } else {
