@@ -35,8 +35,7 @@ impl Event {
             EventKind::Moved(transition) => transition.to_text(),
             EventKind::SplitBrain { group, node, lasted_ms } => split_brain_text(group, node, *lasted_ms),
             EventKind::Outage { group, from, to, lasted_ms, accuracy } => {
-                let lasted = outage(Duration::from_millis(*lasted_ms)) + accuracy_suffix(accuracy.as_ref());
-                outage_text(group, from, to, &lasted)
+                outage_text(group, from, to, *lasted_ms, accuracy_suffix(accuracy.as_ref()))
             }
             EventKind::Address { address, to, group, reason, attempts } => {
                 format!("address {address} of {group} {}", address_change_text(to, reason, *attempts))
@@ -60,10 +59,9 @@ impl Event {
             EventKind::Ping { group, to, .. } => format!("ping group {group} {}", ping_text(to)),
             EventKind::Bgp { router, reason, .. } => bgp_text(router, reason.as_deref()),
             EventKind::Services { group, to, reason, .. } => services_text(group, to, reason.as_deref()),
-            EventKind::Service { group, service, to, reason, .. } => match reason {
-                Some(reason) => format!("{service} of {group} has failed: {reason}"),
-                None => format!("{service} of {group} {}", service_text(to)),
-            },
+            EventKind::Service { group, service, to, reason, .. } => {
+                format!("{service} of {group} {}", service_change_text(to, reason.as_deref()))
+            }
             EventKind::Check { group, check, to, reason } => {
                 format!("check {check} of {group} {}{}", check_text(to), reason_suffix(reason))
             }
@@ -78,7 +76,7 @@ impl Event {
             }
             EventKind::Hook { hook, to, reason } => format!("hook {hook} {to}: {reason}"),
             EventKind::Etcd { to, reason } => {
-                format!("etcd {}{}", connection_text(to), reason_suffix(reason))
+                format!("etcd {}", connection_text(to)) + &reason_suffix(reason)
             }
             // The reason is a complete sentence about the executor.
             EventKind::Executor { reason: Some(reason), .. } => reason.clone(),
@@ -137,9 +135,10 @@ fn interface_details_text(index: u32, receive_mode: Option<&str>, gate: Option<&
     format!(" (index {index}{receive_mode}{gate})")
 }
 
-fn outage_text(group: &str, from: &str, to: &str, lasted: &str) -> String {
+fn outage_text(group: &str, from: &str, to: &str, lasted_ms: u64, suffix: &str) -> String {
+    let lasted = outage(Duration::from_millis(lasted_ms));
     let nodes = if from == to { format!("on {to}") } else { format!("between {from} and {to}") };
-    format!("group {group} was not served for {lasted}, {nodes}")
+    format!("group {group} was not served for {lasted}{suffix}, {nodes}")
 }
 
 fn peer_text([from, to]: [&Word<PeerState>; 2], silent_us: u64, deadtime_ms: u64) -> String {
@@ -297,6 +296,10 @@ fn services_text(group: &str, to: &Word<ServicesState>, reason: Option<&str>) ->
         Other(word) => word,
     };
     format!("services of {group} {state}")
+}
+
+fn service_change_text(to: &Word<Phase>, reason: Option<&str>) -> String {
+    reason.map_or_else(|| service_text(to).to_owned(), |reason| format!("has failed: {reason}"))
 }
 
 fn service_text(to: &Word<Phase>) -> &str {

@@ -81,8 +81,7 @@ impl World {
         machine.agent = Some(new_agent(machine, &config, score, (local, resets_maps)));
         let disk = machine.incarnation;
         self.oracle.coverage.state_handovers += u64::from(is_handover);
-        let how = if is_handover { "with handover state" } else { "from scratch" };
-        self.log(|| format!("node {node} starts {how}, incarnation {disk}"));
+        self.log(|| format!("node {node} starts as incarnation {disk}, with handover state: {is_handover}"));
         self.start_reports(node, is_handover, local);
         self.wake(node);
         self.ping(node);

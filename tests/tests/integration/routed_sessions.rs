@@ -329,9 +329,9 @@ fn the_downtime_of_a_switchover_includes_the_wait_for_the_route() -> Result<()> 
         racks.wait_served_by(new)?;
         let gaps = racks.clients().filter_map(|client| client.longest_gap(from_ns));
         let waited = gaps.map(|gap| gap.ms()).fold(0.0, f64::max);
-        for node in 0..NODES.len() {
+        for (node, name) in NODES.iter().enumerate() {
             let reported = wait_downtime(node, "measured")? as f64;
-            println!("clients waited {waited:.0} ms, and {} reports {reported} ms", NODES[node]);
+            println!("clients waited {waited:.0} ms, and {name} reports {reported} ms");
             // A probe waits for an eighth of the time so far.
             ensure!((reported - waited).abs() < waited / 4.0, "{reported} ms, not {waited} ms");
         }

@@ -307,6 +307,7 @@ pub(crate) static SUITES: &[Suite] = &[
         guards: &[
             "agent/daemon/src/bgp/",
             "docs/guides/routed.md",
+            "tests/tests/integration/probe_port.rs",
             "tests/tests/integration/routed.rs",
             "tests/tests/integration/routed_sessions.rs",
         ],

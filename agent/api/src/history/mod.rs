@@ -1,7 +1,7 @@
 //! Turns the changes in a group's history into `moved` and `outage` events, and counts them.
 //!
 //! Facts arrive one by one, so an event waits a moment for those that are still expected. An entry keeps the
-//! `at` with which this node first listed it, because that identifies it in events and notifications.
+//! `at` with which this node first published it, because that identifies it in events and notifications.
 
 mod cascades;
 
@@ -107,7 +107,10 @@ impl Publisher {
 
     fn new_record(&self, group: &str, entry: &Entry, now: Instant) -> Record {
         let seen = self.last_loss.as_ref().filter(|(lease, _)| {
-            !entry.is_interruption() && lease.node == entry.from && entry.epochs.contains(&lease.epoch)
+            !entry.is_interruption()
+                && entry.why.cause() != Cause::Stalled
+                && lease.node == entry.from
+                && entry.epochs.contains(&lease.epoch)
         });
         let at = seen.map(|(_, at)| *at).or(entry.at.map(from_wall_time)).unwrap_or_else(|| wall_time(now));
         let transition = GroupTransition {
@@ -205,6 +208,10 @@ impl Record {
 
     fn adopt(&mut self, entry: &Entry, is_pair: bool) {
         self.kind = entry.kind;
+        // A node that was absent learns the time from its peers.
+        if let Some(at) = entry.at.filter(|_| !self.is_live && self.published.is_none()) {
+            self.transition.at = from_wall_time(at);
+        }
         self.transition.to.clone_from(&entry.to);
         self.transition.epoch = *entry.epochs.start();
         self.transition.explain(&entry.why, is_pair);

@@ -8,7 +8,7 @@ use core::time::Duration;
 
 use agent_common::Cause;
 
-use super::fact::{Downtime, FactKind, Facts, Interruption, LeaseId, WallTime, Why};
+use super::fact::{Accuracy, Downtime, FactKind, Facts, Interruption, LeaseId, WallTime, Why};
 use super::lease::{Lease, leases};
 
 /// Number of low bits of an epoch that are not part of its timestamp.
@@ -134,7 +134,11 @@ fn derived_entry(leases: &[Lease<'_>], next: Option<&Lease<'_>>) -> Option<Entry
         .is_some_and(|resumed| resumed.is_first_hand);
     // A new holder of release 0.4.0 reports only its result.
     let recorded = lease.recorded().and_then(|recorded| recorded.downtime);
-    let downtime = if is_first_hand {
+    // After a restart, the facts return one by one, and the event log knows better until all have.
+    let is_incomplete = measured.zip(recorded).is_some_and(|(measured, recorded)| {
+        measured.accuracy != Accuracy::AtLeast && measured.accuracy < recorded.accuracy
+    });
+    let downtime = if is_first_hand && !is_incomplete {
         measured.or(recorded)
     } else {
         recorded.or(measured)

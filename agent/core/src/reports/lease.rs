@@ -118,10 +118,12 @@ impl<'a> Lease<'a> {
     }
 
     pub(super) fn ended_at(&self) -> Option<WallTime> {
-        let observed = self
-            .loss()
-            .map(|loss| loss.at)
-            .or(self.vanished().map(|vanished| vanished.at));
+        // A holder that was stalled notices its loss only when it resumes.
+        let times = [
+            self.loss().map(|loss| loss.at),
+            self.vanished().map(|vanished| vanished.at),
+        ];
+        let observed = times.into_iter().flatten().min();
         observed.or(self.recorded().map(|recorded| recorded.at))
     }
 
@@ -187,7 +189,12 @@ impl<'a> Lease<'a> {
         let Vanished { served_until, .. } = vanished?;
         let heartbeat = (*served_until)?;
         Some(match (silence, self.attributed()) {
-            (Some(silence), _) if is_host_up => (heartbeat.after(silence.lease_left), Accuracy::AtMost),
+            (Some(silence), attributed) if is_host_up => {
+                // A new agent closes the gate before the lease has run out.
+                let closed_at = attributed.and_then(|attributed| attributed.gate_closed_at);
+                let expiry = heartbeat.after(silence.lease_left);
+                (expiry.min(closed_at.unwrap_or(expiry)), Accuracy::AtMost)
+            }
             (Some(_), _) => (heartbeat, Accuracy::AtMost),
             // Without an agent, routes are withdrawn and the probe port is closed.
             (

@@ -123,15 +123,11 @@ impl Recorder {
         let at = transition.at;
         match transition.change {
             Change::Group { holder, epoch, .. } => self.set_holder(holder, epoch, at, env),
-            Change::Lease {
-                held: true, reason, ..
-            } => {
+            Change::Lease { held, reason, .. } if held => {
                 self.is_resumed = reason == LeaseReason::Resumed;
                 Vec::new()
             }
-            Change::Lease {
-                held: false, reason, ..
-            } => self.lose_lease(reason, at, env),
+            Change::Lease { reason, .. } => self.lose_lease(reason, at, env),
             Change::Serving {
                 node,
                 epoch,
@@ -145,18 +141,11 @@ impl Recorder {
                 facts
             }
             Change::Unserved {
-                until,
+                until: at,
                 until_there,
                 is_exact,
                 ..
-            } => self.end_service(
-                until_there.map(|there| End {
-                    at: until,
-                    there,
-                    is_exact,
-                }),
-                env,
-            ),
+            } => self.end_service(until_there.map(|there| End { at, there, is_exact }), env),
             Change::Peer {
                 peer,
                 from,

@@ -241,6 +241,28 @@ fn the_holders_own_account_shortens_the_downtime() {
 }
 
 #[test]
+fn the_event_log_keeps_its_figure_until_the_better_facts_have_returned() {
+    let [vanished, _, acquired, resumed] = failover(0);
+    let holder = acquired.lease.clone();
+    let downtime = Some(Downtime {
+        duration: Duration::from_millis(10),
+        accuracy: Accuracy::Measured,
+    });
+    let why = Why::Sentence(Cause::Link, String::new());
+    let logged = Fact::from_entry(
+        vanished.lease.clone(),
+        Some(holder.node.clone()),
+        [7, 7],
+        why,
+        downtime,
+    );
+    assert_eq!(
+        entries(&set([logged, vanished, acquired, resumed]), Some(&holder))[0].downtime,
+        downtime
+    );
+}
+
+#[test]
 fn epochs_from_a_clock_that_was_ahead_do_not_hide_later_leases() {
     let future = LeaseId {
         epoch: 1 << 50,

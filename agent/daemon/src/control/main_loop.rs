@@ -343,7 +343,11 @@ impl MainLoop {
                 self.report_problems();
             }
             ProbeEvent::HostUp(node) => {
-                transitions.record_host_up(node, &mut reports.exchange, settings);
+                // If acknowledgements were lost, the lease ended earlier than its last heartbeat suggests.
+                let mut links = snapshot.nodes.get(node.index()).into_iter().flat_map(|view| &view.links);
+                if links.all(|link| link.loss_ppm == 0) {
+                    transitions.record_host_up(node, &mut reports.exchange, settings);
+                }
                 self.publish_transitions(clock::now());
             }
             ProbeEvent::Route { group, lease, reached } => {

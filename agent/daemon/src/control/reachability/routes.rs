@@ -43,7 +43,7 @@ pub(super) fn measure(
                 continue;
             }
             // An error or a reset returns at once.
-            std::thread::sleep(now.after(timeout).since(clock::now()));
+            std::thread::park_timeout(now.after(timeout).since(clock::now()));
             successes = 0;
             delay = clock::now().since(since);
             if clock::now() >= report_at {

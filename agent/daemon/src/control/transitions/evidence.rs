@@ -74,6 +74,12 @@ struct OperatorCommand {
     user: String,
 }
 
+impl OperatorCommand {
+    fn takes_over(&self, group: &str) -> bool {
+        matches!(&self.request, Request::Takeover { group: target } if applies_to(target, group))
+    }
+}
+
 /// Observations about a peer.
 #[derive(Clone, Copy, Debug, Default)]
 struct Peer {
@@ -157,6 +163,11 @@ impl Evidence {
     fn handle_change(&mut self, change: Change, at: Instant, settings: &Settings) {
         if let Change::Late { by } = change {
             self.last_stall = Some((at, by));
+        }
+        if let Change::Lease { group, held: false, .. } = change {
+            // A takeover of a group that was already here explains no later return.
+            let name = settings.group_name(group);
+            self.commands.retain(|command| !command.takes_over(name));
         }
         if let Change::Peer { peer, from, to, silent, deadtime } = change {
             let known = self.peers.entry(peer).or_default();
@@ -246,10 +257,7 @@ impl Evidence {
     pub(super) fn record_acquisition(&mut self, group: &str, at: Instant) -> Option<String> {
         self.failures.remove(group);
         let before = self.acquired_at.insert(group.to_owned(), at).unwrap_or_default();
-        self.find_user(|command| {
-            command.at > before
-                && matches!(&command.request, Request::Takeover { group: target } if applies_to(target, group))
-        })
+        self.find_user(|command| command.at > before && command.takes_over(group))
     }
 
     pub(super) fn record_request(&mut self, request: &Request, user: &str, at: Instant) {

@@ -260,10 +260,12 @@ impl Cluster {
 
     /// Takes a node's new events: the cause of each `moved`, and the duration of each `outage`.
     fn events(&mut self, node: usize) -> Vec<String> {
-        let events = self.nodes[node].events.drain(..).filter_map(|event| match event {
-            EventKind::Moved(transition) => Some(transition.cause.to_string()),
-            EventKind::Outage { lasted_ms, .. } => Some(format!("{lasted_ms} ms")),
-            _ => None,
+        let events = self.nodes[node].events.drain(..).filter_map(|event| {
+            if let EventKind::Moved(transition) = event {
+                return Some(transition.cause.to_string());
+            }
+            let EventKind::Outage { lasted_ms, .. } = event else { return None };
+            Some(format!("{lasted_ms} ms"))
         });
         events.collect()
     }

@@ -97,6 +97,17 @@ fn the_new_holder_reports_who_ran_takeover() {
 }
 
 #[test]
+fn a_takeover_on_the_holder_explains_no_later_return() {
+    let mut cluster = Cluster::new();
+    cluster.wait(ALL, 1000);
+    cluster.run_command(ALPHA, r#"{"command":"takeover"}"#);
+    cluster.switch_over(LeaseReason::Standby);
+    cluster.wait(ALL, 1000);
+    cluster.acquire(ALL, ALPHA);
+    assert_eq!(cluster.history(ALL)[0], "beta > alpha, unknown, -");
+}
+
+#[test]
 fn a_stopped_agent_may_exit_before_it_reports_the_cause() {
     let mut cluster = Cluster::new();
     cluster.stop_serving(PEERS, 0, false);

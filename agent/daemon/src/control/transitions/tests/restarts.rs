@@ -114,6 +114,34 @@ fn an_agent_that_restarts_at_once_is_down_until_the_promises_have_expired() {
 }
 
 #[test]
+fn a_new_agent_ends_the_service_before_the_lease_has_run_out() {
+    let mut cluster = Cluster::new();
+    cluster.wait(ALL, 40);
+    cluster.restart(ALPHA, Some(BOOT));
+    cluster.wait(PEERS, 360);
+    cluster.lose_alpha(PEERS);
+    let Node { history, reports, settings, .. } = &mut cluster.nodes[BETA];
+    history.record_host_up(id(ALPHA), reports, settings);
+    cluster.take_over(PEERS, BETA, 30);
+    cluster.set_holder(&[ALPHA], Some(BETA));
+    assert_eq!(cluster.history(ALL), ["alpha > beta, crashed, 390 ms or less"]);
+}
+
+#[test]
+fn a_node_that_was_down_lists_its_failover_at_the_peers_time() {
+    let mut cluster = Cluster::new();
+    cluster.lose_alpha(PEERS);
+    cluster.take_over(PEERS, BETA, 30);
+    cluster.wait(PEERS, 60_000);
+    cluster.restart(ALPHA, Some(BOOT));
+    cluster.set_holder(&[ALPHA], Some(BETA));
+    cluster.wait(&[ALPHA], 0);
+    cluster.history(ALL);
+    let [own, peers] = [ALPHA, GAMMA].map(|node| cluster.nodes[node].last().at);
+    assert!(own.duration_since(peers).unsigned_abs() < ms(1000), "{own}, {peers}");
+}
+
+#[test]
 fn a_stop_becomes_a_reboot_after_a_new_boot() {
     for (boot, word) in [(BOOT, "stopped"), ("another boot", "rebooted")] {
         let mut cluster = Cluster::new();
