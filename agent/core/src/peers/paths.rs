@@ -62,6 +62,8 @@ pub(crate) struct Paths {
     ports: [Port; MAX_LINKS],
     /// False while no link has a fault, so that a steady state costs nothing.
     pub(crate) is_active: bool,
+    /// The time until which silence is no evidence, because a restart of this agent may have caused it.
+    pub(crate) resumes_until: Instant,
 }
 
 /// The paths of one link.
@@ -91,7 +93,11 @@ impl Paths {
         {
             let me = settings.me;
             let before = port.verdict;
-            port.update(&LinkPaths { link, me, peers, now }, settings);
+            port.update(
+                &LinkPaths { link, me, peers, now },
+                settings,
+                now < self.resumes_until,
+            );
             has_changed |= port.verdict != before;
             self.is_active |= port.reports_left != 0;
         }
@@ -132,12 +138,13 @@ impl Paths {
 }
 
 impl Port {
-    fn update(&mut self, paths: &LinkPaths<'_>, settings: &Settings) {
+    fn update(&mut self, paths: &LinkPaths<'_>, settings: &Settings, is_resuming: bool) {
         let now = paths.now;
         if paths.must_be_reported() {
             self.reports_left = FINAL_REPORTS;
         }
-        self.isolated_since = paths.is_isolated().then(|| self.isolated_since.unwrap_or(now));
+        self.isolated_since =
+            (!is_resuming && paths.is_isolated()).then(|| self.isolated_since.unwrap_or(now));
         let connected = self.isolated_since.map_or(NodeSet::EMPTY, |_| paths.connected());
         let with_evidence = self.isolated_since.filter(|_| !connected.is_empty());
         self.cut_off_at = with_evidence.map(|since| {

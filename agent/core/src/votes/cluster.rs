@@ -83,6 +83,7 @@ impl Cluster {
             // The previous process had already joined.
             cluster.lifecycle = Lifecycle::Up;
             cluster.score = handover.score;
+            cluster.paths.resumes_until = now.after(cluster.settings.timing.initdead);
             let has_new_groups = config.groups.len() > handover.groups.len();
             for known in &handover.peers {
                 if let Some(peer) = cluster.peers.iter_mut().find(|peer| peer.id() == known.node) {
