@@ -52,7 +52,7 @@ const FAULTS: [(Act, Act, Cause, Accuracy); 6] = [
     (|world| world.command(0, OperatorCommand::Standby(None)), |_| {}, Cause::Standby, Accuracy::Measured),
     (|world| world.lose_power(0), start_holder, Cause::Reset, Accuracy::AtMost),
     (|world| world.kill(0), start_holder, Cause::Crashed, Accuracy::AtMost),
-    (|world| restart(world, 0), |_| {}, Cause::Crashed, Accuracy::Measured),
+    (|world| restart(world, 0), |_| {}, Cause::Crashed, Accuracy::AtMost),
     (|world| world.pause_agent_for(0, 200 * MS), |_| {}, Cause::Link, Accuracy::Measured),
     (isolate, |world| world.net.heal(), Cause::Link, Accuracy::Measured),
 ];

@@ -1,6 +1,7 @@
 //! The state of the simulated control threads, which `reports` runs.
 
 use std::ops::Range;
+use std::time::Duration;
 
 use agent_common::NodeId;
 use agent_core::reports::{Entry, Fact, FactKind, NodeReport, Recorder, Reports, WallTime, Why, entries};
@@ -18,6 +19,8 @@ pub(super) struct Reporting {
     /// A separate generator, so that reports do not change the random sequence of the rest of the run.
     pub(super) rng: Rng,
     pub(super) last_datagram_at: u64,
+    /// The longest time from sending a heartbeat until an agent first read it.
+    pub(super) longest_transit: Duration,
 }
 
 pub(super) struct Process {
@@ -26,7 +29,7 @@ pub(super) struct Process {
     pub(super) recorders: Vec<Recorder>,
     pub(super) has_datagram: bool,
     pub(super) in_maintenance: bool,
-    /// By peer: the send time of its last datagram.
+    /// By peer: the send time of its last heartbeat.
     pub(super) received_ns: [u64; NODES],
 }
 
@@ -55,6 +58,7 @@ impl Reporting {
             services: vec![Vec::new(); GROUPS],
             rng: Rng::new(seed),
             last_datagram_at: 0,
+            longest_transit: Duration::ZERO,
         }
     }
 

@@ -176,14 +176,14 @@ impl World {
         sent_ns: u64,
         datagram: Option<Datagram>,
     ) {
-        let Some(process) = self.reporting.as_mut().and_then(|reporting| reporting.process(node)) else {
+        let sender_now = self.machines[peer.index()].clock.at(self.now);
+        let Some(reporting) = &mut self.reporting else { return };
+        let Some(process) = reporting.process(node) else { return };
+        if std::mem::replace(&mut process.received_ns[peer.index()], sent_ns) == sent_ns {
             return;
-        };
-        if let Some(datagram) = datagram
-            && std::mem::replace(&mut process.received_ns[peer.index()], sent_ns) != sent_ns
-        {
-            process.reports.receive(peer, &datagram);
         }
+        datagram.iter().for_each(|datagram| drop(process.reports.receive(peer, datagram)));
+        reporting.longest_transit = reporting.longest_transit.max(sender_now.since(Instant(sent_ns)));
     }
 
     /// Does the control thread's work at the end of an iteration.
@@ -246,12 +246,17 @@ impl World {
         Some(self.reporting.as_ref()?.processes[usize::from(node)].as_ref()?.history(group))
     }
 
-    /// Returns the true downtime before the node that an entry names began to serve.
+    /// Returns the true downtime between the two nodes of an entry. An epoch can recur after a node has lost its
+    /// state; then it is the shortest one that fits.
     pub(super) fn true_downtime(&self, group: usize, entry: &Entry) -> Option<Duration> {
         let services = &self.reporting.as_ref()?.services[group];
-        let last = services.iter().rposition(|service| service.epoch <= *entry.epochs.end())?;
-        let next = services.get(last + 1).filter(|next| Some(next.node.to_string()) == entry.to)?;
-        Some(Duration::from_nanos(next.period.start.saturating_sub(services[last].period.end)))
+        let fitting = services.iter().zip(services.iter().skip(1)).filter(|(last, next)| {
+            let is_from = last.node.to_string() == entry.from && entry.epochs.contains(&last.epoch);
+            is_from && Some(next.node.to_string()) == entry.to
+        });
+        fitting
+            .map(|(last, next)| Duration::from_nanos(next.period.start.saturating_sub(last.period.end)))
+            .min()
     }
 
     /// Runs until no datagram is sent any more, and checks that the nodes agree.
@@ -303,12 +308,14 @@ impl World {
         None
     }
 
-    /// Returns a downtime that is shorter than the true one by more than the delay of a heartbeat. There is no
-    /// upper bound here, since a paused agent learns late that it serves. `report_tests` has the tight bounds.
+    /// Returns a downtime that is shorter than the true one by more than a deadtime and the transit time of a
+    /// heartbeat, which no node can know. There is no upper bound here, since a paused agent learns late that it
+    /// serves. `report_tests` has the tight bounds.
     fn compare_downtimes(&mut self) -> Option<String> {
         if self.plan.policy != Policy::Majority {
             return None;
         }
+        let tolerance = self.plan.timing.deadtime + self.reporting.as_ref()?.longest_transit;
         let node = (0..self.plan.total()).find(|node| self.reported_history(*node, 0).is_some())?;
         for group in 0..usize::from(self.plan.groups) {
             let history = self.reported_history(node, group)?;
@@ -318,7 +325,7 @@ impl World {
                 };
                 self.oracle.coverage.downtimes += 1;
                 let is_upper_bound = reported.accuracy >= Accuracy::AtMost;
-                if is_upper_bound && reported.duration + self.plan.timing.deadtime < truth {
+                if is_upper_bound && reported.duration + tolerance < truth {
                     return Some(format!("group {group} was down for {truth:?}: {entry:?}"));
                 }
             }

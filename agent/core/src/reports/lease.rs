@@ -196,14 +196,6 @@ impl<'a> Lease<'a> {
                 (expiry.min(closed_at.unwrap_or(expiry)), Accuracy::AtMost)
             }
             (Some(_), _) => (heartbeat, Accuracy::AtMost),
-            // Without an agent, routes are withdrawn and the probe port is closed.
-            (
-                None,
-                Some(Attributed {
-                    gate_closed_at: Some(at),
-                    ..
-                }),
-            ) if !resumed.is_indirect => (*at, Accuracy::Measured),
             (None, Some(Attributed { cause, .. })) if cause.cause == Cause::Crashed => {
                 (heartbeat, Accuracy::AtMost)
             }

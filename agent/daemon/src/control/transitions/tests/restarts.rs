@@ -106,10 +106,10 @@ fn an_agent_that_restarts_at_once_is_down_until_the_promises_have_expired() {
     cluster.stop_serving(PEERS, 40, false);
     cluster.set_holder(PEERS, None);
     cluster.take_over(ALL, ALPHA, 360);
-    assert_eq!(cluster.history(ALL), ["alpha > alpha, crashed, 360 ms"]);
+    assert_eq!(cluster.history(ALL), ["alpha > alpha, crashed, 400 ms or less"]);
     cluster.restart(GAMMA, None);
     cluster.set_holder(&[GAMMA], Some(ALPHA));
-    assert_eq!(cluster.history(ALL), ["alpha > alpha, crashed, 360 ms"]);
+    assert_eq!(cluster.history(ALL), ["alpha > alpha, crashed, 400 ms or less"]);
     assert_eq!(cluster.events(GAMMA), [""; 0]);
 }
 
