@@ -8,7 +8,7 @@ use core::time::Duration;
 
 use agent_common::Cause;
 
-use super::fact::{Accuracy, Downtime, FactKind, Facts, Interruption, LeaseId, WallTime, Why};
+use super::fact::{Accuracy, Downtime, FactKind, Facts, Interruption, LeaseId, Recorded, WallTime, Why};
 use super::lease::{Lease, leases};
 
 /// Number of low bits of an epoch that are not part of its timestamp.
@@ -133,7 +133,13 @@ fn derived_entry(leases: &[Lease<'_>], next: Option<&Lease<'_>>) -> Option<Entry
         .and_then(Lease::resumed)
         .is_some_and(|resumed| resumed.is_first_hand);
     // A new holder of release 0.4.0 reports only its result.
-    let recorded = lease.recorded().and_then(|recorded| recorded.downtime);
+    // A result that names another successor is from a node that has missed a lease.
+    let is_same_move =
+        |recorded: &&Recorded| next.is_none_or(|next| recorded.to.as_deref() == Some(next.node));
+    let recorded = lease
+        .recorded()
+        .filter(is_same_move)
+        .and_then(|recorded| recorded.downtime);
     // After a restart, the facts return one by one, and the event log knows better until all have.
     let is_incomplete = measured.zip(recorded).is_some_and(|(measured, recorded)| {
         measured.accuracy != Accuracy::AtLeast && measured.accuracy < recorded.accuracy

@@ -249,6 +249,19 @@ fn the_event_log_keeps_its_figure_until_the_better_facts_have_returned() {
         accuracy: Accuracy::Measured,
     });
     let why = Why::Sentence(Cause::Link, String::new());
+    let other = Fact::from_entry(
+        vanished.lease.clone(),
+        Some("2".to_owned()),
+        [7, 7],
+        why.clone(),
+        downtime,
+    );
+    let facts = set([other, vanished.clone(), acquired.clone()]);
+    assert_eq!(
+        entries(&facts, Some(&holder))[0].downtime,
+        None,
+        "that is another move"
+    );
     let logged = Fact::from_entry(
         vanished.lease.clone(),
         Some(holder.node.clone()),
