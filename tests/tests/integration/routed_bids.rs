@@ -110,6 +110,8 @@ fn switchovers_use_up_no_bid_and_a_series_of_hangs_does_not_exhaust_it() -> Resu
         racks.cluster.agent_mut(old)?.stop(TIMEOUT)?;
         racks.cluster.start_agent(old)?;
         old = racks.wait_steady()?;
+        // The holder reports its previous bid until the routers have had time to replace it.
+        clock::pause(racks.cluster.spec().deadtime)?;
 
         for expected in [1, 2, 3, 3, 3, 3] {
             let new = fail_over(racks, Fault::Hang, old)?;
