@@ -3,8 +3,11 @@
 use std::ops::Range;
 use std::time::Duration;
 
+use agent_api::history::HISTORY_MAX;
 use agent_common::NodeId;
-use agent_core::reports::{Entry, Fact, FactKind, NodeReport, Recorder, Reports, WallTime, Why, entries};
+use agent_core::reports::{
+    Entry, EntryKind, Fact, FactKind, NodeReport, Recorder, Reports, WallTime, Why, entries,
+};
 
 use super::packet::{GROUPS, NODES};
 use crate::rng::Rng;
@@ -75,6 +78,14 @@ impl Reporting {
 impl Process {
     pub(super) fn history(&self, group: usize) -> Vec<Entry> {
         entries(self.reports.facts(&group.to_string()), self.recorders[group].holder())
+    }
+
+    /// Returns the entries that `xbeat why` lists. Nodes may have discarded different ones among the older.
+    pub(super) fn listed_history(&self, group: usize) -> Vec<Entry> {
+        let mut entries = self.history(group);
+        entries.retain(|entry| entry.kind != EntryKind::ShortInterruption);
+        entries.sort_by_key(|entry| entry.at);
+        entries.split_off(entries.len().saturating_sub(HISTORY_MAX))
     }
 
     /// Returns what the event log says about a group.

@@ -293,7 +293,7 @@ impl World {
                 let peer_snapshot = self.core_state(id.raw());
                 for group in 0..process.recorders.len() {
                     let has_same_holder = snapshot.groups[group].holder == peer_snapshot.groups[group].holder;
-                    let (own, other) = (process.history(group), peer.history(group));
+                    let (own, other) = (process.listed_history(group), peer.listed_history(group));
                     if has_same_holder && own != other {
                         let first = own.iter().zip(&other).find(|(own, other)| own != other);
                         let lengths = (own.len(), other.len());

@@ -19,7 +19,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::Instant;
 
-/// Number of facts that a group keeps of each class. It exceeds the number of entries that are shown.
+/// Number of facts that a group keeps of each class. It exceeds the number of entries that are shown, since
+/// the oldest ones can differ between nodes after a fact has changed its class.
 const KEPT_PER_CLASS: usize = 24;
 /// Minimum duration of an interruption that `xbeat why` lists. Shorter ones are only counted.
 const LISTED_INTERRUPTION_MIN: Duration = Duration::from_secs(1);
