@@ -184,7 +184,7 @@ pub const RULES: &[Rule] = &[
     ),
     rule(
         "promises not forgotten on a higher incarnation",
-        1000,
+        2000,
         &[
             ("node/receiving.rs", "promises.acks.forget(id);", "if !BROKEN { OLD }"),
             ("lease/mod.rs", "self.candidacy.votes.remove(node);", "if !BROKEN { OLD }"),
