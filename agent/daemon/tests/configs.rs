@@ -95,7 +95,8 @@ fn the_file_of_each_guide_is_valid_on_every_node() {
     let readme = ("README.md".to_owned(), include_str!("../../../README.md").to_owned());
     for (page, text) in guides().into_iter().chain([readme]) {
         let blocks = text.split("```toml\n").skip(1).map(|rest| rest.split("```").next().unwrap());
-        for file in blocks {
+        // The routed tests run the excerpts with other kinds of routers.
+        for file in blocks.filter(|block| !block.starts_with("[bgp")) {
             files += 1;
             for last in 1..=3 {
                 let interfaces = vec![
@@ -158,7 +159,8 @@ fn alerts_and_dashboard_use_metrics_that_exist() {
     for file in ["alerts.yaml", "grafana-dashboard.json"] {
         let text = std::fs::read_to_string(directory().join(file)).unwrap();
         let used: Vec<&str> = text
-            .split(|c: char| !c.is_ascii_alphanumeric() && c != '_')
+            // The name of a recording rule has colons.
+            .split(|c: char| !c.is_ascii_alphanumeric() && !"_:".contains(c))
             .filter(|word| word.starts_with("xbeat_"))
             .collect();
         assert!(used.len() > 5, "{file} asks for {used:?}");
