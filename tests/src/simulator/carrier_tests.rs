@@ -3,11 +3,13 @@
 
 use agent_common::GroupSet;
 use agent_core::config::{Policy, TieBreak};
+use agent_core::{Config, OperatorCommand, ServicesKind};
 
 use super::directed::{quiet_plan, serving};
 use super::machine::Message;
 use super::plan::{MS, Plan, nanos};
 use super::world::World;
+use crate::rng::Rng;
 
 const SECOND: u64 = 1000 * MS;
 const PAIR: Policy = Policy::TwoNode(TieBreak::Always);
@@ -36,18 +38,47 @@ fn set_carrier(world: &mut World, down: &mut Vec<u8>, node: u8, is_up: bool) {
 }
 
 #[test]
-fn carrier_loss_fails_over_in_about_two_keepalives() {
+fn carrier_loss_fails_over_at_once_at_any_keepalive() {
     for (nodes, policy) in [(2, PAIR), (3, Policy::Majority), (5, Policy::Majority)] {
-        for seed in 1..6 {
-            let mut world = cluster(nodes, policy, 2, seed);
-            let keepalive = nanos(world.plan.timing.keepalive);
+        for factor in 1..6 {
+            let mut plan = quiet_plan(nodes, policy);
+            plan.timing.keepalive *= factor;
+            plan.timing.warntime *= factor;
+            plan.timing.deadtime *= factor;
+            let mut world = serving(plan, factor.into(), |_| {}, None);
+            world.advance(6 * SECOND);
             set_carrier(&mut world, &mut Vec::new(), 0, false);
-            world.advance(3 * keepalive / 2);
-            assert_eq!(world.served_by(), [0], "a flap causes no switchover");
-            world.advance(3 * keepalive);
-            assert_eq!(world.served_by(), [1], "{nodes} nodes, seed {seed}");
+            world.advance(8 * MS);
+            assert_eq!(world.served_by(), [1], "{nodes} nodes, factor {factor}");
         }
     }
+}
+
+#[test]
+fn only_a_stateless_service_moves_before_the_deadtime() {
+    let ordinary: fn(&mut Config) = |config| config.groups[0].services = ServicesKind::Ordinary;
+    for (configure, stays) in [(ordinary, false), (|_| {}, true)] {
+        let plan = Plan { has_services: true, ..quiet_plan(3, Policy::Majority) };
+        let mut world = World::from_plan(plan, Rng::new(1), super::RunOptions::default(), true);
+        world.configure = configure;
+        world.faults_ended = true;
+        (0..3).for_each(|node| world.start(node));
+        world.advance(10 * SECOND);
+        assert_eq!(world.served_by(), [0]);
+        set_carrier(&mut world, &mut Vec::new(), 0, false);
+        world.run_for(if stays { nanos(world.plan.timing.deadtime) - MS } else { 8 * MS });
+        assert_eq!(world.served_by().contains(&0), stays);
+    }
+}
+
+#[test]
+fn a_standby_is_not_taken_for_a_restarting_switch() {
+    let mut world = cluster(3, Policy::Majority, 2, 1);
+    world.command_and_wait(0, OperatorCommand::Standby(None));
+    world.advance(100 * MS);
+    set_carrier(&mut world, &mut Vec::new(), 1, false);
+    world.advance(8 * MS);
+    assert_eq!(world.served_by(), [2]);
 }
 
 #[test]
@@ -80,7 +111,7 @@ fn a_restarting_switch_causes_at_most_one_switchover() {
     for going_down in orders {
         let nodes = going_down.len() as u8;
         for coming_up in orders.into_iter().filter(|order| order.len() == going_down.len()) {
-            for spacing in [0, 15 * MS, 200 * MS, 2 * SECOND] {
+            for spacing in [0, MS / 2, 4 * MS, 15 * MS, 200 * MS, 2 * SECOND] {
                 let mut world = cluster(nodes, if nodes == 2 { PAIR } else { Policy::Majority }, 2, 1);
                 let before = world.oracle.coverage.transitions;
                 let mut down = Vec::new();
@@ -92,7 +123,7 @@ fn a_restarting_switch_causes_at_most_one_switchover() {
                     world.advance(12 * SECOND);
                 }
                 let moves = world.oracle.coverage.transitions - before;
-                let allowed = u64::from(spacing > 0);
+                let allowed = u64::from(spacing > MS);
                 assert!(
                     moves <= allowed,
                     "{moves} moves: down {going_down:?}, up {coming_up:?}, {spacing} ns apart"

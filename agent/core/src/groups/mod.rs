@@ -33,6 +33,8 @@ pub(crate) struct GroupEntry {
     pub(crate) claims: PeerClaims,
     /// True if gratuitous ARP must be repeated as soon as there is no competing holder.
     must_announce: bool,
+    /// True if the holder has just become unable to serve, and waits for this node's claim table.
+    pub(crate) must_answer: bool,
     is_self_fenced: bool,
     reported: Reported,
     serving_node: ServingNode,
@@ -364,6 +366,7 @@ impl GroupEntry {
             group,
             claims: PeerClaims::default(),
             must_announce: false,
+            must_answer: false,
             is_self_fenced: false,
             reported: Reported {
                 state: if was_served {
@@ -503,7 +506,10 @@ impl GroupEntry {
     fn evaluate(&mut self, cluster: &Cluster, out: &mut ActionQueue) {
         let now = cluster.now;
         let may_serve = |node| self.lease.may_be_served_by(node, &self.group, cluster);
+        let was_holder_down = self.claims.is_holder_down();
         self.claims = PeerClaims::from_peers(&self.group, may_serve, cluster);
+        let is_eligible = self.group.eligible_nodes.contains(cluster.settings.me);
+        self.must_answer = is_eligible && self.claims.is_holder_down() && !was_holder_down;
         let is_only_candidate = self.claims.candidates.is_empty() && self.claims.ready().is_empty();
         for _ in 0..PASSES_MAX {
             self.resources.tick(is_only_candidate, now, out);

@@ -3,15 +3,24 @@
 //! A pulled cable should cause little downtime, and a restarting switch at most one switchover. The other
 //! eligible nodes' reports distinguish the two: behind one switch, all lose and regain their carriers within
 //! seconds of each other.
+//!
+//! *Carrier*: the holder advertises its loss at once, and each eligible node answers with a new version of its
+//! claim table. An answer shows that another link works, and whether that node still has a carrier. Without one,
+//! as from a release before 0.5.0, the holder waits for a periodic heartbeat or for the deadtime.
 
 use core::time::Duration;
 
-use crate::base::{Carrier, Instant, SWITCH_SETTLE, ServicesKind};
+use agent_common::Fault;
+
+use crate::base::{Carrier, GroupPhase, Instant, SWITCH_SETTLE, ServicesKind};
+use crate::peers::Peer;
 
 use super::GroupContext;
 
 /// The time for which a group stays after it came back because no other node took it.
 const BACKOFF: Duration = Duration::from_secs(10);
+/// The time in which a node that has lost its carrier at the same moment notices that, and advertises it.
+const NOTICE_TIME: Duration = Duration::from_millis(3);
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct CarrierLoss {
@@ -39,8 +48,7 @@ impl CarrierLoss {
     };
 
     pub(super) fn won(&mut self, context: &GroupContext<'_>) {
-        // A node without a carrier reports only that it is a last resort.
-        if !context.claims.last_resort.is_empty() {
+        if may_peer_lack_carrier(context) {
             self.correlated_until = context.cluster.now.after(SWITCH_SETTLE);
         }
     }
@@ -61,9 +69,15 @@ impl CarrierLoss {
         let since = *self.since.get_or_insert(now);
 
         let may_be_early = has_candidate && context.group.services == ServicesKind::None;
-        let earliest = self.hold_until.max(context.after_keepalives(since, 2));
-        let is_confirmed =
-            context.local.carrier == Carrier::Lost || may_be_early && has_fresh_candidate(since, context);
+        let is_answered = has_answer(since, context);
+        let earliest = self.hold_until.max(if is_answered {
+            since.after(NOTICE_TIME)
+        } else {
+            context.after_keepalives(since, 2)
+        });
+        let is_confirmed = is_answered
+            || context.local.carrier == Carrier::Lost
+            || may_be_early && has_fresh_candidate(since, context);
         self.is_due = has_candidate && is_confirmed && now >= earliest;
         self.next_wakeup = if now < earliest {
             earliest
@@ -79,7 +93,7 @@ impl CarrierLoss {
         let correlated_until = self.correlated_until;
         *self = Self::NONE;
         // Once every port is up again, the next loss has a cause of its own.
-        if !context.claims.last_resort.is_empty() {
+        if may_peer_lack_carrier(context) {
             self.correlated_until = correlated_until;
         }
     }
@@ -99,8 +113,28 @@ impl CarrierLoss {
 /// own. That heartbeat arrived over another link.
 fn has_fresh_candidate(since: Instant, context: &GroupContext<'_>) -> bool {
     let fresh = Some(context.after_keepalives(since, 1));
-    let mut candidates = context
+    candidates(context).any(|peer| peer.known.valid_at >= fresh)
+}
+
+/// Returns whether a candidate has answered, and the group is cheap enough to move for what may be a flap. A
+/// service that is starting may reset the link itself, and would do so again on the next node.
+fn has_answer(since: Instant, context: &GroupContext<'_>) -> bool {
+    let may_hurry = !context.group.awaits_stop() && context.local.phase == GroupPhase::Serving;
+    may_hurry && candidates(context).any(|peer| peer.table_received_at > since)
+}
+
+fn candidates<'a>(context: &'a GroupContext<'_>) -> impl Iterator<Item = &'a Peer> {
+    context
         .successors()
-        .filter_map(|(node, _)| context.cluster.peer(node));
-    candidates.any(|peer| peer.known.valid_at >= fresh)
+        .filter_map(|(node, _)| context.cluster.peer(node))
+}
+
+/// Returns whether an eligible peer is down, or has a fault that it does not name.
+fn may_peer_lack_carrier(context: &GroupContext<'_>) -> bool {
+    let mut faulty = context.claims.last_resort.iter();
+    faulty.any(|node| {
+        context
+            .health_of(node)
+            .is_none_or(|health| health.has(Fault::Down))
+    })
 }

@@ -280,6 +280,10 @@ impl PeerClaims {
         (!voters.is_majority(free)).then_some(node)
     }
 
+    pub(crate) fn is_holder_down(&self) -> bool {
+        self.holder.is_some_and(|holder| holder.health.has(Fault::Down))
+    }
+
     /// Returns the peers that could take the group now, excluding last resorts.
     pub(crate) fn ready(&self) -> NodeSet {
         self.available - self.last_resort - self.stopping

@@ -425,6 +425,10 @@ impl Node {
             let claim = entry.lease.claim(&self.cluster, entry.status(&self.cluster));
             if self.outgoing.set_claim(entry.group.id, claim) {
                 self.pacer.send_soon();
+            } else if entry.must_answer {
+                // *Carrier*: only a new version makes the holder's kernel wake its agent.
+                self.outgoing.bump_table_version();
+                self.pacer.send_soon();
             }
             let version = self.outgoing.beat.votes_version;
             entry

@@ -8,7 +8,7 @@ use std::os::fd::{AsFd, BorrowedFd};
 
 use netlink_packet_core::{NetlinkMessage, NetlinkPayload};
 use netlink_packet_route::RouteNetlinkMessage;
-use netlink_packet_route::link::LinkAttribute;
+use netlink_packet_route::link::{LinkAttribute, LinkFlags};
 use nix::errno::Errno;
 use rtnetlink::sys::{Socket, SocketAddr, protocols::NETLINK_ROUTE};
 
@@ -27,7 +27,7 @@ pub struct Changes {
 /// The object that was added, removed or modified.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Change<'a> {
-    Interface { index: u32, name: &'a str },
+    Interface { index: u32, name: &'a str, is_running: bool },
     Address { index: u32, address: IpAddr },
     DefaultRoute,
 }
@@ -94,7 +94,10 @@ fn any_relevant(mut rest: &[u8], is_relevant: &impl Fn(Change<'_>) -> bool) -> b
             let name = link.attributes.iter().find_map(|attribute| {
                 if let LinkAttribute::IfName(name) = attribute { Some(name.as_str()) } else { None }
             });
-            name.is_some_and(|name| is_relevant(Change::Interface { index: link.header.index, name }))
+            let is_running = link.header.flags.contains(LinkFlags::Running);
+            name.is_some_and(|name| {
+                is_relevant(Change::Interface { index: link.header.index, name, is_running })
+            })
         } else if let RouteNetlinkMessage::NewRoute(route) | RouteNetlinkMessage::DelRoute(route) = &message {
             route.header.destination_prefix_length == 0 && is_relevant(Change::DefaultRoute)
         } else {

@@ -122,8 +122,9 @@ pub(super) fn carrier_lost() -> Fault {
         repair: Some(|bed| reconnect(bed, bed.gateway)),
         downtime: |setup| {
             // A standby that cannot receive the release must wait until its promise expires.
-            let is_quick = setup.has_second_link && !setup.has_uneven_links && !setup.service.is_managed();
-            Some(if is_quick { KEEPALIVE * 2 } else { DEADTIME })
+            let is_quick =
+                setup.has_second_link && !setup.has_uneven_links && setup.service != Service::Postgresql;
+            Some(if is_quick { Duration::ZERO } else { DEADTIME })
         },
         ..none()
     }

@@ -20,7 +20,7 @@ fn cut_off(with: &[u8]) -> Lab {
 }
 
 #[test]
-fn switchover_starts_two_keepalives_after_carrier_loss() {
+fn without_an_answer_the_switchover_starts_after_two_keepalives() {
     let mut lab = cut_off(&[1, 2]);
     lab.run(115, &[1, 2]);
     assert_eq!((lab.lost(), lab.own_claim().flags), (vec![], HELD));

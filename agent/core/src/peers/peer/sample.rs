@@ -247,6 +247,7 @@ impl Peer {
         let lacks_table = self.known.lacks_groups || self.known.claims_version != beat.votes_version;
         if beat.has_claims && lacks_table {
             self.record_table(beat, settings);
+            self.table_received_at = at;
             outcome.changed = true;
         }
     }

@@ -1,6 +1,7 @@
 //! Runs the main loop of the `links` thread. On each netlink notification it compares the interfaces with the
 //! configuration, and has `setup` correct those that differ.
 
+use std::cell::Cell;
 use std::net::IpAddr;
 use std::os::fd::AsFd as _;
 use std::time::Duration;
@@ -80,8 +81,8 @@ impl Monitor {
         let mut reconcile_at = clock::now();
         while !self.setup.queues.rt.returned.is_abandoned() {
             let now = clock::now();
-            if self.has_changed() {
-                reconcile_at = reconcile_at.min(now.after(RECONCILE_DELAY));
+            if let Some(delay) = self.take_changes() {
+                reconcile_at = reconcile_at.min(now.after(delay));
             }
             // `begin_work` fails only when the realtime thread is about to exit, which also ends this loop.
             if reconcile_at.min(self.retry_at) <= now && self.setup.queues.rt.begin_work() {
@@ -108,15 +109,21 @@ impl Monitor {
         (self.setup.gate, self.setup.programs)
     }
 
-    /// Drains the netlink notifications, and returns whether any was relevant.
-    fn has_changed(&mut self) -> bool {
+    /// Drains the netlink notifications, and returns how long they can wait, if any was relevant. Clients are
+    /// waiting after a carrier loss, so that cannot.
+    fn take_changes(&mut self) -> Option<Duration> {
         let interfaces = &self.interfaces;
         let follows_addresses = !self.setup.settings.found_interfaces.is_empty();
         // The gate must be on every interface, also on those that the configuration does not name.
         let gates_all_interfaces = self.setup.gate.guards();
-        self.changes.drain(|change| match change {
+        let delay = Cell::new(RECONCILE_DELAY);
+        let has_changed = self.changes.drain(|change| match change {
+            Change::Interface { index, is_running: false, .. } if has_carrier(interfaces, index) => {
+                delay.set(Duration::ZERO);
+                true
+            }
             Change::Interface { .. } if gates_all_interfaces => true,
-            Change::Interface { index, name } => {
+            Change::Interface { index, name, .. } => {
                 interfaces.iter().any(|known| known.view.index == index || known.name == name)
             }
             Change::Address { index, .. } => {
@@ -124,7 +131,8 @@ impl Monitor {
                     || interfaces.iter().any(|known| known.view.index == index || known.is_unnamed())
             }
             Change::DefaultRoute => false,
-        })
+        });
+        has_changed.then_some(delay.get())
     }
 
     fn verify(&mut self) {
@@ -235,4 +243,8 @@ impl Monitor {
         let mut named = self.interfaces.iter().filter(|known| !known.is_unnamed());
         named.any(|known| known.name == interface && !known.view.has_carrier)
     }
+}
+
+fn has_carrier(interfaces: &[MonitoredInterface], index: u32) -> bool {
+    interfaces.iter().any(|known| known.view.index == index && known.view.has_carrier)
 }
