@@ -74,6 +74,17 @@ fn a_check_that_fails_everywhere_does_not_hide_a_lost_carrier() {
 }
 
 #[test]
+fn a_takeover_during_a_probation_waits_for_no_timer() {
+    let mut world = pair(false);
+    fail_checks(&mut world, 0, MAJOR);
+    fail_checks(&mut world, 0, 0);
+    assert_eq!(world.served_by(), [1]);
+    world.command(0, OperatorCommand::Takeover(WEB));
+    world.advance(10 * MS);
+    assert_eq!(world.served_by(), [0]);
+}
+
+#[test]
 fn once_checks_are_stable_a_healthiest_node_holds_the_group() {
     for seed in 0..20 {
         let mut rng = Rng::new(seed);

@@ -227,9 +227,12 @@ impl Switchover {
 
     /// Returns this node's priority for the group.
     pub(super) fn priority(&self, context: &GroupContext<'_>) -> Priority {
+        let is_takeover = self.operator_override == OperatorOverride::Takeover;
+        // The operator overrules a probation and the network faults.
+        let is_overruled = is_takeover && context.local.health().without_network().is_good();
         Priority {
-            wants_group: self.is_requesting || self.operator_override == OperatorOverride::Takeover,
-            is_ready: !self.is_last_resort(context.local),
+            wants_group: self.is_requesting || is_takeover,
+            is_ready: is_overruled || !self.is_last_resort(context.local),
             health: self.health(context.local),
             score: context.cluster.score,
         }
