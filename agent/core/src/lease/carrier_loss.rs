@@ -50,6 +50,10 @@ impl CarrierLoss {
     pub(super) fn won(&mut self, context: &GroupContext<'_>) {
         if may_peer_lack_carrier(context) {
             self.correlated_until = context.cluster.now.after(SWITCH_SETTLE);
+            // This node's own port may have gone down during its campaign.
+            if self.since.is_some() {
+                self.hold_until = self.hold_until.max(self.correlated_until);
+            }
         }
     }
 
