@@ -4,6 +4,7 @@
 //! Then the virtual IPs left by a killed agent are removed. Only then is the first heartbeat sent.
 
 mod network;
+mod old_lease;
 pub mod preflight;
 mod queues;
 mod session;

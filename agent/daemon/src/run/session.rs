@@ -32,7 +32,7 @@ use crate::handover::state_dir_lock::StateDirLock;
 use crate::handover::{self, Handover, ResumeError, RetainedAddresses, next_binary, systemd_job};
 use crate::probe_ports::Listeners;
 use crate::run::threads::SessionEnd;
-use crate::run::{RunError, SessionStart, run_session};
+use crate::run::{RunError, SessionStart, old_lease, run_session};
 
 /// Name of the file in the state directory that records where the eBPF programs are pinned.
 const PINS_FILE: &str = "pins";
@@ -182,6 +182,7 @@ fn prepare_session(
             (handover.state.incarnation, handover.retained_addresses(settings, now))
         }
         None => {
+            old_lease::wait_for_expiry(settings);
             gate.reset();
             let incarnation = next_incarnation(settings)?;
             handover::mark_fresh_start(&settings.runtime.state_dir, incarnation);

@@ -29,6 +29,7 @@ use agent_common::wire::Names;
 use agent_common::{GroupId, GroupSet};
 use agent_config::maintenance;
 use agent_config::settings::Settings;
+use agent_core::Instant;
 use anyhow::Context as _;
 use aya::maps::{Array, HashMap, Map, MapData, MapError};
 use aya::programs::links::{FdLink, LinkError, PinnedLink};
@@ -360,26 +361,28 @@ pub fn left_open(settings: &Settings) -> GroupSet {
     open_without_expiry(&settings.runtime.bpffs, &settings.names()) & mine.map(|(group, _)| group).collect()
 }
 
-/// Returns the groups in `names` whose gates have no expiry, and were not closed by another holder. An earlier
-/// agent may have numbered the groups differently.
 fn open_without_expiry(directory: &Path, names: &Names) -> GroupSet {
+    let lasting = open_gates(directory, names).into_iter().filter(|(_, expiry)| *expiry == Instant::NEVER);
+    lasting.map(|(group, _)| group).collect()
+}
+
+/// Returns the expiry of each pinned gate that neither an agent nor another holder has closed. An earlier agent
+/// may have numbered the groups differently.
+pub fn open_gates(directory: &Path, names: &Names) -> Vec<(GroupId, Instant)> {
     let map = |name| MapData::from_pin(map_path(directory, name)).ok();
     let gates = map(name::GATES).and_then(|map| Array::<_, Gate>::try_from(Map::Array(map)).ok());
     let numbers = map(name::GROUPS).and_then(|map| HashMap::<_, u32, u32>::try_from(Map::HashMap(map)).ok());
     let min_epochs =
         map(name::MIN_EPOCHS).and_then(|map| Array::<_, MinEpoch>::try_from(Map::Array(map)).ok());
     let (Some(gates), Some(numbers), Some(min_epochs)) = (gates, numbers, min_epochs) else {
-        return GroupSet::EMPTY;
+        return Vec::new();
     };
-    let has_no_expiry = |hash: &u32| -> Result<bool, MapError> {
-        let number = numbers.get(hash, 0)?;
-        Ok(gates.get(&number, 0)?.is_open(min_epochs.get(&number, 0)?.epoch, u64::MAX - 1))
-    };
-    GroupId::all()
-        .zip(&names.groups)
-        .filter(|(_, hash)| has_no_expiry(hash).unwrap_or(false))
-        .map(|(group, _)| group)
-        .collect()
+    let open = GroupId::all().zip(names.groups).filter_map(|(group, hash)| {
+        let number = numbers.get(&hash, 0).ok()?;
+        let gate = gates.get(&number, 0).ok()?;
+        gate.is_open(min_epochs.get(&number, 0).ok()?.epoch, 0).then_some((group, Instant(gate.expiry_ns)))
+    });
+    open.collect()
 }
 
 /// Returns whether an agent has pinned anything in `directory`.
