@@ -61,14 +61,6 @@ impl Health {
     /// No fault. Releases before 0.5.0 report nothing else.
     pub const GOOD: Self = Self(0);
 
-    pub const fn from_raw(raw: u32) -> Self {
-        Self(raw)
-    }
-
-    pub const fn raw(self) -> u32 {
-        self.0
-    }
-
     /// Returns the health of a node whose only fault is failing checks of this total weight.
     pub const fn from_failed_weight(weight: u16) -> Self {
         Self((weight as u32) << WEIGHT_SHIFT)
@@ -132,6 +124,41 @@ impl Ord for Health {
 impl PartialOrd for Health {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
+    }
+}
+
+/// How well the gateways of a group's client interfaces answer a node. It is no part of that node's health, but
+/// the reference by which its peers judge their own.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+pub enum GatewayReach {
+    /// They are not probed, or do not answer reliably.
+    #[default]
+    Unknown = 0,
+    Steady = 1,
+    /// They have answered practically every recent probe.
+    Lossless = 2,
+}
+
+impl GatewayReach {
+    /// On the wire, it takes the bits above the faults.
+    const SHIFT: u32 = 30;
+
+    pub const fn is_unknown(&self) -> bool {
+        matches!(self, Self::Unknown)
+    }
+
+    pub const fn pack(self, health: Health) -> u32 {
+        (self as u32) << Self::SHIFT | health.0
+    }
+
+    pub const fn unpack(raw: u32) -> (Self, Health) {
+        let reach = match raw >> Self::SHIFT {
+            1 => Self::Steady,
+            2 => Self::Lossless,
+            _ => Self::Unknown,
+        };
+        (reach, Health(raw & !(u32::MAX << Self::SHIFT)))
     }
 }
 

@@ -36,7 +36,7 @@ pub use beat::{
 };
 pub use cause::Cause;
 pub use datagram::Datagram;
-pub use health::{Fault, Health};
+pub use health::{Fault, GatewayReach, Health};
 pub use ids::{GroupId, GroupSet, KeyId, LinkId, LinkSet, NodeId, NodeSet};
 pub use link_report::{LinkReport, Reception};
 pub use maps::{layout, loss, slot};

@@ -493,6 +493,19 @@ fn health_is_an_extension_of_the_votes() {
 }
 
 #[test]
+fn the_gateways_are_sent_with_the_health_and_are_no_fault() {
+    for (gateway, first_byte) in [(crate::GatewayReach::Steady, 0x40), (crate::GatewayReach::Lossless, 0x80)]
+    {
+        let mut beat = Beat { has_claims: true, ..steady() };
+        beat.claims[3] = Claim { epoch: 9, gateway, ..Claim::NONE };
+        let encoded = body(&beat);
+        let expected = [&[15, 0, 13][..], &1_u64.to_be_bytes(), &[first_byte, 0, 0, 0], &[0]].concat();
+        assert!(encoded.windows(expected.len()).any(|part| part == expected));
+        assert_eq!(read(&encoded), Ok(beat));
+    }
+}
+
+#[test]
 fn the_link_report_follows_the_health() {
     use crate::Reception::{Gaps, Silent, Unmeasured};
     let mut beat = steady();

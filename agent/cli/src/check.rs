@@ -27,6 +27,7 @@ use crate::check::machine::Findings;
 use crate::print::{self, Exit, Failure};
 
 pub(crate) mod bgp;
+mod client_network;
 pub(crate) mod diagnostic;
 mod dnsmasq;
 mod ipvs;

@@ -211,6 +211,10 @@ fn write_files(path: &Path, args: &InitArgs, machine: &ThisMachine) -> Result<()
             && link::driver(name).is_some_and(|driver| receive_mode::runs_xdp(&driver))
     });
     plan.has_native_xdp = dedicated.is_some();
+    for (planned, group) in plan.groups.iter_mut().zip(&draft.groups) {
+        let lacks_link = group.client_interfaces.iter().any(|name| !draft.do_heartbeats_decide(name));
+        planned.gateway_probe = draft.nodes.len() == 2 || lacks_link;
+    }
     plan.profile = match has_realtime(&draft) {
         false => TimingProfile::Shared,
         true if machine.is_virtual => TimingProfile::Virtual,
@@ -277,7 +281,11 @@ fn planned_groups(args: &InitArgs, machine: &ThisMachine) -> Vec<PlannedGroup> {
         let address = if args.bgp_as.is_some() { address.clone() } else { with_prefix(address, machine) };
         match groups.iter_mut().find(|group| group.name == *name) {
             Some(group) => group.addresses.push(address),
-            None => groups.push(PlannedGroup { name: name.clone(), addresses: vec![address] }),
+            None => groups.push(PlannedGroup {
+                name: name.clone(),
+                addresses: vec![address],
+                gateway_probe: false,
+            }),
         }
     }
     groups

@@ -10,6 +10,10 @@ use std::{fs, io};
 use nix::ifaddrs::getifaddrs;
 use nix::net::if_::{InterfaceFlags, if_indextoname, if_nametoindex};
 
+/// Addresses that only a default route leads to: those for benchmarks (RFC 2544, RFC 5180). Nothing is sent there.
+pub const ELSEWHERE: [IpAddr; 2] =
+    [IpAddr::V4(Ipv4Addr::new(198, 19, 255, 254)), IpAddr::V6(Ipv6Addr::new(0x2001, 2, 0, 0, 0, 0, 0, 1))];
+
 /// The port of the discard protocol (RFC 863).
 const DISCARD_PORT: u16 = 9;
 

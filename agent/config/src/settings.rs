@@ -272,6 +272,18 @@ impl Settings {
         group.client_interfaces.iter().filter_map(first_on).map(|link| link.id).collect()
     }
 
+    /// Returns the client interfaces of a group whose gateways this node probes.
+    pub fn probed_interfaces<'a>(&self, group: &'a GroupSettings) -> &'a [String] {
+        if group.gateway_probe && self.runtime.probes { &group.client_interfaces } else { &[] }
+    }
+
+    /// Returns whether heartbeats can show that this node is cut off on `interface`, which takes two other nodes
+    /// on a link there.
+    pub fn do_heartbeats_decide(&self, interface: &str) -> bool {
+        let first = self.own_networks().find(|network| network.interface == interface);
+        first.is_some_and(|network| self.listed_ids().filter(|node| network.cast.reaches(*node)).count() > 2)
+    }
+
     /// Returns the name of a link in `status`, events and metrics: `ucast:eth0`, or `ucast:eth0#3` if the
     /// third link has the same type and interface as an earlier one.
     pub fn link_name(&self, link: LinkId) -> String {
@@ -442,6 +454,8 @@ pub struct GroupSettings {
     pub probe_port: Option<u16>,
     /// The interfaces through which clients reach this node.
     pub client_interfaces: Vec<String>,
+    /// Whether the gateways of those interfaces are probed, unless all probes are off.
+    pub gateway_probe: bool,
 }
 
 /// A group that was removed from the file. Until its agent stops, this node still votes for the nodes that

@@ -63,6 +63,22 @@ pub const UNCONFIRMED_DEFENSE: &str = "a lease suffices to defend a VIP";
 pub const ENDLESS_DEFENSE: &str = "a VIP is defended without limit under a tie-break";
 /// A holder whose clock was paused preempts its successor.
 pub const EARLY_OUTBID: &str = "a holder outbids a higher epoch at once";
+/// A gateway that is down makes all nodes unreachable.
+pub const SILENCE_WITHOUT_REFERENCE: &str = "a silent gateway counts whatever the peers get";
+/// Loss on all ports moves a group.
+pub const LOSS_WITHOUT_REFERENCE: &str = "lost gateway probes count whatever the peers lose";
+/// A peer that is stalled seems to reach a gateway that is down.
+pub const STALE_REFERENCE: &str = "an old heartbeat shows that a peer reaches the gateway";
+/// A restarting switch moves a group to the node whose port comes up first.
+pub const UNSETTLED_REFERENCE: &str = "a gateway is steady with its first answer after an outage";
+/// A node that starts while it is cut off takes its groups back.
+pub const UNPROVEN_FAILBACK: &str = "a group fails back before the gateway has answered";
+/// A fault that follows a group keeps moving it.
+pub const CONSTANT_PROBATION: &str = "a repeated probation is no longer than the first";
+/// A switch that takes all its ports down at once moves a group.
+pub const HASTY_CARRIER: &str = "a peer gets no time to notice its own carrier loss";
+/// A pair without evidence reports both nodes as cut off.
+pub const ISOLATION_WITHOUT_REFERENCE: &str = "silence on a link counts although no other path works";
 
 const fn rule(text: &'static str, budget: u64, patches: &'static [Patch]) -> Rule {
     Rule { text, budget, patches, scenario: None }
@@ -591,4 +607,24 @@ pub const RULES: &[Rule] = &[
         0,
         &[("node/defense.rs", "u8::from(is_tie_break)", "u8::from(is_tie_break && !BROKEN)")],
     ),
+    rule(
+        SILENCE_WITHOUT_REFERENCE,
+        0,
+        &[("peers/gateways.rs", "reference >= GatewayReach::Steady", "BROKEN || OLD")],
+    ),
+    rule(
+        LOSS_WITHOUT_REFERENCE,
+        0,
+        &[("peers/gateways.rs", "own.lossy_since.is_some() &&", "BROKEN || OLD")],
+    ),
+    rule(STALE_REFERENCE, 0, &[("peers/gateways.rs", "peer.known.valid_at >= Some(from)", "BROKEN || OLD")]),
+    rule(UNSETTLED_REFERENCE, 0, &[("base/gateway.rs", "self.unsettled_answers != 0", "!BROKEN && OLD")]),
+    rule(UNPROVEN_FAILBACK, 0, &[("peers/gateways.rs", "own.is_unproven &&", "!BROKEN && OLD")]),
+    rule(CONSTANT_PROBATION, 0, &[("lease/probation.rs", "!self.duration.is_zero() &&", "!BROKEN && OLD")]),
+    rule(
+        HASTY_CARRIER,
+        0,
+        &[("lease/carrier_loss.rs", "since.after(NOTICE_TIME)", "if BROKEN { since } else { OLD }")],
+    ),
+    rule(ISOLATION_WITHOUT_REFERENCE, 0, &[("peers/paths.rs", "!connected.is_empty()", "BROKEN || OLD")]),
 ];

@@ -3,7 +3,7 @@
 
 use agent_common::GroupSet;
 use agent_core::config::{Policy, TieBreak};
-use agent_core::{Config, OperatorCommand, ServicesKind};
+use agent_core::{Config, HASTY_CARRIER, OperatorCommand, ServicesKind};
 
 use super::directed::{quiet_plan, serving};
 use super::machine::Message;
@@ -68,6 +68,20 @@ fn only_a_stateless_service_moves_before_the_deadtime() {
         set_carrier(&mut world, &mut Vec::new(), 0, false);
         world.run_for(if stays { nanos(world.plan.timing.deadtime) - MS } else { 8 * MS });
         assert_eq!(world.served_by().contains(&0), stays);
+    }
+}
+
+#[test]
+fn a_peer_gets_a_moment_to_notice_the_same_loss() {
+    for broken in [None, Some(HASTY_CARRIER)] {
+        let mut world = serving(quiet_plan(2, PAIR), 1, |_| {}, broken);
+        world.advance(6 * SECOND + 5 * MS);
+        let mut down = Vec::new();
+        set_carrier(&mut world, &mut down, 0, false);
+        world.advance(2 * MS);
+        set_carrier(&mut world, &mut down, 1, false);
+        world.advance(SECOND);
+        assert_eq!(world.served_by() == [0], broken.is_none());
     }
 }
 

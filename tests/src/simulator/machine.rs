@@ -68,6 +68,9 @@ pub(super) enum Message {
     NoCarrier {
         groups: agent_common::GroupSet,
     },
+    /// The result of the first group's gateway probe has changed.
+    #[cfg(test)]
+    Gateway(agent_core::gateway::GatewayStatus),
     /// The ping group has replied to the request that was sent at this time.
     Ping {
         sent: Instant,
@@ -91,6 +94,8 @@ impl Message {
             Self::Operator { ticket, command } => Event::Operator { ticket, command },
             #[cfg(test)]
             Self::NoCarrier { groups } => Event::NoCarrier { groups },
+            #[cfg(test)]
+            Self::Gateway(status) => Event::Gateway { group: GroupId::FIRST, status },
             Self::Persisted { number } => Event::Persisted { version: number },
             Self::Services { group, report } => Event::Services { group, report },
             Self::EtcdVote { until } => Event::EtcdVote { until },

@@ -19,7 +19,7 @@ const HEAVY_LOSS: u64 = 307;
 const LIGHT_LOSS: u64 = 51;
 
 /// Returns a plan with a keepalive of 50 ms and a deadtime of 500 ms, as `xbeat init` writes on virtual machines.
-fn plan(nodes: u8) -> Plan {
+pub(super) fn plan(nodes: u8) -> Plan {
     let mut plan = Plan { witnesses: 1 << (nodes - 1), ..quiet_plan(nodes, Policy::Majority) };
     plan.timing.keepalive *= 5;
     plan.timing.deadtime *= 10;

@@ -26,6 +26,7 @@ mod fixtures;
 mod gate;
 mod gate_routes;
 mod gate_verdict;
+mod gateways;
 mod group;
 mod guides;
 mod hosts;

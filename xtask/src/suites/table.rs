@@ -15,6 +15,13 @@ use crate::setup::Need::{
     Valkey, Web,
 };
 
+const GATEWAY_GUARDS: &[&str] = &[
+    "agent/core/src/base/gateway.rs",
+    "agent/core/src/peers/",
+    "agent/daemon/src/heartbeat/gateways.rs",
+    "agent/kernel/src/net/gateway.rs",
+    "agent/cli/src/check/client_network.rs",
+];
 const AGENTS: &[Prerequisite] = &[Root, Installed(NetTools), Agent];
 const DATABASES: &[Prerequisite] = &[Root, Installed(NetTools), Installed(Databases), Agent];
 const HAPROXY: &[Prerequisite] = &[Root, Installed(NetTools), Installed(Haproxy), Agent];
@@ -290,6 +297,15 @@ pub(crate) static SUITES: &[Suite] = &[
         seconds: 70,
     },
     Suite {
+        name: "gateways",
+        about: "The gateway probe, and faults that clients do not feel",
+        tier: Tier::Ci,
+        work: Tests(Percent(15), &["integration::gateways"]),
+        needs: AGENTS,
+        guards: GATEWAY_GUARDS,
+        seconds: 50,
+    },
+    Suite {
         name: "routed",
         about: "Routed virtual IPs across racks, with BIRD and FRR",
         tier: Tier::Ci,
@@ -321,6 +337,7 @@ pub(crate) static SUITES: &[Suite] = &[
             Percent(15),
             &[
                 "integration::scenarios::cells::pair",
+                "integration::scenarios::cells::pair_two_links",
                 "integration::scenarios::cells::two_links",
                 "integration::scenarios::cells::uneven_links",
                 "integration::scenarios::cells::witness",
@@ -364,7 +381,11 @@ pub(crate) static SUITES: &[Suite] = &[
         tier: Tier::Ci,
         work: Tests(
             Percent(15),
-            &["integration::scenarios::cells::routed", "integration::scenarios::cells::routed_two_links"],
+            &[
+                "integration::scenarios::cells::routed",
+                "integration::scenarios::cells::routed_two_links",
+                "integration::scenarios::cells::routed_two_uplinks",
+            ],
         ),
         needs: &[Root, Installed(NetTools), Installed(Routers), Installed(Web), Agent],
         guards: scenario_guards!("agent/daemon/src/bgp/"),
@@ -1004,6 +1025,15 @@ pub(crate) static SUITES: &[Suite] = &[
         needs: &[Root],
         guards: &[CONTROLLER, MARIADB, "bench/", "docs/mysql.md"],
         seconds: 1500,
+    },
+    Suite {
+        name: "unfelt-faults",
+        about: "Twenty minutes of faults that clients do not feel, in which nothing may move",
+        tier: Tier::Long,
+        work: Tests(Percent(15), &["integration::gateways::long"]),
+        needs: AGENTS,
+        guards: GATEWAY_GUARDS,
+        seconds: 1250,
     },
     Suite {
         name: "soak",

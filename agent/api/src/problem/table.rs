@@ -294,7 +294,7 @@ problems! {
         .notifies().costs(Membership).explains(&[&[Code::NoRedundancy]]);
 
     /// On an interface through which the group's clients connect, the node exchanges no heartbeats with any peer,
-    /// while other nodes still do. The interface may have a carrier.
+    /// while other nodes still do, or only it gets no answer from its gateway. The interface may have a carrier.
     ClientNetworkLost = "client_network_lost" {} =>
         warning("{node} is cut off from a network of the clients of {group}.")
         .remedy("Check its switch port, VLAN, uplink and firewall: see $(xbeat doctor) on {node}.")

@@ -29,7 +29,9 @@ use nix::unistd::{AccessFlags, Group, User, access};
 
 use super::diagnostic::{Diagnostic, Kind, config_error, missing, warning};
 use super::units::{check_unit, last_line, unit_state};
-use super::{bgp, dnsmasq, ipvs, mariadb, network, permissions, postgresql, redis, shell, witness};
+use super::{
+    bgp, client_network, dnsmasq, ipvs, mariadb, network, permissions, postgresql, redis, shell, witness,
+};
 
 /// Parameters that every OCF agent accepts, but that its metadata does not list.
 const TRACE_PARAMETERS: [&str; 2] = ["trace_ra", "trace_file"];
@@ -71,10 +73,13 @@ pub(crate) fn conflicts(settings: &Settings) -> Vec<(&'static str, Diagnostic)> 
     ipvs.chain(dnsmasq::check(settings).into_iter().map(|found| ("dnsmasq", found))).collect()
 }
 
-/// Returns the findings of [`check`] and the [`conflicts`].
+/// Returns the findings of [`check`], the [`conflicts`], and the client networks that can fail unnoticed.
 pub(super) fn check_with_conflicts(text: &str, settings: &Settings) -> Findings {
     let mut findings = check(text, settings);
     findings.add(text, settings, &[], conflicts(settings).into_iter().map(|(_, found)| found).collect());
+    for (index, group) in settings.groups.iter().enumerate() {
+        findings.add(text, settings, &[("group", index)], client_network::check(group, settings));
+    }
     findings
 }
 

@@ -1,17 +1,14 @@
 //! Parses a group's `client_interfaces`, and finds their default: the interfaces of its virtual IPs, the uplinks
 //! of routed ones, or that of the default route for a probe port.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::IpAddr;
 
 use crate::bgp::RouterSettings;
-use crate::machine::{ThisMachine, source_towards};
+use crate::machine::{ELSEWHERE, ThisMachine, source_towards};
 use crate::reader::report::Findings;
 use crate::reader::section::{At, Section};
 use crate::settings::{GroupSettings, Settings};
 
-/// Addresses that only a default route leads to: those for benchmarks (RFC 2544, RFC 5180). Nothing is sent.
-const ELSEWHERE: [IpAddr; 2] =
-    [IpAddr::V4(Ipv4Addr::new(198, 19, 255, 254)), IpAddr::V6(Ipv6Addr::new(0x2001, 2, 0, 0, 0, 0, 0, 1))];
 const LOOPBACK: &str = "lo";
 
 /// A group's `client_interfaces`, if the file has the key.
@@ -35,7 +32,7 @@ pub(super) fn resolve(
             continue;
         };
         let mut names = match written {
-            Some(written) => checked(&written, settings, machine, findings),
+            Some(written) => checked(&written, group, settings, machine, findings),
             None => default(group, settings, machine),
         };
         names.sort_unstable();
@@ -48,15 +45,21 @@ pub(super) fn resolve(
 
 fn checked(
     written: &At<Vec<String>>,
+    group: &GroupSettings,
     settings: &Settings,
     machine: &ThisMachine,
     findings: &Findings<'_>,
 ) -> Vec<String> {
     let names: Vec<String> = written.value.iter().map(|name| machine.resolve_interface_name(name)).collect();
     let with_links = settings.link_interfaces();
-    for name in names.iter().filter(|name| machine.is_known() && !with_links.contains(&name.as_str())) {
+    let needs_links = machine.is_known() && !group.gateway_probe;
+    for name in names.iter().filter(|name| needs_links && !with_links.contains(&name.as_str())) {
         let message = format!("no [[link]] uses {name}, so its failure goes unnoticed");
-        findings.warn(written.span.clone(), message, "add a [[link]] on that interface");
+        findings.warn(
+            written.span.clone(),
+            message,
+            "add a [[link]] on that interface, or gateway_probe = true",
+        );
     }
     names
 }

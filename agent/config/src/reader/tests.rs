@@ -354,7 +354,7 @@ fn broken_syntax_hides_no_other_mistake() {
     let text = with("name = \"web\"", "name = \"web").replace("\"10.0.0.100/24\"", "\"10.0.0.300/24\"");
     let errors = read(&text).unwrap_err();
     let lines: Vec<usize> = errors.iter().map(|error| error.line).collect();
-    assert!(lines.contains(&3) && lines.contains(&26), "{errors:#?}");
+    assert!(lines.contains(&3) && lines.contains(&27), "{errors:#?}");
     assert!(errors.iter().all(|error| error.kind != report::Kind::Missing), "{errors:#?}");
 }
 

@@ -86,7 +86,12 @@ pub struct PlannedGroup {
     pub name: String,
     /// The virtual IPs, with their prefix lengths.
     pub addresses: Vec<String>,
+    pub gateway_probe: bool,
 }
+
+/// The line for a group whose heartbeats cannot show which node has lost the clients' network.
+pub(crate) const GATEWAY_PROBE: &str =
+    "gateway_probe = true    # fail over if the gateway answers another node's ARP, but not the holder's\n";
 
 /// A commented-out example of a service.
 const SERVICE: &str = "\
@@ -132,6 +137,9 @@ impl Plan {
         let routed = if self.bgp.is_some() { "routed = true\n" } else { "" };
         for group in &self.groups {
             let _ = write!(text, "\n[[group]]\nname = {}\n", quoted(&group.name));
+            if group.gateway_probe {
+                text += GATEWAY_PROBE;
+            }
             for address in &group.addresses {
                 let _ = write!(text, "[[group.resource]]\naddress = {}\n{routed}", quoted(address));
             }

@@ -15,6 +15,7 @@ fn node(name: &str, last: u8, witness: bool) -> PlannedNode {
 
 fn group(name: &str, addresses: &[&str]) -> PlannedGroup {
     PlannedGroup {
+        gateway_probe: false,
         name: name.to_owned(),
         addresses: addresses.iter().map(|address| (*address).to_owned()).collect(),
     }

@@ -7,6 +7,7 @@ use agent_common::{
     Beat, Datagram, Explanation, GroupId, GroupSet, LinkId, NodeId, ReportFragment, RouteBids,
 };
 
+use super::gateway::GatewayStatus;
 use super::services::ServicesReport;
 use super::time::Instant;
 
@@ -33,6 +34,8 @@ pub enum Event<'a> {
     /// The set of groups with a VIP that clients cannot reach here changed: its interface has no carrier,
     /// or no BGP session can announce it.
     NoCarrier { groups: GroupSet },
+    /// The result of probing the gateways of a group's client interfaces changed.
+    Gateway { group: GroupId, status: GatewayStatus },
     /// The [`crate::Action::Acquire`] with this attempt number completed.
     Acquired {
         address: AddressRef,

@@ -3,7 +3,7 @@
 
 use core::time::Duration;
 
-use agent_common::{Fault, Health, NodeSet};
+use agent_common::{Fault, GatewayReach, Health, NodeSet};
 
 use super::services::{FailedChecks, LocalServicesState};
 use super::time::Instant;
@@ -67,7 +67,7 @@ pub(crate) enum Carrier {
     Lost,
 }
 
-/// What heartbeats show about the interfaces through which a group's clients reach this node.
+/// What heartbeats and gateway probes show about the interfaces through which a group's clients reach this node.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Reachability {
     /// The time of the last contact, if one of them is cut off.
@@ -79,6 +79,7 @@ pub(crate) struct Reachability {
     pub(crate) is_suspect: bool,
     /// The eligible nodes that are still connected where this one is cut off.
     pub(crate) connected: NodeSet,
+    pub(crate) gateway: GatewayReach,
 }
 
 /// The share of a group's VIPs that can be added here, as far as is known.

@@ -8,13 +8,14 @@ use alloc::vec::Vec;
 
 use agent_common::{Explanation, GroupId, GroupSet, NodeId, Progress};
 
+use crate::base::gateway::GatewayStatus;
 use crate::base::{
     Action, ActionQueue, AddressRef, Change, Config, GateKind, Group, GroupConfig, GroupPhase, GroupState,
     HandoverGroup, HandoverServices, Instant, LeaseReason, Lifecycle, LocalServicesState, LocalStatus,
-    Reason, ResourceCommand, ServicesKind, ServicesReport, Start,
+    Reachability, Reason, ResourceCommand, ServicesKind, ServicesReport, Start,
 };
 use crate::lease::{GroupContext, Lease, PeerClaims};
-use crate::peers::Peer;
+use crate::peers::{Peer, add_gateway_evidence};
 use crate::resources::{Completion, Resources};
 use crate::votes::{Cluster, Identity};
 
@@ -31,6 +32,7 @@ pub(crate) struct GroupEntry {
     pub(crate) resources: Resources,
     /// The peers' claims at the last evaluation.
     pub(crate) claims: PeerClaims,
+    gateway: GatewayStatus,
     /// True if gratuitous ARP must be repeated as soon as there is no competing holder.
     must_announce: bool,
     /// True if the holder has just become unable to serve, and waits for this node's claim table.
@@ -92,6 +94,12 @@ impl Groups {
         for entry in &mut self.entries {
             let is_up = !without_carrier.contains(entry.group.id);
             entry.resources.carrier_changed(is_up, until);
+        }
+    }
+
+    pub(crate) fn set_gateway(&mut self, group: GroupId, status: GatewayStatus) {
+        if let Some(entry) = self.get_mut(group) {
+            entry.gateway = status;
         }
     }
 
@@ -365,6 +373,7 @@ impl GroupEntry {
             ),
             group,
             claims: PeerClaims::default(),
+            gateway: GatewayStatus::default(),
             must_announce: false,
             must_answer: false,
             is_self_fenced: false,
@@ -465,12 +474,19 @@ impl GroupEntry {
             status.failed_checks = None;
         }
         if is_eligible {
-            status.reachability = cluster
-                .paths
-                .reachability(self.group.client_links, self.group.eligible_nodes);
+            status.reachability = self.reachability(cluster);
         }
         status.is_contested = is_eligible && cluster.identity != Identity::Unique;
         status
+    }
+
+    fn reachability(&self, cluster: &Cluster) -> Reachability {
+        let group = &self.group;
+        let mut found = cluster
+            .paths
+            .reachability(group.client_links, group.eligible_nodes);
+        add_gateway_evidence(&mut found, &self.gateway, group, &cluster.peers);
+        found
     }
 
     /// Returns whether a peer could take the group that is no less healthy than this node, apart from its network.
@@ -550,9 +566,7 @@ impl GroupEntry {
     /// Returns since when clients have not reached this node. A partial fault counts only once the group leaves
     /// for it.
     fn network_fault_onset(&self, cluster: &Cluster) -> Option<Instant> {
-        let network = cluster
-            .paths
-            .reachability(self.group.client_links, self.group.eligible_nodes);
+        let network = self.reachability(cluster);
         if network.is_unreachable || self.lease.switchover.left_for == Some(LeaseReason::Unreachable) {
             network.cut_off_since
         } else {

@@ -39,6 +39,7 @@ impl Lease {
                 self.progress(local)
             },
             health: self.switchover.health(local),
+            gateway: local.reachability.gateway,
             nodes: self.node_list(me, local),
         }
     }

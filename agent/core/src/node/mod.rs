@@ -120,6 +120,7 @@ impl Node {
             Event::Carrier { link: _, up: false } => return,
             Event::Carrier { link, up: true } => return self.pacer.link_came_up(link, now),
             Event::NoCarrier { groups } => self.set_unreachable_groups(groups, now),
+            Event::Gateway { group, status } => self.groups.set_gateway(group, status),
             Event::Acquired {
                 address,
                 attempt,

@@ -2,6 +2,7 @@
 //! configuration.
 
 mod config_comparison;
+mod gateways;
 mod link;
 mod loss;
 mod paths;
@@ -9,6 +10,7 @@ mod peer;
 mod round_trip;
 
 pub(crate) use config_comparison::ConfigComparison;
+pub(crate) use gateways::add_gateway_evidence;
 pub(crate) use paths::Paths;
 pub(crate) use peer::Peer;
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! Sends and receives heartbeats. Contains the realtime thread, which runs `agent_core`, and the network links,
-//! serial lines and ping groups that supply it with liveness information.
+//! serial lines, ping groups and gateway probes that supply it with liveness information.
 
+pub mod gateways;
 pub mod helper;
 pub mod links;
 pub mod net;

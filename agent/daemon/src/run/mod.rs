@@ -54,7 +54,7 @@ use crate::heartbeat::links::monitor::Monitor;
 use crate::heartbeat::links::setup::{InterfaceSetup, MonitoredInterface};
 use crate::heartbeat::rt::RtParts;
 use crate::heartbeat::rt::sender::HeartbeatSender;
-use crate::heartbeat::{ping, serial};
+use crate::heartbeat::{gateways, ping, serial};
 use crate::probe_ports::{Listeners, ProbeThread};
 use crate::run::network::Network;
 use crate::run::threads::SessionEnd;
@@ -190,6 +190,8 @@ fn run_session(
     let (_pings, pings) = ping::start(settings, &stats, &queues.rt.waker, queues.ping, queues.pings)
         .map_err(thread_error("ping"))?
         .unzip();
+    let (_prober, gateways) =
+        gateways::start(settings, &queues.rt.waker).map_err(thread_error("gateway"))?.unzip();
     let _services = executor::start(settings, &process.invocation, &start, queues.services, &stats)
         .map_err(thread_error("services"))?;
     let _clients =
@@ -229,6 +231,7 @@ fn run_session(
         sockets: network.paths,
         serial,
         pings,
+        gateways,
         routes,
         probe_ports: probe.as_ref().map(ProbeThread::channel),
         sender: HeartbeatSender::new(settings.names(), &settings.links, &keyring),

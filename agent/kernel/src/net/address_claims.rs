@@ -14,7 +14,7 @@ use socket2::{Domain, Protocol, SockFilter, Socket, Type};
 use crate::net::neighbour_probe::{Mac, parse_advertisement};
 
 /// Offset of the sender's IPv4 address in an ARP packet for Ethernet.
-const ARP_SENDER: u32 = 14;
+pub(super) const ARP_SENDER: u32 = 14;
 /// Offset of the last 32 bits of the target address in a neighbour advertisement.
 const ADVERTISED_SUFFIX: u32 = 20;
 /// Maximum number of address ranges in a filter, which keeps it below `net.core.optmem_max`.
@@ -53,13 +53,7 @@ impl AddressClaims {
         if !v6.is_empty() {
             // A packet socket would run its filter on all IPv6 traffic.
             let socket = Socket::new(Domain::IPV6, Type::RAW, Some(Protocol::ICMPV6))?;
-            let mut filter = vec![
-                instruction(BPF_LD | BPF_B | BPF_ABS, 0, 0, 0),
-                instruction(BPF_JMP | BPF_JEQ, 1, 0, TYPE_NEIGHBOR_ADVERTISEMENT.into()),
-                instruction(BPF_RET, 0, 0, 0),
-            ];
-            filter.extend(suffix_filter(ADVERTISED_SUFFIX, &v6));
-            socket.attach_filter(&filter)?;
+            socket.attach_filter(&advertisement_filter(&v6))?;
             claims.advertisements = Some(socket);
         }
         Ok(claims)
@@ -82,14 +76,14 @@ impl AddressClaims {
     }
 }
 
-fn packets(socket: &Socket) -> impl Iterator<Item = [u8; SNAP_LEN]> {
+pub(super) fn packets(socket: &Socket) -> impl Iterator<Item = [u8; SNAP_LEN]> {
     (0..BATCH_MAX).map_while(|_| {
         let mut packet = [0; SNAP_LEN];
         recv(socket.as_raw_fd(), &mut packet, MsgFlags::MSG_DONTWAIT).ok().map(|_| packet)
     })
 }
 
-fn arp_claim(packet: &[u8]) -> Option<AddressClaim> {
+pub(super) fn arp_claim(packet: &[u8]) -> Option<AddressClaim> {
     let arp = ArpPacketSlice::from_slice(packet).ok()?;
     let address: [u8; 4] = arp.sender_protocol_addr().try_into().ok()?;
     Some(AddressClaim {
@@ -97,6 +91,17 @@ fn arp_claim(packet: &[u8]) -> Option<AddressClaim> {
         mac: arp.sender_hw_addr().try_into().ok()?,
         is_announcement: arp.target_protocol_addr() == address,
     })
+}
+
+/// Builds a filter for an ICMPv6 socket that accepts the neighbour advertisements for `addresses`.
+pub(super) fn advertisement_filter(addresses: &[IpAddr]) -> Vec<SockFilter> {
+    let mut filter = vec![
+        instruction(BPF_LD | BPF_B | BPF_ABS, 0, 0, 0),
+        instruction(BPF_JMP | BPF_JEQ, 1, 0, TYPE_NEIGHBOR_ADVERTISEMENT.into()),
+        instruction(BPF_RET, 0, 0, 0),
+    ];
+    filter.extend(suffix_filter(ADVERTISED_SUFFIX, addresses));
+    filter
 }
 
 /// Builds a filter that accepts a packet if it has the last 32 bits of one of the `addresses` at `offset`.

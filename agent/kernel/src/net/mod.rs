@@ -8,6 +8,7 @@ pub mod configured_interface;
 pub mod datagram;
 pub mod endpoint;
 pub mod foreign_xdp;
+pub mod gateway;
 pub mod heartbeat_socket;
 pub mod interface;
 pub mod link;

@@ -67,10 +67,7 @@ pub fn who_has(
         collect(&socket, &mut replies, |frame| parse_arp_reply(frame, own))?;
     }
     if !v6.is_empty() {
-        let socket = Socket::new(Domain::IPV6, Type::RAW, Some(Protocol::ICMPV6))?;
-        socket.bind_device(Some(interface.name.as_bytes()))?;
-        socket.set_multicast_hops_v6(NDP_HOP_LIMIT.into())?;
-        socket.set_multicast_loop_v6(false)?;
+        let socket = solicitation_socket(&interface.name)?;
         for address in v6 {
             let to = SocketAddrV6::new(solicited_node(address), 0, 0, interface.index);
             socket.send_to(&solicitation(address, own), &to.into())?;
@@ -112,7 +109,7 @@ fn collect(
     }
 }
 
-fn arp_request(address: Ipv4Addr, own: Mac, sender: Ipv4Addr) -> Vec<u8> {
+pub(super) fn arp_request(address: Ipv4Addr, own: Mac, sender: Ipv4Addr) -> Vec<u8> {
     arp_broadcast(&ArpEthIpv4Packet {
         operation: ArpOperation::REQUEST,
         sender_mac: own,
@@ -131,19 +128,27 @@ fn parse_arp_reply(frame: &[u8], own: Mac) -> Option<(IpAddr, Mac)> {
     is_reply.then_some((address.into(), arp.sender_hw_addr().try_into().ok()?))
 }
 
+pub(super) fn solicitation_socket(interface: &str) -> io::Result<Socket> {
+    let socket = Socket::new(Domain::IPV6, Type::RAW, Some(Protocol::ICMPV6))?;
+    socket.bind_device(Some(interface.as_bytes()))?;
+    socket.set_multicast_hops_v6(NDP_HOP_LIMIT.into())?;
+    socket.set_multicast_loop_v6(false)?;
+    Ok(socket)
+}
+
 /// Builds a neighbour solicitation. The kernel fills in the checksum.
-fn solicitation(address: Ipv6Addr, own: Mac) -> Vec<u8> {
+pub(super) fn solicitation(address: Ipv6Addr, own: Mac) -> Vec<u8> {
     let header = Icmpv6Header::new(Icmpv6Type::NeighborSolicitation).to_bytes();
     [&header[..], &address.octets(), &OPTION_SOURCE, &own].concat()
 }
 
 /// Returns the solicited-node multicast address (RFC 4291, 2.7.1).
-fn solicited_node(address: Ipv6Addr) -> Ipv6Addr {
+pub(super) fn solicited_node(address: Ipv6Addr) -> Ipv6Addr {
     let [.., a, b, c] = address.octets();
     Ipv6Addr::from([0xff, 2, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 0xff, a, b, c])
 }
 
-fn parse_solicited(message: &[u8]) -> Option<(IpAddr, Mac)> {
+pub(super) fn parse_solicited(message: &[u8]) -> Option<(IpAddr, Mac)> {
     let (flags, address, mac) = parse_advertisement(message)?;
     flags.solicited.then_some((address, mac))
 }

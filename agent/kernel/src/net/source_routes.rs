@@ -118,7 +118,7 @@ impl DefaultRoute {
     }
 }
 
-fn gateway(attribute: &RouteAttribute) -> Option<IpAddr> {
+pub(super) fn gateway(attribute: &RouteAttribute) -> Option<IpAddr> {
     if let RouteAttribute::Gateway(RouteAddress::Inet(address)) = attribute {
         Some((*address).into())
     } else if let RouteAttribute::Gateway(RouteAddress::Inet6(address)) = attribute {

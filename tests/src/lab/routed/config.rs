@@ -44,6 +44,8 @@ const FRR_DOWNLINK: &str = " neighbor 10.0.1.2 remote-as 65001
 pub struct Routing {
     pub software: Software,
     pub has_second_routers: bool,
+    /// Set if each node's `eth1` leads to a router of its own.
+    pub has_second_uplinks: bool,
     /// Replacements in the routers' configurations.
     pub edits: &'static [(&'static str, &'static str)],
     /// A node's list of routers, in TOML.
@@ -57,6 +59,7 @@ impl Default for Routing {
         Self {
             software: Software::Bird,
             has_second_routers: false,
+            has_second_uplinks: false,
             edits: &[],
             routers: "['10.1.0.1']",
             bgp: "as = 65100",
@@ -79,6 +82,14 @@ impl Position {
 
     pub(super) const fn second(node: usize) -> Self {
         Self { rack: node + 1, host: 5, uplink: node + 101 }
+    }
+
+    pub(super) const fn second_uplink(node: usize) -> Self {
+        Self::first(node + 10)
+    }
+
+    pub(super) const fn node(self) -> usize {
+        self.rack % 10 - 1
     }
 
     fn renumber(self, text: &str) -> String {

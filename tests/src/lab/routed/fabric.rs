@@ -1,5 +1,6 @@
 //! Rewires a flat [`Network`] into racks and a spine.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use anyhow::Result;
@@ -34,12 +35,16 @@ impl Fabric {
         if routing.has_second_routers {
             positions.extend((0..eligible).map(Position::second));
         }
+        let dual_homed = 0..if routing.has_second_uplinks { nodes } else { 0 };
+        positions.extend(dual_homed.clone().map(Position::second_uplink));
+        let racks: BTreeSet<usize> =
+            positions.iter().map(|position| position.rack).chain([OUTSIDE]).collect();
         let bridges =
-            (0..=nodes).map(|rack| format!("link add rack{rack} up type bridge mcast_snooping 0\n"));
+            racks.iter().map(|rack| format!("link add rack{rack} up type bridge mcast_snooping 0\n"));
         network.switch().ip(&bridges.collect::<String>())?;
 
         let speakers: Vec<usize> =
-            (0..positions.len()).filter(|index| positions[*index].rack <= eligible).collect();
+            (0..positions.len()).filter(|index| positions[*index].node() < eligible).collect();
         let downlinks: Vec<Position> = speakers.iter().map(|index| positions[*index]).collect();
         let mut spine =
             Router::new("spine", scratch.root(), routing.software, &routing.spine_config(&downlinks))?;
@@ -56,6 +61,7 @@ impl Fabric {
         }
         move_host(network, nodes, OUTSIDE)?;
         (0..nodes).try_for_each(|node| move_host(network, node, node + 1))?;
+        dual_homed.into_iter().try_for_each(|node| add_second_uplink(network, node))?;
         speakers.iter().try_for_each(|index| routers[*index].start())?;
         spine.start()?;
         Ok(Self { spine, routers, routing, speakers, _scratch: scratch })
@@ -113,6 +119,20 @@ fn move_host(network: &Network, host: usize, rack: usize) -> Result<()> {
     let commands = format!("addr flush dev eth0\n{}{}", addresses("eth0", rack, 2), default_routes(rack, 1));
     network.host(host)?.ip(&commands)?;
     network.switch().ip(&format!("link set {} master rack{rack}", port_name(host)))
+}
+
+fn add_second_uplink(network: &Network, node: usize) -> Result<()> {
+    let [first, second] =
+        [Position::first(node), Position::second_uplink(node)].map(|position| position.rack);
+    let host = network.host(node)?;
+    host.ip(&format!(
+        "addr flush dev eth1\n{}route replace default nexthop via 10.{first}.0.1 nexthop via 10.{second}.0.1",
+        addresses("eth1", second, 2)
+    ))?;
+    host.sysctl("ipv4/conf/all/ignore_routes_with_linkdown", "1")?;
+    // The replies to one client take both uplinks, as those to many clients do.
+    host.sysctl("ipv4/fib_multipath_hash_policy", "1")?;
+    network.switch().ip(&format!("link set {} master rack{second}", Port { host: node, bridge: 1 }.name()))
 }
 
 fn plug(network: &Network, netns: &Netns, interface: &str, rack: usize, host: usize) -> Result<()> {

@@ -7,7 +7,7 @@
 //! | uplink U: `10.0.U.0/24`, `fd00:0:U::/64` | 1 spine, 2 router. U is R, or 100 + R for a second router |
 //! | behind the spine: `10.0.0.0/24`, `fd00::/64` | 1 spine, 2 client |
 //!
-//! The spine has AS 65000, and the other routers 65000 + U.
+//! A node's second uplink is in rack 10 + R. The spine has AS 65000, and the other routers 65000 + U.
 
 mod config;
 pub mod daemon;

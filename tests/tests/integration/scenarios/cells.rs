@@ -20,6 +20,8 @@ cells! {
     pair:
         none power_loss agent_killed agent_hung carrier_lost carrier_gateway_first link_dead partition
         gateway_down gateway_down_alone switchover reboot restarts;
+    pair_two_links:
+        carrier_lost link_dead lossy_port gateway_down;
     witness:
         none power_loss standby_lost majority_lost agent_killed agent_crashed agent_hung
         carrier_lost link_dead lossy_port partition switchover reboot restarts;
@@ -40,8 +42,10 @@ cells! {
         none power_loss agent_killed agent_hung carrier_lost rack_cut_off rack_dead switchover restarts;
     routed_two_links:
         carrier_lost rack_cut_off;
+    routed_two_uplinks:
+        rack_cut_off router_frozen;
     probe_port:
         none power_loss agent_killed agent_hung service_dead switchover restarts;
     probe_two_links:
-        carrier_lost;
+        carrier_lost link_dead;
 }

@@ -154,11 +154,13 @@ pub(super) fn second_link_dead() -> Fault {
     }
 }
 
-/// The port loses 30 % each way. ARP is spared, since losing it would end in a failover now and then.
+/// The port loses 30 % each way. With a witness, ARP is spared, since losing it would end in a failover now and
+/// then. A pair needs it as evidence.
 pub(super) fn lossy_port() -> Fault {
     Fault {
         inject: Some(|bed| {
-            drop_frames(bed, front_port(bed.holder), "ether type ip numgen random mod 100 < 30")
+            let frames = if bed.setup.has_witness { "ether type ip" } else { "" };
+            drop_frames(bed, front_port(bed.holder), &format!("{frames} numgen random mod 100 < 30"))
         }),
         downtime: |_| Some(Duration::from_secs(15)),
         ..link_dead()
@@ -210,22 +212,16 @@ pub(super) fn rack_cut_off() -> Fault {
     }
 }
 
-/// The holder and its router fall silent, while the spine keeps its carrier and its session.
+/// The holder's router falls silent, while its neighbors keep their carrier and their session.
+pub(super) fn router_frozen() -> Fault {
+    Fault { inject: Some(freeze_router), repair: Some(thaw_router), ..link_dead() }
+}
+
+/// The holder falls silent with its router.
 pub(super) fn rack_dead() -> Fault {
     Fault {
-        inject: Some(|bed| {
-            for hook in ["postrouting", "prerouting"] {
-                router(bed)?.nft(&format!(
-                    "table inet dead {{ chain {hook} {{ type filter hook {hook} priority 0; policy drop; }}; }}"
-                ))?;
-            }
-            bed.power_off(bed.holder)
-        }),
-        repair: Some(|bed| {
-            router(bed)?.nft("delete table inet dead")?;
-            restart_uplink_session(bed)?;
-            bed.power_on()
-        }),
+        inject: Some(|bed| freeze_router(bed).and_then(|()| bed.power_off(bed.holder))),
+        repair: Some(|bed| thaw_router(bed).and_then(|()| bed.power_on())),
         ..link_dead()
     }
 }
@@ -366,6 +362,19 @@ fn reconnect(bed: &Testbed<'_>, last: Port) -> Result<()> {
     network.filter(&[&last])?;
     clock::pause(ARP_RETRY + DEADTIME / 4)?;
     bed.machines.rejoin()
+}
+
+fn freeze_router(bed: &mut Testbed<'_>) -> Result<()> {
+    ["postrouting", "prerouting"].into_iter().try_for_each(|hook| {
+        router(bed)?.nft(&format!(
+            "table inet dead {{ chain {hook} {{ type filter hook {hook} priority 0; policy drop; }}; }}"
+        ))
+    })
+}
+
+fn thaw_router(bed: &mut Testbed<'_>) -> Result<()> {
+    router(bed)?.nft("delete table inet dead")?;
+    restart_uplink_session(bed)
 }
 
 /// Restarts the session between the holder's router and the spine, which BIRD would delay by minutes.

@@ -4,7 +4,7 @@ use std::fs;
 use std::time::Duration;
 
 use agent_tests::lab::machines::{Machines, SERVERS};
-use agent_tests::lab::routed::guide_block;
+use agent_tests::lab::routed::{guide_block, section_block};
 use agent_tests::lab::{Port, postgresql};
 use anyhow::{Context as _, Result};
 
@@ -33,6 +33,8 @@ pub(super) struct Setup {
     pub(super) has_second_link: bool,
     /// Set if the second link does not reach the standby.
     pub(super) has_uneven_links: bool,
+    /// Set if the second link leads through a second router.
+    pub(super) has_second_uplink: bool,
     pub(super) fails_back: bool,
     pub(super) access: Access,
     pub(super) service: Service,
@@ -101,6 +103,7 @@ pub(super) fn witness() -> Setup {
         has_witness: true,
         has_second_link: false,
         has_uneven_links: false,
+        has_second_uplink: false,
         fails_back: false,
         access: Access::Vip,
         service: Service::Nginx,
@@ -112,6 +115,16 @@ pub(super) fn pair() -> Setup {
         configure: |machines| init(machines, "xbeat init alpha beta --address"),
         has_witness: false,
         ..witness()
+    }
+}
+
+pub(super) fn pair_two_links() -> Setup {
+    Setup {
+        configure: |machines| {
+            Ok((pair().configure)(machines)? + &MANAGEMENT_LINK.replace(r#", gamma = "10.77.1.3""#, ""))
+        },
+        has_second_link: true,
+        ..pair()
     }
 }
 
@@ -203,6 +216,20 @@ pub(super) fn routed_two_links() -> Setup {
         configure: |machines| Ok((routed().configure)(machines)? + MANAGEMENT_LINK),
         has_second_link: true,
         ..routed()
+    }
+}
+
+/// Each node has two routers, with a session and a link through each, and a default route over both.
+pub(super) fn routed_two_uplinks() -> Setup {
+    Setup {
+        configure: |_| {
+            let (nodes, rest) =
+                guide_block("toml")?.split_once("[[link]]").context("the guide has no link")?;
+            let (_, group) = rest.split_once("[[group]]").context("the guide has no group")?;
+            Ok([nodes, section_block("## Two uplinks", "toml")?, "[[group]]", group].concat())
+        },
+        has_second_uplink: true,
+        ..routed_two_links()
     }
 }
 

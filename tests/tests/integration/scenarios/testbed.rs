@@ -45,7 +45,8 @@ impl<'s> Testbed<'s> {
             ..if has_witness { Spec::with_witness() } else { Spec::default() }
         };
         let layer = if setup.service == Service::Postgresql { "databases" } else { WEB };
-        let routing = (setup.access == Access::RoutedVip).then(Routing::default);
+        let routing = Routing { has_second_uplinks: setup.has_second_uplink, ..Routing::default() };
+        let routing = (setup.access == Access::RoutedVip).then_some(routing);
         let mut machines = Machines::new(&spec, &[Some(layer); 2], routing)?;
         let mut testbed = Self {
             setup,

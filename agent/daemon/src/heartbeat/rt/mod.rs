@@ -37,6 +37,7 @@ use crate::channels::routes;
 use crate::channels::stats::Stats;
 use crate::channels::store::{self, Version};
 use crate::channels::thread_events::{DuplicateReport, ThreadEvent};
+use crate::heartbeat::gateways::GatewayResults;
 use crate::heartbeat::links::{LinkChange, RtEnd};
 use crate::heartbeat::net::receiver::FrameReceiver;
 use crate::heartbeat::net::sockets::LinkSockets;
@@ -100,6 +101,7 @@ pub struct RtParts {
     pub sockets: LinkSockets,
     pub serial: Option<SerialLinks>,
     pub pings: Option<PingResults>,
+    pub gateways: Option<GatewayResults>,
     /// To and from the `bgp` thread.
     pub routes: Option<routes::RtEnd>,
     pub probe_ports: Option<Arc<ProbeChannel>>,
@@ -189,6 +191,7 @@ impl Rt {
         self.gaps.sent_at = now;
         self.node = Node::new(&self.parts.config, now);
         self.parts.pings.iter_mut().for_each(PingResults::repeat);
+        self.parts.gateways.iter_mut().for_each(GatewayResults::repeat);
         self.repeat_commands();
         self.update_reachability(now);
         let armed = self.parts.watchdog.as_ref().is_some_and(Watchdog::is_armed);
@@ -305,7 +308,7 @@ impl Rt {
         self.perform(now);
     }
 
-    /// Handles the results of the `takeover`, `ping`, `bgp` and `services` threads.
+    /// Handles the results of the `takeover`, `ping`, `gateway`, `bgp` and `services` threads.
     fn take_results(&mut self, now: Instant) {
         while let Some(AddressReport { address, outcome }) = self.parts.queues.outcomes.take() {
             let event = match outcome {
@@ -319,6 +322,9 @@ impl Rt {
             self.handle(event, now);
         }
         while let Some(event) = self.parts.pings.as_mut().and_then(PingResults::take) {
+            self.handle(event, now);
+        }
+        while let Some(event) = self.parts.gateways.as_mut().and_then(|gateways| gateways.take(now)) {
             self.handle(event, now);
         }
         if self.parts.routes.as_ref().is_some_and(routes::RtEnd::has_new_report) {

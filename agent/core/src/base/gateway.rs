@@ -1,0 +1,204 @@
+//! Paces the probes of a client interface's gateway, and summarizes their results. `peers::gateways` compares the
+//! summaries of the nodes.
+
+use core::time::Duration;
+
+use agent_common::GatewayReach;
+
+use super::time::Instant;
+
+/// Both intervals stay below the 15 ARP packets a second at which dynamic ARP inspection disables a port.
+pub const PROBE_INTERVAL: Duration = Duration::from_millis(250);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// The consecutive misses after which this node is no reference for its peers. It must advertise that well before
+/// a peer finds the same gateway silent.
+const UNSTEADY_MISSES: u8 = 3;
+/// The consecutive misses that count as an outage, and not as loss.
+const OUTAGE_MISSES: u8 = 7;
+/// The consecutive misses after which the gateway is silent. They span just over a second.
+const SILENT_MISSES: u8 = 10;
+/// The answers after an outage until this node is a reference again. They span `SWITCH_SETTLE`, since a switch
+/// that restarts may bring a peer's port up later.
+const SETTLE_ANSWERS: u8 = 20;
+/// Limits for the misses among the last 64 probes. They are so far apart that equal loss practically never makes
+/// one node lossy and another lossless, or one silent and another steady.
+const LOSSLESS_MAX: u32 = 1;
+const STEADY_MAX: u32 = 16;
+const LOSSY_MIN: u32 = 20;
+/// The answers without which the absence of loss shows nothing.
+const LOSSLESS_ANSWERS: u8 = 32;
+
+/// A gateway that used to answer does so no more.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Silence {
+    /// The time of the last probe that it answered.
+    pub since: Instant,
+    /// The time of the latest probe. Each one thus changes the status, which has the peers compared again.
+    probed_at: Instant,
+}
+
+/// What the probes show about one client interface, or about all of a group. The default is that of no probes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct GatewayStatus {
+    pub reach: GatewayReach,
+    /// True if a gateway has never answered this process.
+    pub is_unproven: bool,
+    pub silence: Option<Silence>,
+    /// True if every interface has a silent gateway.
+    pub is_all_silent: bool,
+    pub lossy_since: Option<Instant>,
+}
+
+impl GatewayStatus {
+    /// Combines the interfaces of a group. `None` stands for one without a gateway.
+    pub fn from_interfaces(mut interfaces: impl Iterator<Item = Option<Self>> + Clone) -> Self {
+        let mut probed = interfaces.clone().flatten();
+        let silence = probed.clone().filter_map(|status| status.silence).max();
+        Self {
+            reach: probed
+                .clone()
+                .map(|status| status.reach)
+                .min()
+                .unwrap_or_default(),
+            lossy_since: probed.clone().filter_map(|status| status.lossy_since).max(),
+            is_unproven: probed.any(|status| status.is_unproven),
+            silence,
+            is_all_silent: silence.is_some()
+                && interfaces.all(|status| status.unwrap_or_default().is_all_silent),
+        }
+    }
+}
+
+/// The probes of one gateway.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct GatewayMonitor {
+    /// The times of the latest probe, and of the last one that was answered.
+    probed_at: Option<Instant>,
+    answered_at: Option<Instant>,
+    answers: u8,
+    misses: u8,
+    unsettled_answers: u8,
+    /// One bit for each probe up to the last answer, which is set for a miss. Outages are left out.
+    history: u64,
+    /// The time of the last answer before the misses in `history` began.
+    loss_began_at: Instant,
+    is_lossy: bool,
+}
+
+impl GatewayMonitor {
+    /// Returns the time of the next probe.
+    pub fn due_at(&self) -> Instant {
+        let is_retrying = self.answered_at.is_some() && (1..SILENT_MISSES).contains(&self.misses);
+        let interval = if is_retrying {
+            RETRY_INTERVAL
+        } else {
+            PROBE_INTERVAL
+        };
+        self.probed_at.map_or(Instant::ZERO, |at| at.after(interval))
+    }
+
+    /// Records that a probe is sent, and whether an answer has arrived since the previous one. Only probes are
+    /// counted, so a stall of this host makes no gateway silent.
+    pub fn probe(&mut self, was_answered: bool, now: Instant) {
+        match self.probed_at.replace(now) {
+            Some(sent_at) if was_answered => self.record_answer(sent_at),
+            Some(_) => self.misses = self.misses.saturating_add(1),
+            None => {}
+        }
+    }
+
+    fn record_answer(&mut self, sent_at: Instant) {
+        let misses = core::mem::take(&mut self.misses);
+        self.answered_at = Some(sent_at);
+        self.answers = self.answers.saturating_add(1);
+        if misses >= OUTAGE_MISSES {
+            self.unsettled_answers = SETTLE_ANSWERS;
+            return;
+        }
+        self.unsettled_answers = self.unsettled_answers.saturating_sub(1);
+        self.history = (self.history << misses | ((1 << misses) - 1)) << 1;
+        self.is_lossy = self.history.count_ones() >= if self.is_lossy { LOSSY_MIN / 2 } else { LOSSY_MIN };
+        if self.history == 0 {
+            self.loss_began_at = sent_at;
+        } else if !self.is_lossy {
+            self.loss_began_at = self.loss_began_at.max(sent_at.before(PROBE_INTERVAL * u64::BITS));
+        }
+    }
+
+    pub fn status(&self) -> GatewayStatus {
+        let last_contact = self.answered_at.filter(|_| self.misses >= SILENT_MISSES);
+        let silence = last_contact
+            .zip(self.probed_at)
+            .map(|(since, probed_at)| Silence { since, probed_at });
+        GatewayStatus {
+            reach: self.reach(),
+            is_unproven: self.answered_at.is_none(),
+            silence,
+            is_all_silent: silence.is_some(),
+            lossy_since: self.is_lossy.then_some(self.loss_began_at),
+        }
+    }
+
+    fn reach(&self) -> GatewayReach {
+        let is_answering = self.answered_at.is_some() && self.misses < UNSTEADY_MISSES;
+        let lost = self.history.count_ones();
+        if !is_answering || self.unsettled_answers != 0 || lost > STEADY_MAX {
+            GatewayReach::Unknown
+        } else if lost <= LOSSLESS_MAX && self.answers >= LOSSLESS_ANSWERS {
+            GatewayReach::Lossless
+        } else {
+            GatewayReach::Steady
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn after(answers: usize, misses: usize) -> GatewayMonitor {
+        let mut monitor = GatewayMonitor::default();
+        (0..=answers + misses).for_each(|probe| monitor.probe(probe <= answers, monitor.due_at()));
+        monitor
+    }
+
+    #[test]
+    fn a_gateway_is_silent_after_a_second_of_probes_and_only_if_it_has_answered() {
+        assert_eq!(after(1, 9).status().silence, None);
+        let Silence { since, probed_at } = after(1, 10).status().silence.unwrap();
+        assert_eq!(
+            probed_at.since(since.after(PROBE_INTERVAL)),
+            Duration::from_millis(1150)
+        );
+        assert_eq!(
+            after(0, 300).status(),
+            GatewayStatus {
+                is_unproven: true,
+                ..GatewayStatus::default()
+            }
+        );
+    }
+
+    #[test]
+    fn a_group_is_as_well_off_as_its_worst_gateway() {
+        use GatewayReach::{Lossless, Steady, Unknown};
+        let [lossless, steady, silent] =
+            [after(40, 0), after(1, 2), after(1, 10)].map(|probes| Some(probes.status()));
+        for (interfaces, reach, is_all_silent) in [
+            ([None, None], Unknown, false),
+            ([lossless, None], Lossless, false),
+            ([lossless, steady], Steady, false),
+            ([lossless, silent], Unknown, false),
+            ([silent, None], Unknown, false),
+            ([silent, silent], Unknown, true),
+        ] {
+            let group = GatewayStatus::from_interfaces(interfaces.into_iter());
+            assert_eq!(
+                (group.reach, group.is_all_silent),
+                (reach, is_all_silent),
+                "{interfaces:?}"
+            );
+            assert_eq!(group.silence.is_some(), interfaces.contains(&silent));
+        }
+    }
+}
