@@ -14,7 +14,7 @@ use super::config::{NODE_NAMES, Spec};
 use super::netns::Netns;
 use super::network::{Network, Port};
 use super::nodes::Nodes;
-use super::routed::{self, Fabric, Routing, node_address};
+use super::routed::{Fabric, Routing, node_address};
 use super::shared_directory::SharedDirectory;
 use super::systemd::{Disk, Systemd};
 use super::volume::Volume;
@@ -79,8 +79,8 @@ impl Machines {
 
     /// Boots a machine from its disk, after [`Machines::cut_power`] or a shutdown.
     pub fn boot(&mut self, node: usize) -> Result<()> {
-        if self.fabric.is_some() {
-            routed::reset_node(&self.network, node)?;
+        if let Some(fabric) = &self.fabric {
+            fabric.reset_node(&self.network, node)?;
         }
         let Machine { volumes, running, disk, layer } = &mut self.nodes[node];
         *running = None;

@@ -67,6 +67,12 @@ impl Fabric {
         Ok(Self { spine, routers, routing, speakers, _scratch: scratch })
     }
 
+    /// Like [`reset_node`], with the second uplink if there is one.
+    pub fn reset_node(&self, network: &Network, node: usize) -> Result<()> {
+        reset_node(network, node)?;
+        if self.routing.has_second_uplinks { add_second_uplink(network, node) } else { Ok(()) }
+    }
+
     /// Returns whether every router that runs BGP has installed a route to `vip`.
     pub fn has_route(&self, vip: IpAddr) -> Result<bool> {
         for router in self.speakers() {
