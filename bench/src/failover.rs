@@ -270,12 +270,14 @@ fn measure(rig: &mut Rig, holder: usize, fault: Fault, phase: f64, stalls: &Stal
     })?;
     clock::pause(PROBE_MARGIN)?;
     let outage = outage_ms(&rig.cluster.client().probes(from_ns, clock::now_ns()));
-    let reported = if rig.setup.is_xbeat() { reported_outage_ms(rig, survivor)? } else { None };
     let late = dead_ns.map(|dead_ns| late_ms(rig, holder, dead_ns));
     if matches!(fault, Fault::Cut | Fault::Carrier | Fault::Freeze) {
         rig.restore()?;
         clock::pause(PROBE_AFTER_RESTORE)?;
     }
+    // The nodes need some heartbeats to exchange what they saw.
+    clock::pause(rig.setup.interval() * 4)?;
+    let reported = if rig.setup.is_xbeat() { reported_outage_ms(rig, survivor)? } else { None };
     Ok(Some(Run {
         outage,
         reporting_error: reported.map(|ms| ms - outage),
