@@ -4,6 +4,7 @@
 //! is best effort, and reports what was granted.
 
 use std::fs;
+use std::marker::PhantomData;
 use std::num::NonZeroUsize;
 use std::time::Duration;
 
@@ -136,6 +137,26 @@ pub fn bgp_thread(runtime: &RuntimeSettings) -> Grant {
 /// between restarts.
 pub fn restarting_thread(runtime: &RuntimeSettings) {
     fifo_below_rt(runtime, u8::MAX);
+}
+
+/// Gives the calling thread the lowest realtime priority, until it drops the value.
+pub struct Boost(PhantomData<*const ()>);
+
+impl Boost {
+    /// Returns `None` if realtime scheduling is off or refused.
+    pub fn new(runtime: &RuntimeSettings) -> Option<Self> {
+        (fifo_below_rt(runtime, u8::MAX).granted == SchedulingClass::Fifo).then(|| Self(PhantomData))
+    }
+}
+
+impl Drop for Boost {
+    fn drop(&mut self) {
+        // Unlike sched_setattr(2), this keeps the nice value. With that and the flag, it needs no privilege.
+        let policy = libc::SCHED_OTHER | libc::SCHED_RESET_ON_FORK;
+        let priority: libc::c_int = 0;
+        // SAFETY: the kernel's `sched_param` is one int, which it only reads.
+        unsafe { libc::syscall(libc::SYS_sched_setscheduler, CALLER.as_raw(), policy, &raw const priority) };
+    }
 }
 
 fn fifo_below_rt(runtime: &RuntimeSettings, steps: u8) -> Grant {

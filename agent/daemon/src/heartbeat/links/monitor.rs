@@ -11,6 +11,7 @@ use agent_config::machine::ThisMachine;
 use agent_core::Instant;
 use agent_kernel::clock;
 use agent_kernel::net::changes::{Change, Changes};
+use agent_kernel::sched::Boost;
 use agent_kernel::xdp::gate::GateLifecycle;
 use agent_kernel::xdp::load::Programs;
 use nix::sys::signal::{Signal, kill};
@@ -79,9 +80,13 @@ impl Monitor {
     pub fn run(mut self) -> (GateLifecycle, Option<Programs>) {
         // Immediately: the interfaces may have changed since startup.
         let mut reconcile_at = clock::now();
+        // Only waiting and a carrier loss have realtime priority. The other work can take seconds.
+        let mut boost = None;
         while !self.setup.queues.rt.returned.is_abandoned() {
             let now = clock::now();
-            if let Some(delay) = self.take_changes() {
+            let delay = self.take_changes();
+            boost = boost.filter(|_| delay == Some(Duration::ZERO));
+            if let Some(delay) = delay {
                 reconcile_at = reconcile_at.min(now.after(delay));
             }
             // `begin_work` fails only when the realtime thread is about to exit, which also ends this loop.
@@ -94,6 +99,7 @@ impl Monitor {
                 };
                 self.setup.queues.rt.end_work();
             }
+            drop(boost);
             self.setup.neighbours.poll(clock::now());
             self.setup.programs.iter_mut().for_each(Programs::log_refused);
             if self.pins_at <= now {
@@ -102,6 +108,7 @@ impl Monitor {
                 self.verify();
             }
             let until = reconcile_at.min(self.retry_at).min(self.setup.neighbours.due()).min(self.pins_at);
+            boost = Boost::new(&self.setup.settings.runtime);
             self.setup.queues.rt.waker.wait([self.changes.as_fd()], until);
             // Close the sockets that were returned too late for `replace_sockets`.
             while self.setup.queues.rt.returned.take().is_some() {}
