@@ -41,9 +41,9 @@ use crate::group::{EventSender, Group, ServiceEvent};
 use crate::resources::agents::shared::SharedAgents;
 use crate::resources::systemd::{Systemd, mount_unit};
 use crate::resources::{agents, filesystem};
-use crate::sidecars::background::Background;
 use crate::sidecars::hooks::Hooks;
 use crate::sidecars::supervisor::{self, Programs};
+use crate::util::background::Background;
 use crate::util::blocking::THREADS_MAX;
 use agent_api::executor::protocol::{ALIVE_INTERVAL, Configuration, GroupReport, Report, Request};
 

@@ -16,7 +16,7 @@ use tokio::sync::mpsc::{self, Receiver, Sender};
 use tokio::task::spawn_local;
 use tracing::warn;
 
-use super::background::{Background, TooManyRuns};
+use crate::util::background::{Background, TooManyRuns};
 use crate::util::describe;
 use crate::util::program::{self, ProgramExit, Running};
 use agent_api::executor::protocol::Report;

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! oneshot      runs a short program, and kills all its processes afterwards
+//! background   tracks the processes that programs leave running
 //! describe     formats errors for the operator
 //! program      runs a program, with limits on its time and output
 //! executable   finds out why a program cannot be executed
@@ -12,6 +13,7 @@
 //! http_client  the common settings of all HTTP clients
 //! ```
 
+pub(crate) mod background;
 pub(crate) mod blocking;
 pub(crate) mod describe;
 pub mod executable;
