@@ -146,6 +146,8 @@ fn group_text(group: &GroupSettings, settings: &Settings) -> String {
     let probe = group.probe_port.map(|port| format!("probe port {port}"));
     let weights = group.services.checks.iter().enumerate().filter(|(_, check)| !check.weight.is_default());
     let weights = weights.map(|(index, check)| format!("weight {index} {}", check.weight.0));
+    let delay = group.failback_delay.as_micros();
+    let delay = (delay != 0).then(|| format!("failback delay {delay}"));
     let services: String = services
         .chain(checks)
         .chain(sources)
@@ -154,6 +156,7 @@ fn group_text(group: &GroupSettings, settings: &Settings) -> String {
         .chain(probe)
         .chain(repeats)
         .chain(weights)
+        .chain(delay)
         .collect();
     format!("{}{}{services}", eligible.collect::<String>(), group.auto_failback)
 }

@@ -427,6 +427,8 @@ pub struct GroupSettings {
     /// The eligible nodes, most preferred first.
     pub prefer: Vec<NodeId>,
     pub auto_failback: bool,
+    /// The time for which a node that has returned waits before a failback.
+    pub failback_delay: Duration,
     pub addresses: Vec<AddressSettings>,
     /// The services of all nodes. [`GroupServices::on`] selects those of one node.
     pub services: GroupServices,

@@ -198,6 +198,7 @@ fn config(nodes: u8) -> Option<Config> {
             .map(|group| GroupConfig {
                 prefer: prefer(group),
                 auto_failback: false,
+                failback_delay: Duration::ZERO,
                 addresses: 1,
                 services: ServicesKind::None,
                 has_required_check: false,

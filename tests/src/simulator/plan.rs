@@ -395,6 +395,7 @@ impl Plan {
             GroupConfig {
                 prefer,
                 auto_failback: self.auto_failback && !self.equal_ranks,
+                failback_delay: Duration::ZERO,
                 addresses: 1,
                 services: self.services(),
                 has_required_check: false,

@@ -4,6 +4,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::ops::Range;
+use std::time::Duration;
 
 use agent_common::NodeId;
 use agent_common::ids::MAX_GROUPS;
@@ -23,6 +24,8 @@ use crate::reader::{checks, probe_ports, services};
 use crate::services::{GroupServices, OnNodes, ServiceKind, ServiceSettings, is_database};
 use crate::settings::{AddressSettings, Cast, GroupSettings, LinkSettings};
 use crate::value;
+
+const FAILBACK_DELAY_MAX: Duration = Duration::from_secs(3600);
 
 /// The local node, on which the file is being parsed.
 pub(super) struct LocalNode<'m> {
@@ -61,6 +64,7 @@ pub(super) fn groups(
         "name",
         "prefer",
         "auto_failback",
+        "failback_delay",
         "end_connections",
         "alert_missing_clients",
         "probe_port",
@@ -96,6 +100,20 @@ pub(super) fn groups(
     groups.into_iter().map(|(section, group)| (group, client_interfaces::read(section))).unzip()
 }
 
+fn failback_delay(section: &Section<'_>, auto_failback: bool) -> Duration {
+    let Some(delay) = section.duration("failback_delay", Duration::ZERO..=FAILBACK_DELAY_MAX) else {
+        return Duration::ZERO;
+    };
+    if !auto_failback && !delay.value.is_zero() {
+        section.warn(
+            delay.span,
+            "`failback_delay` has no effect: the group never fails back",
+            "set auto_failback = true, or remove `failback_delay`",
+        );
+    }
+    delay.value
+}
+
 fn group(
     section: &Section<'_>,
     nodes: &Nodes,
@@ -105,6 +123,7 @@ fn group(
     let name = unique_name(section, earlier);
     let prefer = prefer(section, nodes);
     let auto_failback = section.boolean("auto_failback").is_some_and(|at| at.value);
+    let failback_delay = failback_delay(section, auto_failback);
     let is_eligible = local.me.is_some_and(|me| prefer.contains(&me));
     let eligible =
         EligibleNodes { nodes, prefer: &prefer, links: earlier.links, has_majority: local.has_majority };
@@ -143,6 +162,7 @@ fn group(
         name: name?,
         prefer,
         auto_failback,
+        failback_delay,
         addresses: resources.addresses,
         services,
         undecided: undecided.into_iter().map(|unit| unit.value).collect(),

@@ -267,6 +267,8 @@ pub struct GroupConfig {
     pub prefer: Vec<NodeId>,
     /// Enables failback to a more preferred node that returns.
     pub auto_failback: bool,
+    /// The time for which this node must have been ready before it requests a failback.
+    pub failback_delay: Duration,
     /// The number of VIPs, which are added in order and removed in reverse.
     pub addresses: u8,
     pub services: ServicesKind,

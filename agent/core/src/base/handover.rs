@@ -116,6 +116,9 @@ pub struct HandoverGroup {
     /// True if a switchover failed because the services did not stop, so that the group stays here.
     #[cfg_attr(feature = "serde", serde(rename = "stays"))]
     pub switchover_failed: bool,
+    /// The start of `failback_delay`, if it has begun.
+    #[cfg_attr(feature = "serde", serde(skip_serializing_if = "Option::is_none"))]
+    pub ready_since: Option<Instant>,
     /// True if no other node has all of the group's data. Only this node may then hold the group, and its
     /// lease does not expire.
     pub has_newest_data: bool,

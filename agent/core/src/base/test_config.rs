@@ -55,6 +55,7 @@ pub(crate) fn config_with_groups(nodes: u8, groups: u8) -> Config {
             .map(|group| GroupConfig {
                 prefer: (0..nodes).map(|node| id((group + node) % nodes)).collect(),
                 auto_failback: false,
+                failback_delay: Duration::ZERO,
                 addresses: 1,
                 services: ServicesKind::None,
                 has_required_check: false,

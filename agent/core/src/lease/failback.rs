@@ -1,4 +1,5 @@
-//! Delays failback (`auto_failback`) with an exponential backoff.
+//! Delays failback (`auto_failback`): on the node that returns by `failback_delay`, and on the holder with an
+//! exponential backoff.
 //!
 //! While their configurations differ, nodes may disagree about which one is preferred, and each requests the
 //! group back as soon as the other has it. So a group stays for `reachtime` at first, and twice as long each
@@ -6,10 +7,53 @@
 
 use core::time::Duration;
 
-use crate::base::Instant;
+use crate::base::{HandoverGroup, Instant};
+
+use super::GroupContext;
+use super::context::Holder;
 
 /// The maximum number of times that the delay doubles.
 const DOUBLINGS_MAX: u32 = 4;
+
+/// The timer of `failback_delay`. Like keepalived's `preempt_delay`, it runs on the node that returns, and
+/// starts again after each fault. It delays only that node's request, never an election.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ReturnTimer {
+    /// The time since which this node has seen a holder, and could serve at least as well.
+    pub(super) ready_since: Option<Instant>,
+}
+
+impl ReturnTimer {
+    pub(super) fn new(handover: Option<&HandoverGroup>) -> Self {
+        Self {
+            ready_since: handover.and_then(|handover| handover.ready_since),
+        }
+    }
+
+    pub(super) fn observe(&mut self, can_take: bool, context: &GroupContext<'_>) {
+        let now = context.cluster.now;
+        let settings = &context.cluster.settings;
+        let is_ready = match context.claims.holder {
+            _ if context.group.failback_delay.is_zero() || !can_take => false,
+            // A probation does not count, so that it runs concurrently.
+            Some(holder) => context.local.health().fault_beyond(holder.health).is_none(),
+            // After a restart, the holder's claim has yet to arrive.
+            None if now < settings.started_at.after(settings.timing.deadtime) => return,
+            None => false,
+        };
+        self.ready_since = is_ready.then(|| self.ready_since.unwrap_or(now));
+    }
+
+    /// Returns the end of the delay. There is none if the holder serves only as a last resort.
+    pub(super) fn ends_at(self, holder: Holder, context: &GroupContext<'_>) -> Instant {
+        let delay = context.group.failback_delay;
+        if delay.is_zero() || context.claims.last_resort.contains(holder.node) {
+            return Instant::ZERO;
+        }
+        self.ready_since
+            .map_or(Instant::NEVER, |since| since.after(delay))
+    }
+}
 
 /// The minimum time for which a group stays on this node before a failback.
 #[derive(Clone, Copy, Debug, Default)]

@@ -116,6 +116,7 @@ impl Lease {
             serves: local.phase == GroupPhase::Serving,
             operator_override: self.switchover.operator_override,
             switchover_failed: self.switchover.has_failed(),
+            ready_since: self.switchover.return_timer.ready_since,
             has_newest_data: self.reservation.commit.has_majority || self.sync_set.is_sole_member,
             services,
             confirmed_stopped: self.exclusive.writers.confirmed_stopped,

@@ -20,7 +20,7 @@ use super::campaign_timer::Priority;
 use super::carrier_loss::CarrierLoss;
 use super::connectivity::Connectivity;
 use super::context::Holder;
-use super::failback::FailbackDelay;
+use super::failback::{FailbackDelay, ReturnTimer};
 use super::intent::Intent;
 use super::probation::Probation;
 use super::ranking::Ranking;
@@ -61,6 +61,7 @@ pub(crate) struct Switchover {
     pub(super) carrier_loss: CarrierLoss,
     pub(super) ranking: Ranking,
     pub(super) failback_delay: FailbackDelay,
+    pub(super) return_timer: ReturnTimer,
     probation: Probation,
     is_on_probation: bool,
     /// The reason for which this node last stepped down, until it wins again.
@@ -89,6 +90,7 @@ impl Switchover {
             carrier_loss: CarrierLoss::NONE,
             ranking: Ranking::new(),
             failback_delay: FailbackDelay::default(),
+            return_timer: ReturnTimer::new(handover),
             probation: Probation::default(),
             is_on_probation: false,
             left_for: None,
@@ -267,6 +269,7 @@ impl Switchover {
             Instant::NEVER
         };
         self.next_wakeup = changes_at;
+        self.return_timer.observe(can_take(context), context);
         let Some(holder) = context.claims.holder else {
             return self.connectivity.forget_holder();
         };
@@ -309,7 +312,8 @@ impl Switchover {
         let may_move = !holder.is_pinned() && !holder.switchover_failed;
         // On probation, this node would tie with a holder that has the same fault, and win by `prefer`.
         if context.group.auto_failback && is_better && may_move && !self.is_on_probation {
-            self.connectivity.may_fail_back_at(context)
+            let delay_ends_at = self.return_timer.ends_at(holder, context);
+            self.connectivity.may_fail_back_at(context).max(delay_ends_at)
         } else {
             Instant::NEVER
         }
@@ -325,6 +329,7 @@ impl Switchover {
     pub(super) fn won(&mut self, is_new: bool, context: &GroupContext<'_>) {
         self.tried_at = None;
         self.left_for = None;
+        self.return_timer.ready_since = None;
         if is_new {
             self.is_on_probation = false;
             self.failback_delay

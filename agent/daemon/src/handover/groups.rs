@@ -6,6 +6,8 @@
 //! the group may need it. This node stops serving the group but keeps voting. If the group is added again, it
 //! gets its old id and votes.
 
+use std::time::Duration;
+
 use agent_common::NodeId;
 use agent_config::services::GroupServices;
 use agent_config::settings::{GroupSettings, Removed, Settings};
@@ -28,6 +30,7 @@ fn removed(group: &GroupSnapshot, me: NodeId) -> GroupSettings {
         name: group.name.clone(),
         prefer: group.prefer.iter().copied().filter(|node| *node != me).collect(),
         auto_failback: false,
+        failback_delay: Duration::ZERO,
         addresses: Vec::new(),
         services: GroupServices::default(),
         undecided: Vec::new(),

@@ -56,6 +56,7 @@ fn state() -> HandoverState {
         serves: epoch != 0,
         operator_override: OperatorOverride::Nothing,
         switchover_failed: false,
+        ready_since: None,
         has_newest_data: false,
         services: HandoverServices::default(),
         confirmed_stopped: NodeSet::EMPTY,

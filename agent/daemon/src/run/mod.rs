@@ -402,6 +402,7 @@ fn group_config(group: &GroupSettings, settings: &Settings) -> config::GroupConf
     config::GroupConfig {
         prefer: group.prefer.clone(),
         auto_failback: group.auto_failback,
+        failback_delay: group.failback_delay,
         addresses: u8::try_from(group.addresses.len()).unwrap_or(u8::MAX),
         services,
         has_required_check: local.checks.iter().any(|check| check.mode == CheckMode::Require),

@@ -109,6 +109,7 @@ fn settings(me: u8, port: u16) -> Settings {
             name: "web".to_owned(),
             prefer: vec![node(0), node(1)],
             auto_failback: false,
+            failback_delay: Duration::ZERO,
             addresses: vec![AddressSettings {
                 address: "192.0.2.1".parse().unwrap(),
                 prefix: 32,
@@ -163,6 +164,7 @@ fn core_config(settings: &Settings, incarnation: u64, services: ServicesKind) ->
             .map(|group| config::GroupConfig {
                 prefer: group.prefer.clone(),
                 auto_failback: group.auto_failback,
+                failback_delay: group.failback_delay,
                 addresses: u8::try_from(group.addresses.len()).unwrap(),
                 services,
                 has_required_check: false,
