@@ -45,6 +45,7 @@ use crate::sidecars::hooks::Hooks;
 use crate::sidecars::supervisor::{self, Programs};
 use crate::util::background::Background;
 use crate::util::blocking::THREADS_MAX;
+use crate::util::program;
 use agent_api::executor::protocol::{ALIVE_INTERVAL, Configuration, GroupReport, Report, Request};
 
 use daemon::{Daemon, IncomingRequest};
@@ -268,6 +269,9 @@ impl Executor {
             state_writer: Rc::new(StateWriter::new(state_path.to_owned())),
         };
         executor.restore_state(state_path);
+        if let Err(error) = executor.adopt_leftovers() {
+            warn!("cannot find the processes that removed groups have left: {error}");
+        }
         filesystem::adopt(executor.groups.values().flat_map(|group| &group.settings.services));
         executor
     }
@@ -283,6 +287,20 @@ impl Executor {
                 Err(report) => drop(self.unsupported.insert(name, UnsupportedGroup { settings, report })),
             }
         }
+    }
+
+    /// Drains the output of the processes that removed groups have left, or else removes their cgroups.
+    fn adopt_leftovers(&self) -> io::Result<()> {
+        let names = self.services_cgroup.child_names()?;
+        for name in names.iter().filter(|name| !self.groups.contains_key(*name)) {
+            let cgroup = self.services_cgroup.child(name);
+            if cgroup.is_populated()? {
+                program::adopt_output(&cgroup)?;
+            } else {
+                cgroup.remove();
+            }
+        }
+        Ok(())
     }
 
     fn save_state(&self) {

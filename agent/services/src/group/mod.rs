@@ -276,10 +276,11 @@ impl Group {
         self.is_removed
     }
 
-    /// Returns whether the group was removed and has fully stopped. If so, also removes its cgroup.
+    /// Returns whether the group was removed and has fully stopped. If so, also removes its cgroup, unless
+    /// processes that it has started keep running.
     pub(crate) fn is_gone(&self) -> bool {
         let is_gone = self.is_removed && self.next.is_none();
-        if is_gone {
+        if is_gone && !self.cgroup.is_populated().unwrap_or(false) {
             self.cgroup.remove();
         }
         is_gone

@@ -1,6 +1,6 @@
-//! Tracks the background processes that hooks leave behind.
+//! Tracks the background processes that hooks and health checks leave behind.
 //!
-//! Each run of a hook has its own cgroup, which exists as long as it contains a process. So killing one run
+//! Each run of a program has its own cgroup, which exists as long as it contains a process. So killing one run
 //! does not affect another, and a restarted executor finds them all.
 
 use std::cell::{Cell, RefCell};
@@ -14,17 +14,19 @@ use tokio::task::spawn_local;
 use tokio::time::timeout;
 use tracing::warn;
 
-use crate::util::program;
+use crate::util::{blocking, program};
 use agent_api::executor::protocol::Report;
 
-/// Maximum number of runs per hook that may have background processes. Those of further runs are killed.
-const RUNS_MAX: usize = 100;
-/// Processes that exit this soon after their hook are not reported.
+/// Maximum number of runs per program that may have background processes. Those of further runs are killed.
+pub(crate) const RUNS_MAX: usize = 100;
+/// Processes that exit this soon after their program are not reported.
 const REPORT_DELAY: Duration = Duration::from_millis(200);
-/// Maximum length of a hook's path within a cgroup name, in bytes. The kernel allows names of 255 bytes.
-const HOOK_PATH_MAX: usize = 200;
+/// Maximum length of a program's path within a cgroup name, in bytes. The kernel allows names of 255 bytes.
+const NAME_MAX: usize = 200;
+/// The name of an empty child cgroup, which shows the next executor that a run is no longer waited for.
+pub(crate) const DETACHED: &str = "detached";
 
-/// A run left background processes although its hook had reached [`RUNS_MAX`].
+/// A run left background processes although its program had reached [`RUNS_MAX`].
 #[derive(Debug, thiserror::Error)]
 #[error("its background processes were killed: {RUNS_MAX} of its runs still have background processes")]
 pub(crate) struct TooManyRuns;
@@ -33,7 +35,7 @@ pub(crate) struct Background {
     parent_cgroup: Cgroup,
     /// The sequence number of the latest run.
     number: Cell<u64>,
-    /// The number of runs with background processes, by hook.
+    /// The number of runs with background processes, by program.
     runs: RefCell<BTreeMap<String, usize>>,
     changed: Box<dyn Fn()>,
 }
@@ -48,7 +50,7 @@ impl Background {
             changed: Box::new(changed),
         });
         if let Err(error) = background.adopt() {
-            warn!("cannot find the background processes of earlier hooks: {error}");
+            warn!("cannot find the background processes of earlier runs: {error}");
         }
         background
     }
@@ -57,67 +59,75 @@ impl Background {
     fn adopt(self: &Rc<Self>) -> io::Result<()> {
         for name in self.parent_cgroup.child_names()? {
             // The first release named a cgroup only by a number.
-            let (number, hook) = name.split_once('-').unwrap_or((&name, "unknown"));
+            let (number, owner) = name.split_once('-').unwrap_or((&name, "unknown"));
             self.number.set(self.number.get().max(number.parse().unwrap_or(0)));
             let run = self.parent_cgroup.child(&name);
             program::adopt_output(&run)?;
-            self.watch(hook.replace("%2f", "/"), run);
+            self.watch(owner.replace("%2f", "/"), run);
         }
         Ok(())
     }
 
-    /// Returns the cgroup for the next run of a hook.
-    pub(crate) fn next_cgroup(&self, hook: &str) -> Cgroup {
+    /// Returns the cgroup for the next run of a program.
+    pub(crate) fn next_cgroup(&self, owner: &str) -> Cgroup {
         self.number.set(self.number.get() + 1);
-        let hook = hook.replace('/', "%2f");
-        let fits = |start: &usize| hook.len() - start <= HOOK_PATH_MAX;
-        let start = hook.char_indices().map(|(start, _)| start).find(fits).unwrap_or(0);
-        let end = hook.get(start..).unwrap_or_default();
+        let owner = owner.replace('/', "%2f").replace('\n', " ");
+        let fits = |start: &usize| owner.len() - start <= NAME_MAX;
+        let start = owner.char_indices().map(|(start, _)| start).find(fits).unwrap_or(0);
+        let end = owner.get(start..).unwrap_or_default();
         self.parent_cgroup.child(&format!("{}-{end}", self.number.get()))
     }
 
-    /// Lets a run's background processes continue, or kills them if the hook has too many such runs.
-    pub(crate) fn detach(self: &Rc<Self>, hook: &str, run: Cgroup) -> Result<(), TooManyRuns> {
-        let runs = self.runs.borrow().get(hook).copied().unwrap_or(0);
-        if runs < RUNS_MAX || !run.is_populated().unwrap_or(false) {
-            self.watch(hook.to_owned(), run);
+    /// Lets a run's background processes continue, or kills them if the program has too many such runs.
+    pub(crate) fn detach(self: &Rc<Self>, owner: &str, run: Cgroup) -> Result<(), TooManyRuns> {
+        if self.runs(owner) < RUNS_MAX || !run.is_populated().unwrap_or(false) {
+            self.watch(owner.to_owned(), run);
             return Ok(());
         }
-        self.kill(hook, run);
+        self.kill(owner, run);
         Err(TooManyRuns)
     }
 
     /// Kills all processes of a run.
-    pub(crate) fn kill(self: &Rc<Self>, hook: &str, run: Cgroup) {
+    pub(crate) fn kill(self: &Rc<Self>, owner: &str, run: Cgroup) {
         run.kill();
-        self.watch(hook.to_owned(), run);
+        self.watch(owner.to_owned(), run);
     }
 
     /// Counts a run until its last process has exited, and then removes its cgroup.
-    fn watch(self: &Rc<Self>, hook: String, run: Cgroup) {
+    fn watch(self: &Rc<Self>, owner: String, run: Cgroup) {
         let background = Rc::clone(self);
         spawn_local(async move {
             let stays = timeout(REPORT_DELAY, run.wait_empty()).await.is_err();
             if stays {
-                background.count(&hook, |runs| runs + 1);
+                let marker = run.child(DETACHED);
+                if let Err(error) = blocking::run(move || marker.create()).await {
+                    warn!("cannot record the background processes of {owner}: {error}");
+                }
+                background.count(&owner, |runs| runs + 1);
                 // If the cgroup cannot be watched, the removal below fails while it is in use.
                 let _ = run.wait_empty().await;
-                background.count(&hook, |runs| runs - 1);
+                background.count(&owner, |runs| runs - 1);
             }
             run.remove();
         });
     }
 
-    fn count(&self, hook: &str, change: fn(usize) -> usize) {
-        let before = self.runs.borrow().get(hook).copied().unwrap_or(0);
-        self.runs.borrow_mut().insert(hook.to_owned(), change(before));
+    /// Returns the number of a program's runs that still have background processes.
+    pub(crate) fn runs(&self, owner: &str) -> usize {
+        self.runs.borrow().get(owner).copied().unwrap_or(0)
+    }
+
+    fn count(&self, owner: &str, change: fn(usize) -> usize) {
+        let before = self.runs(owner);
+        self.runs.borrow_mut().insert(owner.to_owned(), change(before));
         (self.changed)();
     }
 
-    /// Returns one report for each hook that has ever left background processes.
+    /// Returns one report for each program that has ever left background processes.
     pub(crate) fn reports(&self) -> Vec<Report> {
         let runs = self.runs.borrow();
-        runs.iter().map(|(hook, runs)| Report::Background { hook: hook.clone(), runs: *runs }).collect()
+        runs.iter().map(|(owner, runs)| Report::Background { hook: owner.clone(), runs: *runs }).collect()
     }
 }
 

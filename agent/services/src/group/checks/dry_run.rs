@@ -8,7 +8,9 @@ use agent_kernel::cgroup::Cgroup;
 use futures_util::future::join_all;
 use tokio::runtime;
 
+use super::exec::Runner;
 use super::probe::{ProbeError, Prober};
+use crate::util::background::Background;
 
 /// The maximum timeout of a probe. All probes run concurrently.
 const TIMEOUT_MAX: Duration = Duration::from_secs(5);
@@ -42,7 +44,8 @@ pub fn probe_servers<'a>(
 }
 
 async fn probe_once<'a>(group: &'a str, check: String, settings: &CheckSettings) -> DryRunResult<'a> {
-    let mut prober = Prober::new(&settings.probe, &Cgroup::NONE);
+    let runner = Runner::new(&check, &Background::new(Cgroup::NONE, || {}));
+    let mut prober = Prober::new(&settings.probe, &runner);
     let result = prober.run(settings.timeout.min(TIMEOUT_MAX)).await;
     DryRunResult { group, check, result }
 }

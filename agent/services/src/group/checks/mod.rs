@@ -11,6 +11,7 @@
 //!   they count as failed when it fails. A check added while they run must first pass once (`probation.rs`).
 
 pub mod dry_run;
+mod exec;
 mod health;
 mod http;
 mod interval;
@@ -32,11 +33,14 @@ use agent_kernel::cgroup::Cgroup;
 use agent_kernel::clock;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
+use tracing::warn;
 
+use self::exec::Runner;
 use self::health::Health;
 use self::interval::EffectiveInterval;
 use self::probation::Probation;
 use self::probe::Prober;
+use crate::util::background::Background;
 use crate::util::respawn::respawn_on_panic;
 use agent_api::executor::protocol::CheckReport;
 
@@ -56,8 +60,7 @@ pub(crate) struct Checks {
     checks: Vec<Rc<Check>>,
     /// Publishes the current `monitor` checks to a start that is waiting for them.
     current_monitors: watch::Sender<Vec<Rc<Check>>>,
-    /// The parent of the cgroups in which the checks' programs run.
-    parent_cgroup: Cgroup,
+    background: Rc<Background>,
     /// Called when there is something new to report.
     changed: Rc<dyn Fn()>,
     /// The tasks of the `prefer` and `require` checks, which run on every eligible node.
@@ -68,8 +71,7 @@ pub(crate) struct Checks {
 struct Check {
     title: String,
     settings: CheckSettings,
-    /// The cgroup in which the check's programs run.
-    cgroup: Cgroup,
+    runner: Runner,
     health: RefCell<Health>,
     probation: Cell<Probation>,
     warning: RefCell<Option<Sentence>>,
@@ -85,10 +87,13 @@ impl Checks {
         parent_cgroup: &Cgroup,
         changed: impl Fn() + 'static,
     ) -> Self {
+        if let Err(error) = exec::kill_unfinished(parent_cgroup) {
+            warn!("cannot find the unfinished checks of the previous executor: {error}");
+        }
         let mut checks = Self {
             checks: Vec::new(),
             current_monitors: watch::Sender::default(),
-            parent_cgroup: parent_cgroup.clone(),
+            background: Background::new(parent_cgroup.clone(), || {}),
             changed: Rc::new(changed),
             node_checks: JoinSet::new(),
             monitors: JoinSet::new(),
@@ -100,11 +105,11 @@ impl Checks {
     /// Replaces the checks after a configuration change. The new ones run immediately, and a start that waits
     /// for the old checks then waits for the new ones.
     pub(crate) fn replace(&mut self, settings: &[CheckSettings]) {
-        let titled = settings.iter().zip(CheckSettings::titles(settings)).enumerate();
-        let checks = titled.map(|(index, (settings, title))| Check {
+        let titled = settings.iter().zip(CheckSettings::titles(settings));
+        let checks = titled.map(|(settings, title)| Check {
+            runner: Runner::new(&title, &self.background),
             title,
             settings: settings.clone(),
-            cgroup: self.parent_cgroup.child(&index.to_string()),
             health: RefCell::default(),
             probation: Cell::new(self.current_probation(settings)),
             warning: RefCell::default(),
@@ -262,7 +267,7 @@ impl Checks {
 impl Check {
     async fn run(self: Rc<Self>, changed: Rc<dyn Fn()>) {
         let CheckSettings { interval, timeout, mode, thresholds, .. } = self.settings;
-        let mut prober = Prober::new(&self.settings.probe, &self.cgroup);
+        let mut prober = Prober::new(&self.settings.probe, &self.runner);
         // The start of the previous probe, if it succeeded. A failed one may have used its whole timeout.
         let mut last_started = None;
         loop {
@@ -327,8 +332,8 @@ async fn supervise(check: Rc<Check>, changed: Rc<dyn Fn()>) {
 /// holds the current reason.
 async fn wait_for_all(monitors: &[Rc<Check>], changed: &dyn Fn(), last_failure: &mut String) {
     for check in monitors.iter().filter(|check| check.probation.get() != Probation::Unproven) {
-        let Check { title, settings, cgroup, health, probation, passed_at, .. } = &**check;
-        let mut prober = Prober::new(&settings.probe, cgroup);
+        let Check { title, settings, runner, health, probation, passed_at, .. } = &**check;
+        let mut prober = Prober::new(&settings.probe, runner);
         // Report the current failure even if its reason is the same as before.
         let failure = health.borrow_mut().failure.take();
         while let Err(reason) = prober.run(settings.timeout).await {

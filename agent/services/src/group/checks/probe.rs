@@ -6,14 +6,15 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use agent_config::services::Probe;
-use agent_kernel::cgroup::Cgroup;
 use nix::unistd::Pid;
 use tokio::net::{TcpStream, UnixStream};
 
+use super::exec::Runner;
 use super::printed_status::PrintedStatus;
 use super::{http, listen_hint, processes};
 use crate::util::blocking::{self, Limiter, Permit};
-use crate::util::{describe, oneshot, program};
+use crate::util::describe;
+use crate::util::program::{self, ProgramExit};
 
 /// Limits how many check programs start at once. Without a limit, all of them would be late.
 static STARTS: LazyLock<Limiter> = LazyLock::new(|| Limiter::with_permits(32));
@@ -29,8 +30,9 @@ pub enum ProbeError {
     Io(#[from] io::Error),
     #[error(transparent)]
     Http(#[from] http::HttpError),
-    #[error(transparent)]
-    Program(#[from] oneshot::RunError),
+    /// The program did not exit with 0.
+    #[error("{}", describe::failure_reason(.0))]
+    Program(ProgramExit),
     #[error("it does not run")]
     NoProcess,
     /// The probe failed, but its port is open on another local address.
@@ -41,8 +43,7 @@ pub enum ProbeError {
 /// A probe, with cached state that makes repeating it cheaper.
 pub(super) struct Prober<'a> {
     probe: &'a Probe,
-    /// The cgroup in which the check's program runs.
-    cgroup: &'a Cgroup,
+    runner: &'a Runner,
     server: Option<http::Server<'a>>,
     process: Option<Pid>,
     printed: PrintedStatus,
@@ -51,8 +52,8 @@ pub(super) struct Prober<'a> {
 }
 
 impl<'a> Prober<'a> {
-    pub(super) fn new(probe: &'a Probe, cgroup: &'a Cgroup) -> Self {
-        Self { probe, cgroup, server: None, process: None, printed: PrintedStatus::default(), permit: None }
+    pub(super) fn new(probe: &'a Probe, runner: &'a Runner) -> Self {
+        Self { probe, runner, server: None, process: None, printed: PrintedStatus::default(), permit: None }
     }
 
     /// Waits until the check's program may start. The probe's timeout begins afterwards.
@@ -74,7 +75,11 @@ impl<'a> Prober<'a> {
 
     /// Returns a warning about a probe that passes but is probably misconfigured.
     pub(super) fn warning(&self) -> Option<String> {
-        self.server.as_ref().and_then(http::Server::warning).or_else(|| self.printed.warning())
+        self.server
+            .as_ref()
+            .and_then(http::Server::warning)
+            .or_else(|| self.runner.warning())
+            .or_else(|| self.printed.warning())
     }
 
     async fn run_without_timeout(&mut self) -> Result<(), ProbeError> {
@@ -90,8 +95,11 @@ impl<'a> Prober<'a> {
             }
             Probe::Exec { run, arguments, user } => {
                 let command = program::user_command(run, arguments);
-                let output = oneshot::run(command, user.as_deref(), self.cgroup, self.permit.take()).await?;
-                self.printed.record(&output);
+                let exit = self.runner.run(command, user.clone(), self.permit.take()).await?;
+                if exit.code != Some(0) {
+                    return Err(ProbeError::Program(exit));
+                }
+                self.printed.record(&exit.output);
                 Ok(())
             }
             Probe::Process { name } => {

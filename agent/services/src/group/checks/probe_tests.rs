@@ -13,15 +13,25 @@ use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, 
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpListener, UnixListener};
+use tokio::task::LocalSet;
 use tokio_rustls::TlsAcceptor;
 
-use super::Prober;
 use super::http::Server;
+use super::{ProbeError, Prober, Runner};
+use crate::util::background::Background;
 use crate::util::testing::{TEST_TIMEOUT, TestCgroup};
 
 async fn run_probe(probe: Probe, timeout: Duration) -> Result<(), String> {
     let test_cgroup = TestCgroup::new("probe").unwrap();
-    Prober::new(&probe, &test_cgroup.0).run(timeout).await.map_err(|error| error.to_string())
+    run_in(&test_cgroup, &probe, timeout).await.map_err(|error| error.to_string())
+}
+
+async fn run_in(cgroup: &TestCgroup, probe: &Probe, timeout: Duration) -> Result<(), ProbeError> {
+    let work = async {
+        let runner = Runner::new("check", &Background::new(cgroup.0.clone(), || {}));
+        Prober::new(probe, &runner).run(timeout).await
+    };
+    LocalSet::new().run_until(work).await
 }
 
 fn http(url: String) -> Probe {
@@ -195,13 +205,16 @@ async fn unverified_server_gets_no_password() {
 }
 
 #[tokio::test]
-async fn programs_pass_with_exit_code_0_and_leave_nothing_behind() {
+async fn programs_pass_with_exit_code_0_and_a_timeout_leaves_nothing_behind() {
     let Some(test_cgroup) = TestCgroup::new("exec") else { return };
     let table = [
         ("exit 0", TEST_TIMEOUT, Ok(())),
         ("echo no replication >&2; exit 2", TEST_TIMEOUT, failed("no replication (exit code 2)")),
-        ("setsid sleep 1000 & exit 0", TEST_TIMEOUT, Ok(())),
-        ("trap '' TERM; sleep 1000", Duration::from_millis(500), failed("no answer within 500ms")),
+        (
+            "trap '' TERM; setsid sleep 1000 & sleep 1000",
+            Duration::from_millis(500),
+            failed("no answer within 500ms"),
+        ),
     ];
     for (text, timeout, expected) in table {
         let probe = Probe::Exec {
@@ -209,7 +222,7 @@ async fn programs_pass_with_exit_code_0_and_leave_nothing_behind() {
             arguments: vec!["-c".to_owned(), text.to_owned()],
             user: None,
         };
-        let result = Prober::new(&probe, &test_cgroup.0).run(timeout).await;
+        let result = run_in(&test_cgroup, &probe, timeout).await;
         assert_eq!(result.map_err(|error| error.to_string()), expected, "{text}");
         tokio::time::timeout(TEST_TIMEOUT, test_cgroup.0.wait_empty()).await.unwrap().unwrap();
     }
@@ -228,7 +241,7 @@ async fn a_program_runs_as_its_user_in_the_cgroup_of_its_check() {
     for (user, expected) in [("nobody", Ok(())), ("nobody-knows", failed("there is no user nobody-knows"))] {
         let probe =
             Probe::Exec { run: "/bin/sh".into(), arguments: arguments.clone(), user: Some(user.to_owned()) };
-        let result = Prober::new(&probe, &test_cgroup.0).run(TEST_TIMEOUT).await;
+        let result = run_in(&test_cgroup, &probe, TEST_TIMEOUT).await;
         assert_eq!(result.map_err(|error| error.to_string()), expected, "{user}");
     }
 }
