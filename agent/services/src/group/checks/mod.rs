@@ -46,6 +46,8 @@ use agent_api::executor::protocol::CheckReport;
 
 /// Interval between probes while the services start.
 const STARTUP_INTERVAL: Duration = Duration::from_millis(50);
+/// Minimum time between two probes that exits trigger. Each scans /proc, and processes may be short-lived.
+const EXIT_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The health checks did not pass in time after a start.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -270,6 +272,7 @@ impl Check {
         let mut prober = Prober::new(&self.settings.probe, &self.runner);
         // The start of the previous probe, if it succeeded. A failed one may have used its whole timeout.
         let mut last_started = None;
+        let mut watch_from = Instant::ZERO;
         loop {
             prober.acquire_permit().await;
             let started_at = clock::now();
@@ -289,7 +292,21 @@ impl Check {
             if has_changed || is_new || (result.is_ok() && mode == CheckMode::Require) {
                 changed();
             }
-            tokio::time::sleep(started_at.after(interval).since(clock::now())).await;
+            // An early probe must not shorten the time that a higher `fall` or `rise` stands for.
+            let watches_exit = thresholds.fall == 1 && self.health.borrow().passes == Some(true);
+            let exited = async {
+                tokio::time::sleep(watch_from.since(clock::now())).await;
+                prober.wait_for_exit().await;
+            };
+            tokio::select! {
+                () = tokio::time::sleep(started_at.after(interval).since(clock::now())) => {}
+                () = exited, if watches_exit => {
+                    // The downtime begins now, not at the last probe.
+                    self.passed_at.set(clock::now());
+                    watch_from = clock::now().after(EXIT_INTERVAL);
+                    last_started = None;
+                }
+            }
         }
     }
 

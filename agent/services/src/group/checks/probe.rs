@@ -73,6 +73,17 @@ impl<'a> Prober<'a> {
         })
     }
 
+    /// Waits until the processes of a `process` probe have exited. Never returns for other probes, or if they
+    /// cannot be watched.
+    pub(super) async fn wait_for_exit(&self) {
+        if let (Probe::Process { name }, Some(process)) = (self.probe, self.process)
+            && processes::wait_for_all(name.clone(), process).await.is_ok()
+        {
+            return;
+        }
+        std::future::pending().await
+    }
+
     /// Returns a warning about a probe that passes but is probably misconfigured.
     pub(super) fn warning(&self) -> Option<String> {
         self.server

@@ -1,11 +1,14 @@
-//! Finds a running process by its name.
+//! Finds a running process by its name, and waits for its exit.
 
 use std::ffi::OsStr;
 use std::path::Path;
 use std::{fs, io};
 
+use agent_kernel::cgroup::wait_for_exit;
 use agent_kernel::procfs::{self, Stat};
 use nix::unistd::Pid;
+
+use crate::util::blocking;
 
 /// The kernel truncates a process name to this many bytes (`TASK_COMM_LEN` - 1).
 const NAME_MAX: usize = 15;
@@ -17,6 +20,19 @@ pub(super) fn find(name: &str, known: Option<Pid>) -> io::Result<Option<Pid>> {
         return Ok(known);
     }
     Ok(procfs::processes()?.find(|process| is_named(*process, name)))
+}
+
+/// Waits until `known` has exited, and then the other processes of that name. They often exit together, so
+/// one scan finds them all.
+pub(super) async fn wait_for_all(name: String, known: Pid) -> io::Result<()> {
+    wait_for_exit(known).await?;
+    let others: Vec<Pid> =
+        blocking::run(move || Ok(procfs::processes()?.filter(|process| is_named(*process, &name)).collect()))
+            .await?;
+    for process in others {
+        wait_for_exit(process).await?;
+    }
+    Ok(())
 }
 
 /// Returns whether the process has this name and is alive. Zombies do not count.
