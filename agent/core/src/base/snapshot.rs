@@ -222,6 +222,9 @@ pub struct GroupView {
     pub last_resort: NodeSet,
     /// The health of the eligible nodes that are reachable, by node id.
     pub health: [Health; MAX_NODES],
+    /// True if this node cannot serve the group at present, regardless of its checks: it has no carrier, or
+    /// its VIPs or services fail.
+    pub is_down: bool,
     /// True if `xbeat takeover` has pinned the group to its holder.
     pub is_pinned: bool,
     /// The holder's progress in starting the group.

@@ -3,7 +3,7 @@
 use core::time::Duration;
 
 use agent_common::ids::MAX_NODES;
-use agent_common::{Health, NodeId, NodeSet, Progress};
+use agent_common::{Fault, Health, NodeId, NodeSet, Progress};
 
 use crate::base::snapshot::PersistentGroupState;
 use crate::base::{
@@ -227,6 +227,7 @@ impl GroupEntry {
             reason: self.reason(local),
             last_resort,
             health: self.health_by_node(own_claim.health, cluster),
+            is_down: self.resources.status().health().has(Fault::Down),
             is_pinned: is_pinned_here || is_pinned_there,
             progress,
             progress_since,

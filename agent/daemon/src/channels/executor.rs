@@ -19,9 +19,12 @@ use agent_core::{
 };
 use agent_kernel::waker::Waker;
 
+use crate::channels::group_states::GroupStates;
+
 /// Lock-free state shared by the realtime thread and the `services` thread.
 pub struct ExecutorMailbox {
     groups: [GroupSlot; MAX_GROUPS],
+    pub group_states: GroupStates,
     /// Indexed by the node to fence.
     fences: [FenceSlot; MAX_NODES],
     /// Times until which the etcd vote is needed, and until which this node has it.
@@ -101,6 +104,7 @@ impl ExecutorMailbox {
         let slot = |_| GroupSlot { healthy_until: AtomicU64::new(Instant::NEVER.0), ..GroupSlot::default() };
         Self {
             groups: array::from_fn(slot),
+            group_states: GroupStates::default(),
             fences: array::from_fn(|_| FenceSlot::default()),
             etcd_vote_needed_until: AtomicU64::new(0),
             etcd_vote_until: AtomicU64::new(0),
@@ -170,6 +174,7 @@ impl ExecutorMailbox {
         let can_commit = view.voters.membership.voter_config.voters.len() > 2;
         let mut has_changed = self.dead.swap(dead.0, Ordering::AcqRel) != dead.0;
         has_changed |= self.can_commit_without_predecessor.swap(can_commit, Ordering::AcqRel) != can_commit;
+        has_changed |= self.group_states.publish(view);
         let mut awaits_commit = false;
         for (slot, group) in self.groups.iter().zip(&view.groups) {
             // Replicas must not follow a node that may have stale data.

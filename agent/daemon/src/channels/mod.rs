@@ -6,6 +6,7 @@ pub mod commands;
 pub mod executor;
 pub mod frame;
 pub mod gaps;
+pub mod group_states;
 pub mod pings;
 pub mod probe_ports;
 pub mod queue;

@@ -174,6 +174,7 @@ fn snapshot() -> Snapshot {
         split_brain: Some(SplitBrain { lasted: Duration::from_secs(45), ended_at: ago(700_000_000) }),
         failing: NodeSet(0b1),
         switchover_failed: false,
+        is_down: false,
         deferred: 1,
         not_addable: 0b1,
         might_run: NodeSet(0b100),
