@@ -17,6 +17,11 @@ use super::time::Instant;
 
 /// A group's state on this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
+#[cfg_attr(
+    feature = "serde",
+    derive(serde::Serialize, serde::Deserialize),
+    serde(rename_all = "lowercase")
+)]
 pub enum GroupState {
     #[default]
     Stopped,
