@@ -26,9 +26,10 @@ pub(super) fn find(name: &str, known: Option<Pid>) -> io::Result<Option<Pid>> {
 /// one scan finds them all.
 pub(super) async fn wait_for_all(name: String, known: Pid) -> io::Result<()> {
     wait_for_exit(known).await?;
-    let others: Vec<Pid> =
-        blocking::run(move || Ok(procfs::processes()?.filter(|process| is_named(*process, &name)).collect()))
-            .await?;
+    let others: Vec<Pid> = blocking::run(move || {
+        io::Result::Ok(procfs::processes()?.filter(|process| is_named(*process, &name)).collect())
+    })
+    .await?;
     for process in others {
         wait_for_exit(process).await?;
     }
