@@ -9,7 +9,7 @@ use agent_config::services::{
     CheckSettings, EtcdSettings, FenceSettings, GroupServices, HookSettings, Probe, ProgramSettings,
 };
 use agent_core::replication::{Watermark, Watermarks};
-use agent_core::{Instant, ServicesCommand, ServicesState};
+use agent_core::{GroupState, Instant, ServicesCommand, ServicesState};
 use serde::{Deserialize, Serialize};
 
 use super::service::{Interference, Phase};
@@ -17,9 +17,11 @@ use crate::problem::Problem;
 use crate::sentence::{Command, Sentence};
 
 /// The protocol version, which determines the reports that a daemon understands. The first release has 0.
-pub const PROTOCOL: u32 = 1;
+pub const PROTOCOL: u32 = 2;
 /// The first protocol version with [`Report::Alive`] and [`Report::Healthy`].
 pub const PROTOCOL_WITH_ALIVE: u32 = 1;
+/// The first protocol version with [`Report::Protocol`] and [`Request::Levels`].
+pub const PROTOCOL_WITH_LEVELS: u32 = 2;
 /// Interval between two [`Report::Alive`] messages.
 pub const ALIVE_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -53,6 +55,29 @@ pub enum Request {
     /// on every change.
     #[serde(rename = "surroundings")]
     ClusterState(ClusterState),
+    /// The state of every group by name, if hooks follow them. It is sent on every change, and renewed while a
+    /// group is active here.
+    Levels(BTreeMap<String, GroupLevel>),
+}
+
+/// A group's present state on this node, to which the executor brings the hooks.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct GroupLevel {
+    /// The time of the observation. It includes the effect of all events up to then.
+    pub at: Instant,
+    pub state: GroupState,
+    pub holder: Option<String>,
+    pub epoch: u64,
+    /// Whether this node is the holder.
+    pub is_held: bool,
+    /// Whether this node cannot serve the group, regardless of its checks.
+    pub is_down: bool,
+    /// Whether this node is eligible for the group, and is not leaving the cluster.
+    pub is_member: bool,
+    /// The time from `at` after which the lease and the grace period have ended, unless a newer level follows.
+    /// `None` if the group stays here without an agent.
+    pub valid_for: Option<Duration>,
 }
 
 /// The cluster state that a replicated database depends on.
@@ -124,6 +149,8 @@ impl Configuration {
 pub enum Report {
     /// The version of the executor. It is the first message on each connection.
     Version(String),
+    /// The executor's [`PROTOCOL`] version, which determines the requests that it understands.
+    Protocol(u32),
     /// A liveness signal, sent every [`ALIVE_INTERVAL`].
     Alive,
     Group(Box<GroupReport>),

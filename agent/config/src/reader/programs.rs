@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::passwords;
 use crate::reader::cluster::Nodes;
 use crate::reader::section::{At, Section, advice};
-use crate::services::{EVENT_KINDS, HookSettings, ProgramSettings};
+use crate::services::{EVENT_KINDS, HookSettings, ProgramSettings, ROLE_EVENT};
 use crate::value;
 
 const PROGRAMS_MAX: usize = 64;
@@ -22,9 +22,10 @@ pub(super) fn hooks(root: &Section<'_>, nodes: &Nodes) -> Vec<HookSettings> {
 
 fn hook(section: &Section<'_>, nodes: &Nodes) -> Option<HookSettings> {
     let on = section.string_or_list("on", "\"group\", \"peer\"").map(|at| at.value).unwrap_or_default();
-    for kind in on.iter().filter(|kind| !EVENT_KINDS.contains(&kind.value)) {
+    let kinds = [&EVENT_KINDS[..], &[ROLE_EVENT]].concat();
+    for kind in on.iter().filter(|kind| !kinds.contains(&kind.value)) {
         let message = format!("`on` in [[hook]]: there are no events of the kind \"{}\"", kind.value);
-        section.error(kind.span.clone(), message, advice(kind.value, &EVENT_KINDS));
+        section.error(kind.span.clone(), message, advice(kind.value, &kinds));
     }
     let timeout = section.duration("timeout", HOOK_TIMEOUT_BOUNDS).map_or(HOOK_TIMEOUT, |at| at.value);
     let nodes = nodes.on_nodes(section, None);

@@ -11,6 +11,7 @@ mod configuration;
 mod connection;
 mod events;
 mod launcher;
+mod levels;
 mod orphans;
 mod processes;
 #[cfg(test)]
@@ -47,6 +48,7 @@ use crate::channels::thread_events::ThreadEvent;
 use crate::executor::configuration::configuration;
 use crate::executor::connection::Connection;
 use crate::executor::launcher::Launcher;
+use crate::executor::levels::Levels;
 use crate::executor::processes::Processes;
 use crate::handover::process::Invocation;
 
@@ -178,6 +180,7 @@ struct ExecutorClient {
     configuration: Configuration,
     groups: Vec<ManagedGroup>,
     targets: Vec<FenceTarget>,
+    levels: Levels,
     /// Time until which this executor has been asked to keep etcd's vote.
     etcd_vote_until: Instant,
     queues: Queues,
@@ -229,6 +232,7 @@ impl ExecutorClient {
             configuration: configuration(settings),
             groups: groups.collect(),
             targets: targets.collect(),
+            levels: Levels::new(settings, &queues.mailbox.group_states),
             etcd_vote_until: Instant::ZERO,
             queues,
             stats,
@@ -295,6 +299,7 @@ impl ExecutorClient {
             }
             self.etcd_vote_until = Instant::ZERO;
             self.sends_keepalives = false;
+            self.levels.sent_at = None;
         }
         if self.executor.is_none() {
             return Ok(false);
@@ -302,6 +307,9 @@ impl ExecutorClient {
         self.send_cluster_state()?;
         self.forward_commands()?;
         self.forward_requests()?;
+        if let Some(levels) = self.levels.take(&self.queues.mailbox.group_states, &self.nodes) {
+            self.send(&Request::Levels(levels))?;
+        }
         let report = self.executor.as_mut().map(Connection::next).transpose()?.flatten();
         Ok(report.map(|report| self.handle_report(report, now)).is_some())
     }
@@ -420,6 +428,9 @@ impl ExecutorClient {
                 self.view.background.clear();
             }
             Report::Alive => {}
+            Report::Protocol(version) => {
+                self.levels.sent_at = (version >= protocol::PROTOCOL_WITH_LEVELS).then_some(Instant::ZERO);
+            }
             Report::Healthy { group, until } => self.handle_checks_passed(&group, until),
             Report::Group(report) => self.handle_group_report(report.with_restored_commands(), now),
             Report::Program(mut report) => {

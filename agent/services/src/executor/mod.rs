@@ -46,7 +46,9 @@ use crate::sidecars::supervisor::{self, Programs};
 use crate::util::background::Background;
 use crate::util::blocking::THREADS_MAX;
 use crate::util::program;
-use agent_api::executor::protocol::{ALIVE_INTERVAL, Configuration, GroupReport, Report, Request};
+use agent_api::executor::protocol::{
+    ALIVE_INTERVAL, Configuration, GroupReport, PROTOCOL, PROTOCOL_WITH_LEVELS, Report, Request,
+};
 
 use daemon::{Daemon, IncomingRequest};
 use report_cache::ReportCache;
@@ -84,6 +86,8 @@ struct Executor {
     daemon: Option<Daemon>,
     events: EventSender,
     hooks: Hooks,
+    /// Saves what the hooks have received, for the next executor.
+    hooks_writer: StateWriter,
     programs: Programs,
     fences: Fences,
     unfencing: Unfencing,
@@ -242,6 +246,7 @@ impl Executor {
         let [changed, hooks_changed, fence_changed, disks_changed, register_changed] =
             [changed; 5].map(Rc::clone);
         let background = Background::new(hooks, move || hooks_changed.notify_one());
+        let hooks_path = state_path.with_extension("hooks");
         let mut executor = Self {
             version,
             node: String::new(),
@@ -258,7 +263,8 @@ impl Executor {
             others_are_dirty: true,
             daemon: None,
             events,
-            hooks: Hooks::new(background, failures),
+            hooks: Hooks::new(background, failures, Rc::clone(&changed)),
+            hooks_writer: StateWriter::new(hooks_path.clone()),
             programs: Programs::new(programs, move || changed.notify_one(), supervisor::reboot),
             unfencing: Unfencing::new(fences.clone(), state_path.with_extension("disks"), move || {
                 disks_changed.notify_one();
@@ -269,6 +275,7 @@ impl Executor {
             state_writer: Rc::new(StateWriter::new(state_path.to_owned())),
         };
         executor.restore_state(state_path);
+        executor.hooks.restore(state_file::read(&hooks_path), clock::now());
         if let Err(error) = executor.adopt_leftovers() {
             warn!("cannot find the processes that removed groups have left: {error}");
         }
@@ -329,6 +336,11 @@ impl Executor {
         if let (Some(writer), Request::Configure(configuration), true) = (writer, &request, is_newest) {
             let mut daemon = Daemon::new(connection, writer, configuration.protocol);
             daemon.queue(&Report::Version(self.version.to_owned()));
+            let sends_levels = configuration.protocol >= PROTOCOL_WITH_LEVELS;
+            if sends_levels {
+                daemon.queue(&Report::Protocol(PROTOCOL));
+            }
+            self.hooks.agent_connected(sends_levels);
             self.daemon = Some(daemon);
             self.groups.values_mut().for_each(Group::forget_commands);
             self.fences.forget_commands();
@@ -338,9 +350,11 @@ impl Executor {
             warn!("ignoring a request from an agent that was replaced");
             return;
         }
-        // Process all groups in the next iteration.
-        self.deadlines.clear();
-        self.others_are_dirty = true;
+        // Process all groups in the next iteration. Levels arrive periodically, and concern only the hooks.
+        if !matches!(request, Request::Levels(_)) {
+            self.deadlines.clear();
+            self.others_are_dirty = true;
+        }
         match request {
             Request::Configure(configuration) => {
                 self.sent = ReportCache::default();
@@ -359,6 +373,7 @@ impl Executor {
             Request::Fence { node, number } => self.fences.fence(&node, number),
             Request::CancelFence { node, number } => self.fences.cancel(&node, number),
             Request::Event { kind, event } => self.hooks.dispatch(kind, event),
+            Request::Levels(levels) => self.hooks.set_levels(levels, clock::now()),
             Request::ClusterState(surroundings) => {
                 if let Some(group) = self.groups.get_mut(&surroundings.group) {
                     group.set_cluster_view(&self.node, surroundings);
@@ -478,6 +493,7 @@ impl Executor {
             self.report(now);
         }
         let backlog_deadline = self.backlogs.poll(self.groups.values().flat_map(Group::running), now);
+        let hooks_deadline = self.step_hooks(now);
         self.deadlines
             .values()
             .copied()
@@ -485,6 +501,20 @@ impl Executor {
             .unwrap_or(Instant::NEVER)
             .min(now.after(SLEEP_MAX))
             .min(backlog_deadline)
+            .min(hooks_deadline)
+    }
+
+    /// Brings the hooks to the groups' states, and saves their progress. Returns the next deadline.
+    fn step_hooks(&mut self, now: Instant) -> Instant {
+        let deadline = self
+            .hooks
+            .reconcile(|name| self.groups.get(name).map_or(Some(true), Group::required_checks_pass), now);
+        match self.hooks.take_unsaved().map(serde_json::to_string) {
+            Some(Ok(text)) => self.hooks_writer.save(text),
+            Some(Err(error)) => error!("cannot serialize the state of the hooks: {error}"),
+            None => {}
+        }
+        deadline
     }
 
     /// Returns whether a daemon is connected and has no unsent reports.

@@ -587,6 +587,10 @@ impl Group {
         self.checks.passes_step()
     }
 
+    pub(crate) fn required_checks_pass(&self) -> Option<bool> {
+        self.checks.required_pass()
+    }
+
     /// Returns the group's report, or `None` until the `require` checks and the databases have a first
     /// result. The daemon meanwhile keeps the previous report.
     pub(crate) fn report(&self, now: Instant) -> Option<GroupReport> {

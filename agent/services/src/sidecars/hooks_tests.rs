@@ -26,7 +26,7 @@ fn hook(text: &str, timeout: Duration) -> HookSettings {
 /// Creates hooks, and returns them with the receiver of their failure reports.
 fn hooks(parent_cgroup: Cgroup, settings: Vec<HookSettings>) -> (Hooks, Receiver<Report>) {
     let (failures, reports) = mpsc::channel(10);
-    let mut hooks = Hooks::new(Background::new(parent_cgroup, || {}), failures);
+    let mut hooks = Hooks::new(Background::new(parent_cgroup, || {}), failures, Rc::default());
     hooks.configure(settings);
     (hooks, reports)
 }

@@ -252,6 +252,13 @@ impl Checks {
         self.with_mode(CheckMode::Require).all(|check| check.health.borrow().passes.is_some())
     }
 
+    /// Returns whether all `require` checks pass, or `None` while that depends on a first result.
+    pub(crate) fn required_pass(&self) -> Option<bool> {
+        let fails =
+            self.with_mode(CheckMode::Require).any(|check| check.health.borrow().passes == Some(false));
+        (fails || self.have_results()).then_some(!fails)
+    }
+
     /// Clears the recorded failures after the operator has fixed their cause.
     pub(crate) fn forget_failures(&self) {
         self.checks.iter().for_each(|check| check.health.borrow_mut().failure = None);
