@@ -5,11 +5,14 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
+use std::fs::{self, Permissions};
 use std::io;
+use std::os::unix::fs::PermissionsExt as _;
 use std::rc::Rc;
 use std::time::Duration;
 
 use agent_kernel::cgroup::Cgroup;
+use nix::libc::S_ISVTX;
 use tokio::task::spawn_local;
 use tokio::time::timeout;
 use tracing::warn;
@@ -23,8 +26,9 @@ pub(crate) const RUNS_MAX: usize = 100;
 const REPORT_DELAY: Duration = Duration::from_millis(200);
 /// Maximum length of a program's path within a cgroup name, in bytes. The kernel allows names of 255 bytes.
 const NAME_MAX: usize = 200;
-/// The name of an empty child cgroup, which shows the next executor that a run is no longer waited for.
-pub(crate) const DETACHED: &str = "detached";
+/// The mode of a cgroup whose run is no longer waited for. The sticky bit marks it for the next executor: a cgroup
+/// cannot be renamed, and systemd removes empty children.
+const DETACHED_MODE: u32 = 0o755 | S_ISVTX;
 
 /// A run left background processes although its program had reached [`RUNS_MAX`].
 #[derive(Debug, thiserror::Error)]
@@ -100,8 +104,8 @@ impl Background {
         spawn_local(async move {
             let stays = timeout(REPORT_DELAY, run.wait_empty()).await.is_err();
             if stays {
-                let marker = run.child(DETACHED);
-                if let Err(error) = blocking::run(move || marker.create()).await {
+                let detached = run.clone();
+                if let Err(error) = blocking::run(move || mark_detached(&detached)).await {
                     warn!("cannot record the background processes of {owner}: {error}");
                 }
                 background.count(&owner, |runs| runs + 1);
@@ -129,6 +133,17 @@ impl Background {
         let runs = self.runs.borrow();
         runs.iter().map(|(owner, runs)| Report::Background { hook: owner.clone(), runs: *runs }).collect()
     }
+}
+
+fn mark_detached(run: &Cgroup) -> io::Result<()> {
+    run.directory()
+        .map_or(Ok(()), |directory| fs::set_permissions(directory, Permissions::from_mode(DETACHED_MODE)))
+}
+
+/// Returns whether an executor has counted the processes of this run as background processes.
+pub(crate) fn is_detached(run: &Cgroup) -> bool {
+    let metadata = run.directory().and_then(|directory| directory.metadata().ok());
+    metadata.is_some_and(|metadata| metadata.permissions().mode() & S_ISVTX != 0)
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use agent_kernel::cgroup::Cgroup;
 use nix::unistd::{Pid, getpgid, getsid};
 use tracing::debug;
 
-use crate::util::background::{Background, DETACHED, RUNS_MAX};
+use crate::util::background::{Background, RUNS_MAX, is_detached};
 use crate::util::blocking::Permit;
 use crate::util::oneshot::KillOnDrop;
 use crate::util::program::{self, ProgramExit, Running};
@@ -77,8 +77,7 @@ impl Drop for Runner {
 pub(super) fn kill_unfinished(parent_cgroup: &Cgroup) -> io::Result<()> {
     for name in parent_cgroup.child_names()? {
         let run = parent_cgroup.child(&name);
-        let is_detached = run.child_names()?.iter().any(|child| child == DETACHED);
-        if !is_detached && run.processes()?.into_iter().any(is_check_program) {
+        if !is_detached(&run) && run.processes()?.into_iter().any(is_check_program) {
             run.kill();
         }
     }
