@@ -450,6 +450,7 @@ impl Executor {
         }
         self.groups.values().for_each(Group::update_start_guard);
         self.hooks.configure(configuration.hooks);
+        self.hooks.in_maintenance = configuration.in_maintenance;
         self.programs.configure(configuration.programs);
         self.fences.configure(configuration.fences);
         self.unfencing.configure(configuration.own_fences);

@@ -61,6 +61,7 @@ pub(crate) struct Hooks {
     hooks: Vec<Hook>,
     groups: BTreeMap<String, ObservedGroup>,
     saved: SavedHooks,
+    pub(crate) in_maintenance: bool,
 }
 
 /// The state that lets the next executor continue, even without an agent.
@@ -119,6 +120,7 @@ impl Hooks {
             hooks: Vec::new(),
             groups: BTreeMap::new(),
             saved: SavedHooks::default(),
+            in_maintenance: false,
         }
     }
 
@@ -203,6 +205,10 @@ impl Hooks {
     pub(crate) fn dispatch(&mut self, kind: String, fields: Value) {
         let event = Event { kind, fields };
         let change = event.group_change();
+        // In maintenance, a holder whose agent is stopped keeps its group.
+        if self.in_maintenance && change.as_ref().is_some_and(|(_, change)| change.is_only_holder_loss()) {
+            return;
+        }
         if let Some((name, change)) = &change
             && let Some(group) = self.groups.get_mut(*name)
         {

@@ -43,6 +43,13 @@ pub(super) struct GroupChange {
     pub(super) epoch: u64,
 }
 
+impl GroupChange {
+    /// Returns whether the only news is that no holder is known.
+    pub(super) fn is_only_holder_loss(&self) -> bool {
+        self.from == self.to && self.holder.is_none()
+    }
+}
+
 /// The end of a group's activity here, as far as it follows from time alone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Expiry {
