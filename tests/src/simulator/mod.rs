@@ -53,6 +53,8 @@ mod defense_tests;
 mod directed;
 mod etcd;
 mod event_queue;
+#[cfg(test)]
+mod failback_tests;
 mod faults;
 mod fencing;
 #[cfg(test)]

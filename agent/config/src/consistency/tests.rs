@@ -49,6 +49,15 @@ fn connection_resets_must_match_on_all_nodes() {
     assert_ne!(with("end_connections = false\n"), with(""));
 }
 
+#[test]
+fn a_failback_delay_is_hashed_only_if_it_is_set() {
+    let file = include_str!("full.toml");
+    let name = "[[group]]\n";
+    let with = |key: &str| hashed_text(&file.replacen(name, &format!("{name}{key}"), 1));
+    assert_eq!(with("failback_delay = \"0s\"\n"), with(""));
+    assert_ne!(with("failback_delay = \"15s\"\n"), with(""));
+}
+
 const REMEDY: &str = "nodes of an earlier release would report that the files differ: leave a new setting out while it has its default";
 
 #[test]

@@ -132,3 +132,36 @@ impl Slot {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn changes_are_published_at_once_and_only_active_groups_are_renewed() {
+        let states = GroupStates::default();
+        states.subscribe(NodeId::FIRST);
+        for (at_ms, state, lease_ms, is_due) in [
+            (1, GroupState::Stopped, 0, true),
+            (900, GroupState::Stopped, 0, false),
+            (1000, GroupState::Serving, 50, true),
+            (1499, GroupState::Serving, 50, false),
+            (1500, GroupState::Serving, 50, true),
+            // A restart extends the lease for a while.
+            (1510, GroupState::Serving, 2000, true),
+            (1600, GroupState::Serving, 50, true),
+        ] {
+            let at = Instant::ZERO.after(Duration::from_millis(at_ms));
+            let group =
+                GroupView { state, lease: Some(Duration::from_millis(lease_ms)), ..GroupView::default() };
+            let known = states.published_at();
+            assert_eq!(
+                states.publish(&Snapshot { at, groups: vec![group], ..Snapshot::default() }),
+                is_due,
+                "{at_ms}"
+            );
+            let read = states.read_after(known).map(|(at, [first, ..])| (at, first.state));
+            assert_eq!(read, is_due.then_some((at, state)));
+        }
+    }
+}
