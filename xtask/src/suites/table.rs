@@ -477,6 +477,21 @@ pub(crate) static SUITES: &[Suite] = &[
         seconds: 90,
     },
     Suite {
+        name: "hooks",
+        about: "Hooks and the processes of checks, through crashes and restarts",
+        tier: Tier::Ci,
+        work: Tests(Percent(25), &["integration::check_processes", "integration::hooks"]),
+        needs: &[Root, Installed(NetTools), Agent, Release(LAST)],
+        guards: &[
+            "agent/services/src/sidecars/",
+            "agent/services/src/group/checks/",
+            "agent/services/src/executor/",
+            "agent/daemon/src/executor/",
+            "configs/xbeat",
+        ],
+        seconds: 60,
+    },
+    Suite {
         name: "fencing",
         about: "One writer on a shared disk, with real fence agents and etcd",
         tier: Tier::Ci,
