@@ -17,6 +17,11 @@ use super::time::Instant;
 
 /// A group's state on this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
+#[cfg_attr(
+    feature = "serde",
+    derive(serde::Serialize, serde::Deserialize),
+    serde(rename_all = "lowercase")
+)]
 pub enum GroupState {
     #[default]
     Stopped,
@@ -222,6 +227,9 @@ pub struct GroupView {
     pub last_resort: NodeSet,
     /// The health of the eligible nodes that are reachable, by node id.
     pub health: [Health; MAX_NODES],
+    /// True if this node cannot serve the group at present, regardless of its checks: it has no carrier, or
+    /// its VIPs or services fail.
+    pub is_down: bool,
     /// True if `xbeat takeover` has pinned the group to its holder.
     pub is_pinned: bool,
     /// The holder's progress in starting the group.

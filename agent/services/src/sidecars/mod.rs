@@ -2,12 +2,12 @@
 //!
 //! ```text
 //! hooks        runs hooks on events
-//! background   tracks the processes that hooks leave running
+//! levels       decides which events bring a hook to the true state of a group
 //! supervisor   keeps the programs of `[[program]]` running
 //! delivery     sends notifications through sendmail and webhooks
 //! ```
 
-pub(crate) mod background;
 pub mod delivery;
 pub(crate) mod hooks;
+mod levels;
 pub(crate) mod supervisor;

@@ -11,6 +11,7 @@
 //!   they count as failed when it fails. A check added while they run must first pass once (`probation.rs`).
 
 pub mod dry_run;
+mod exec;
 mod health;
 mod http;
 mod interval;
@@ -32,16 +33,21 @@ use agent_kernel::cgroup::Cgroup;
 use agent_kernel::clock;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
+use tracing::warn;
 
+use self::exec::Runner;
 use self::health::Health;
 use self::interval::EffectiveInterval;
 use self::probation::Probation;
 use self::probe::Prober;
+use crate::util::background::Background;
 use crate::util::respawn::respawn_on_panic;
 use agent_api::executor::protocol::CheckReport;
 
 /// Interval between probes while the services start.
 const STARTUP_INTERVAL: Duration = Duration::from_millis(50);
+/// Minimum time between two probes that exits trigger. Each scans /proc, and processes may be short-lived.
+const EXIT_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The health checks did not pass in time after a start.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -56,8 +62,7 @@ pub(crate) struct Checks {
     checks: Vec<Rc<Check>>,
     /// Publishes the current `monitor` checks to a start that is waiting for them.
     current_monitors: watch::Sender<Vec<Rc<Check>>>,
-    /// The parent of the cgroups in which the checks' programs run.
-    parent_cgroup: Cgroup,
+    background: Rc<Background>,
     /// Called when there is something new to report.
     changed: Rc<dyn Fn()>,
     /// The tasks of the `prefer` and `require` checks, which run on every eligible node.
@@ -68,8 +73,7 @@ pub(crate) struct Checks {
 struct Check {
     title: String,
     settings: CheckSettings,
-    /// The cgroup in which the check's programs run.
-    cgroup: Cgroup,
+    runner: Runner,
     health: RefCell<Health>,
     probation: Cell<Probation>,
     warning: RefCell<Option<Sentence>>,
@@ -85,10 +89,13 @@ impl Checks {
         parent_cgroup: &Cgroup,
         changed: impl Fn() + 'static,
     ) -> Self {
+        if let Err(error) = exec::kill_unfinished(parent_cgroup) {
+            warn!("cannot find the unfinished checks of the previous executor: {error}");
+        }
         let mut checks = Self {
             checks: Vec::new(),
             current_monitors: watch::Sender::default(),
-            parent_cgroup: parent_cgroup.clone(),
+            background: Background::new(parent_cgroup.clone(), || {}),
             changed: Rc::new(changed),
             node_checks: JoinSet::new(),
             monitors: JoinSet::new(),
@@ -100,11 +107,11 @@ impl Checks {
     /// Replaces the checks after a configuration change. The new ones run immediately, and a start that waits
     /// for the old checks then waits for the new ones.
     pub(crate) fn replace(&mut self, settings: &[CheckSettings]) {
-        let titled = settings.iter().zip(CheckSettings::titles(settings)).enumerate();
-        let checks = titled.map(|(index, (settings, title))| Check {
+        let titled = settings.iter().zip(CheckSettings::titles(settings));
+        let checks = titled.map(|(settings, title)| Check {
+            runner: Runner::new(&title, &self.background),
             title,
             settings: settings.clone(),
-            cgroup: self.parent_cgroup.child(&index.to_string()),
             health: RefCell::default(),
             probation: Cell::new(self.current_probation(settings)),
             warning: RefCell::default(),
@@ -245,6 +252,13 @@ impl Checks {
         self.with_mode(CheckMode::Require).all(|check| check.health.borrow().passes.is_some())
     }
 
+    /// Returns whether all `require` checks pass, or `None` while that depends on a first result.
+    pub(crate) fn required_pass(&self) -> Option<bool> {
+        let fails =
+            self.with_mode(CheckMode::Require).any(|check| check.health.borrow().passes == Some(false));
+        (fails || self.have_results()).then_some(!fails)
+    }
+
     /// Clears the recorded failures after the operator has fixed their cause.
     pub(crate) fn forget_failures(&self) {
         self.checks.iter().for_each(|check| check.health.borrow_mut().failure = None);
@@ -262,9 +276,10 @@ impl Checks {
 impl Check {
     async fn run(self: Rc<Self>, changed: Rc<dyn Fn()>) {
         let CheckSettings { interval, timeout, mode, thresholds, .. } = self.settings;
-        let mut prober = Prober::new(&self.settings.probe, &self.cgroup);
+        let mut prober = Prober::new(&self.settings.probe, &self.runner);
         // The start of the previous probe, if it succeeded. A failed one may have used its whole timeout.
         let mut last_started = None;
+        let mut watch_from = Instant::ZERO;
         loop {
             prober.acquire_permit().await;
             let started_at = clock::now();
@@ -284,7 +299,21 @@ impl Check {
             if has_changed || is_new || (result.is_ok() && mode == CheckMode::Require) {
                 changed();
             }
-            tokio::time::sleep(started_at.after(interval).since(clock::now())).await;
+            // An early probe must not shorten the time that a higher `fall` or `rise` stands for.
+            let watches_exit = thresholds.fall == 1 && self.health.borrow().passes == Some(true);
+            let exited = async {
+                tokio::time::sleep(watch_from.since(clock::now())).await;
+                prober.wait_for_exit().await;
+            };
+            tokio::select! {
+                () = tokio::time::sleep(started_at.after(interval).since(clock::now())) => {}
+                () = exited, if watches_exit => {
+                    // The downtime begins now, not at the last probe.
+                    self.passed_at.set(clock::now());
+                    watch_from = clock::now().after(EXIT_INTERVAL);
+                    last_started = None;
+                }
+            }
         }
     }
 
@@ -327,8 +356,8 @@ async fn supervise(check: Rc<Check>, changed: Rc<dyn Fn()>) {
 /// holds the current reason.
 async fn wait_for_all(monitors: &[Rc<Check>], changed: &dyn Fn(), last_failure: &mut String) {
     for check in monitors.iter().filter(|check| check.probation.get() != Probation::Unproven) {
-        let Check { title, settings, cgroup, health, probation, passed_at, .. } = &**check;
-        let mut prober = Prober::new(&settings.probe, cgroup);
+        let Check { title, settings, runner, health, probation, passed_at, .. } = &**check;
+        let mut prober = Prober::new(&settings.probe, runner);
         // Report the current failure even if its reason is the same as before.
         let failure = health.borrow_mut().failure.take();
         while let Err(reason) = prober.run(settings.timeout).await {
