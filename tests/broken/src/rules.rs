@@ -607,11 +607,7 @@ pub const RULES: &[Rule] = &[
         0,
         &[("node/defense.rs", "u8::from(is_tie_break)", "u8::from(is_tie_break && !BROKEN)")],
     ),
-    rule(
-        SILENCE_WITHOUT_REFERENCE,
-        0,
-        &[("peers/gateways.rs", "reference >= GatewayReach::Steady", "BROKEN || OLD")],
-    ),
+    rule(SILENCE_WITHOUT_REFERENCE, 0, &[("peers/gateways.rs", "let has_reference =", "OLD BROKEN ||")]),
     rule(
         LOSS_WITHOUT_REFERENCE,
         0,
@@ -619,7 +615,7 @@ pub const RULES: &[Rule] = &[
     ),
     rule(STALE_REFERENCE, 0, &[("peers/gateways.rs", "peer.known.valid_at >= Some(from)", "BROKEN || OLD")]),
     rule(UNSETTLED_REFERENCE, 0, &[("base/gateway.rs", "self.unsettled_answers != 0", "!BROKEN && OLD")]),
-    rule(UNPROVEN_FAILBACK, 0, &[("peers/gateways.rs", "own.is_unproven &&", "!BROKEN && OLD")]),
+    rule(UNPROVEN_FAILBACK, 0, &[("peers/gateways.rs", "own.is_unproven", "!BROKEN && OLD")]),
     rule(CONSTANT_PROBATION, 0, &[("lease/probation.rs", "!self.duration.is_zero() &&", "!BROKEN && OLD")]),
     rule(
         HASTY_CARRIER,

@@ -1,15 +1,16 @@
 //! Tests the gateway probe of a pair. Link 0 is the clients' network, and link 1 a private one.
 
-use agent_common::Fault;
+use agent_common::{Fault, LinkSet};
 use agent_core::config::{Policy, TieBreak};
 use agent_core::gateway::GatewayMonitor;
 use agent_core::{
     CONSTANT_PROBATION, ISOLATION_WITHOUT_REFERENCE, LOSS_WITHOUT_REFERENCE, SILENCE_WITHOUT_REFERENCE,
     STALE_REFERENCE, UNPROVEN_FAILBACK, UNSETTLED_REFERENCE,
 };
+use agent_core::{Config, OperatorCommand};
 
 use super::directed::serving;
-use super::health_tests::SECOND;
+use super::health_tests::{SECOND, fail_checks};
 use super::machine::Message;
 use super::path_tests::plan;
 use super::plan::{MS, Plan};
@@ -77,6 +78,10 @@ impl Pair {
     }
 }
 
+fn without_client_link(config: &mut Config) {
+    config.groups[0].client_links = LinkSet::EMPTY;
+}
+
 #[test]
 fn a_holder_that_loses_the_gateway_hands_over_after_a_second() {
     for seed in 0..10 {
@@ -129,7 +134,7 @@ fn a_peer_that_stalls_while_the_gateway_fails_is_no_reference() {
     for broken in [None, Some(STALE_REFERENCE)] {
         let mut pair = Pair::new(1, broken);
         // A restart lets the peer stay alive without heartbeats.
-        pair.world.command(1, agent_core::OperatorCommand::Pause);
+        pair.world.command(1, OperatorCommand::Pause);
         pair.world.advance(MS / 8);
         pair.world.freeze_for(1, 1800 * MS, false);
         pair.set_loss(GATEWAY, DEAD);
@@ -155,6 +160,7 @@ fn a_restarting_switch_moves_nothing() {
 fn a_node_that_restarts_while_cut_off_does_not_take_the_group_back() {
     for (broken, moves) in [(None, 0), (Some(UNPROVEN_FAILBACK), 1)] {
         let mut pair = Pair::new(1, broken);
+        pair.world.configure = without_client_link;
         pair.set_loss(0, DEAD);
         pair.run(30 * SECOND);
         pair.world.kill(0);
@@ -162,6 +168,29 @@ fn a_node_that_restarts_while_cut_off_does_not_take_the_group_back() {
         pair.monitors[0] = GatewayMonitor::default();
         assert_eq!(pair.run(30 * SECOND), moves);
     }
+}
+
+#[test]
+fn a_node_that_starts_while_cut_off_is_not_taken_for_healthier() {
+    let mut pair = Pair::new(1, None);
+    pair.set_loss(0, DEAD);
+    pair.run(30 * SECOND);
+    fail_checks(&mut pair.world, 1, 5);
+    pair.world.kill(0);
+    pair.world.start(0);
+    pair.monitors[0] = GatewayMonitor::default();
+    assert_eq!((pair.run(30 * SECOND), pair.faults()), (0, vec![Fault::Unreachable]));
+}
+
+#[test]
+fn a_gateway_that_has_always_ignored_a_node_is_no_evidence() {
+    let mut pair = Pair::new(1, None);
+    pair.loss[0] = DEAD;
+    pair.world.kill(0);
+    pair.world.start(0);
+    pair.monitors[0] = GatewayMonitor::default();
+    pair.run(30 * SECOND);
+    assert_eq!(pair.faults(), []);
 }
 
 #[test]
@@ -176,7 +205,8 @@ fn a_lossy_holder_hands_over_within_15_seconds() {
 
 #[test]
 fn equal_loss_moves_nothing() {
-    for (percent, broken) in [(1, None), (5, None), (10, None), (20, None), (5, Some(LOSS_WITHOUT_REFERENCE))]
+    for (percent, broken) in
+        [(1, None), (5, None), (10, None), (20, None), (10, Some(LOSS_WITHOUT_REFERENCE))]
     {
         let mut pair = Pair::new(percent, broken);
         (0..3).for_each(|port| pair.set_loss(port, percent));

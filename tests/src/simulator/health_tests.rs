@@ -21,9 +21,18 @@ fn pair(auto_failback: bool) -> World {
 
 /// Reports the total weight of the checks that fail on `node`.
 pub(super) fn fail_checks(world: &mut World, node: u8, weight: u16) {
+    report_checks(world, node, weight, false);
+}
+
+fn report_checks(world: &mut World, node: u8, weight: u16, has_unsettled_check: bool) {
     let failed_checks = (weight != 0).then_some(FailedChecks { weight, are_minor: weight < MAJOR });
     let machine = &mut world.machines[usize::from(node)];
-    let report = ServicesReport { is_last_resort: weight != 0, failed_checks, ..machine.services[0].report };
+    let report = ServicesReport {
+        is_last_resort: weight != 0,
+        failed_checks,
+        has_unsettled_check,
+        ..machine.services[0].report
+    };
     machine.send(Message::Services { group: GroupId::FIRST, report });
     world.wake(node);
     world.advance(100 * MS);
@@ -71,6 +80,28 @@ fn a_check_that_fails_everywhere_does_not_hide_a_lost_carrier() {
     world.wake(0);
     world.advance(100 * MS);
     assert_eq!(world.served_by(), [1]);
+}
+
+#[test]
+fn a_check_that_fails_and_recovers_everywhere_moves_nothing_whichever_node_notices_first() {
+    for (auto_failback, order) in [(false, [0, 1]), (false, [1, 0]), (true, [0, 1]), (true, [1, 0])] {
+        let mut world = pair(auto_failback);
+        world.advance(10 * SECOND);
+        for (weight, is_unsettled) in [(0, true), (MAJOR, false), (MAJOR, true), (0, false)] {
+            for node in order {
+                report_checks(&mut world, node, weight, is_unsettled);
+                assert_eq!(world.served_by(), [0], "{auto_failback}, {order:?}, {weight}");
+            }
+        }
+    }
+}
+
+#[test]
+fn an_unsettled_successor_only_delays_a_failover() {
+    let mut world = pair(false);
+    report_checks(&mut world, 1, 0, true);
+    fail_checks(&mut world, 0, MAJOR);
+    assert_eq!([9, 2].map(|seconds| world.count_transitions(seconds * SECOND)), [0, 1]);
 }
 
 #[test]

@@ -70,6 +70,38 @@ fn nodes_without_a_link_there_decide_by_ndp_once_they_learn_a_route() -> Result<
 }
 
 #[test]
+fn a_restart_remembers_that_the_gateway_has_answered() -> Result<()> {
+    scenario(probing(Spec::default(), &[1]), |cluster| {
+        add_default_routes(cluster, false)?;
+        cluster.start_on(ALPHA)?;
+        wait_for_answers(cluster)?;
+        let alpha = cluster.agent(ALPHA)?;
+        alpha.cli(&["maintenance", "on"])?;
+        silence(cluster, &[front(ALPHA)])?;
+        alpha.cli(&["restart"])?;
+        alpha.cli(&["maintenance", "off"])?;
+        cluster.wait_service_from(BETA, TIMEOUT)
+    })
+}
+
+#[test]
+fn the_holder_announces_again_when_its_port_begins_to_forward() -> Result<()> {
+    let runtime = "announce_refresh = \"10min\"\nprobes = false\n".to_owned();
+    scenario(Spec { links: LinkSpec::on(&[0, 1]), runtime, ..Spec::default() }, |cluster| {
+        // Like a router, the client keeps its ARP entries for long.
+        let client = cluster.network().host(cluster.spec().nodes)?;
+        client.sysctl("ipv4/neigh/eth0/delay_first_probe_time", "3600")?;
+        cluster.start_on(ALPHA)?;
+        silence(cluster, &[front(ALPHA), front(BETA)])?;
+        cluster.agent(BETA)?.cli(&["takeover", "--all"])?;
+        // The announcements after a switchover last for five seconds.
+        clock::pause(Duration::from_secs(7))?;
+        cluster.network().filter(&[])?;
+        cluster.wait_service_from(BETA, TIMEOUT)
+    })
+}
+
+#[test]
 fn nothing_is_probed_while_probes_are_off() -> Result<()> {
     scenario(probing(Spec::default(), &[0, 1]), |cluster| {
         add_default_routes(cluster, false)?;

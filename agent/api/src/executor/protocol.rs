@@ -234,6 +234,9 @@ pub struct GroupReport {
     /// The failing checks, if they are the only reason for `is_last_resort`. Absent before 0.5.0.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub failed_checks: Option<agent_core::FailedChecks>,
+    /// Whether a `prefer` check has no state yet, or its latest result contradicts its state.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_unsettled_check: bool,
 }
 
 impl GroupReport {

@@ -19,7 +19,10 @@ pub(super) fn check(group: &GroupSettings, settings: &Settings) -> Vec<Diagnosti
             continue;
         }
         let remedy = if !Gateway::find(name, &virtual_ips).is_ok_and(|found| found.is_some()) {
-            format!("{name} has no gateway to probe, so add a [[ping]] there, or a [[link]] with three nodes")
+            format!(
+                "{name} has no gateway to probe, so add a [[ping]] there, or a [[link]] with three nodes; for a \
+                 macvlan, name its parent in `client_interfaces`"
+            )
         } else if !group.gateway_probe {
             "add gateway_probe = true to the group".to_owned()
         } else if !settings.runtime.probes {

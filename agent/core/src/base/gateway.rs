@@ -28,10 +28,10 @@ const LOSSY_MIN: u32 = 20;
 /// The answers without which the absence of loss shows nothing.
 const LOSSLESS_ANSWERS: u8 = 32;
 
-/// A gateway that used to answer does so no more.
+/// A gateway does not answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Silence {
-    /// The time of the last probe that it answered.
+    /// The time of the last probe that it answered, or else of the first.
     pub since: Instant,
     /// The time of the latest probe. Each one thus changes the status, which has the peers compared again.
     probed_at: Instant,
@@ -72,7 +72,8 @@ impl GatewayStatus {
 /// The probes of one gateway.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct GatewayMonitor {
-    /// The times of the latest probe, and of the last one that was answered.
+    /// The times of the first probe, of the latest, and of the last one that was answered.
+    started_at: Option<Instant>,
     probed_at: Option<Instant>,
     answered_at: Option<Instant>,
     answers: u8,
@@ -103,7 +104,7 @@ impl GatewayMonitor {
         match self.probed_at.replace(now) {
             Some(sent_at) if was_answered => self.record_answer(sent_at),
             Some(_) => self.misses = self.misses.saturating_add(1),
-            None => {}
+            None => self.started_at = Some(now),
         }
     }
 
@@ -126,7 +127,10 @@ impl GatewayMonitor {
     }
 
     pub fn status(&self) -> GatewayStatus {
-        let last_contact = self.answered_at.filter(|_| self.misses >= SILENT_MISSES);
+        let last_contact = self
+            .answered_at
+            .or(self.started_at)
+            .filter(|_| self.misses >= SILENT_MISSES);
         let silence = last_contact
             .zip(self.probed_at)
             .map(|(since, probed_at)| Silence { since, probed_at });
@@ -163,20 +167,15 @@ mod tests {
     }
 
     #[test]
-    fn a_gateway_is_silent_after_a_second_of_probes_and_only_if_it_has_answered() {
+    fn a_gateway_is_silent_after_a_second_of_probes() {
         assert_eq!(after(1, 9).status().silence, None);
         let Silence { since, probed_at } = after(1, 10).status().silence.unwrap();
         assert_eq!(
             probed_at.since(since.after(PROBE_INTERVAL)),
             Duration::from_millis(1150)
         );
-        assert_eq!(
-            after(0, 300).status(),
-            GatewayStatus {
-                is_unproven: true,
-                ..GatewayStatus::default()
-            }
-        );
+        let never_answered = after(0, 300).status();
+        assert!(never_answered.is_unproven && never_answered.silence.is_some());
     }
 
     #[test]

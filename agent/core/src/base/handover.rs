@@ -119,6 +119,12 @@ pub struct HandoverGroup {
     /// The start of `failback_delay`, if it has begun.
     #[cfg_attr(feature = "serde", serde(skip_serializing_if = "Option::is_none"))]
     pub ready_since: Option<Instant>,
+    /// The number of ping groups that this node reached when it acquired the group, if any.
+    #[cfg_attr(feature = "serde", serde(skip_serializing_if = "Option::is_none"))]
+    pub initial_score: Option<u8>,
+    /// True if the gateways of the client interfaces have answered this incarnation.
+    #[cfg_attr(feature = "serde", serde(skip_serializing_if = "core::ops::Not::not"))]
+    pub has_reached_gateway: bool,
     /// True if no other node has all of the group's data. Only this node may then hold the group, and its
     /// lease does not expire.
     pub has_newest_data: bool,

@@ -80,6 +80,10 @@ pub(crate) struct Reachability {
     /// The eligible nodes that are still connected where this one is cut off.
     pub(crate) connected: NodeSet,
     pub(crate) gateway: GatewayReach,
+    /// True if this process has just started, and does not know yet whether they work.
+    pub(crate) is_unsettled: bool,
+    /// True if one of them has carried nothing for a while, even if no other node is better off.
+    pub(crate) is_silent: bool,
 }
 
 /// The share of a group's VIPs that can be added here, as far as is known.
@@ -114,6 +118,8 @@ pub(crate) struct LocalStatus {
     pub(crate) is_unhealthy: bool,
     /// The failing checks, if they are the only reason for `is_unhealthy`.
     pub(crate) failed_checks: Option<FailedChecks>,
+    /// True if a check with `mode = "prefer"` may be about to pass or fail.
+    pub(crate) has_unsettled_check: bool,
     /// True if another host may use this node's ID.
     pub(crate) is_contested: bool,
     /// The time until which the required health checks allow this node to serve.
@@ -144,6 +150,11 @@ impl LocalStatus {
             .with(Fault::Lossy, network.lossy_since.is_some())
             .with(Fault::MissingVip, self.addable == Addable::Some)
             .with(Fault::Standby, self.is_contested || self.stop_failed)
+    }
+
+    /// Returns whether this node's health may be about to change.
+    pub(crate) const fn is_unsettled(&self) -> bool {
+        self.has_unsettled_check || self.reachability.is_unsettled
     }
 
     /// Returns whether a service fails, or a check that is not minor.

@@ -126,6 +126,8 @@ pub struct ServicesReport {
     pub is_last_resort: bool,
     /// The failing checks, if they are the only reason for `is_last_resort`.
     pub failed_checks: Option<FailedChecks>,
+    /// True if a `prefer` check has no state yet, or its latest result contradicts its state.
+    pub has_unsettled_check: bool,
     /// True if the services would be cleanly stopped, except for a process or mount that xbeat did not start.
     pub is_used_externally: bool,
     /// The time until which the required health checks allow this node to serve. [`Instant::NEVER`] if there
@@ -153,6 +155,7 @@ impl Default for ServicesReport {
             state: ServicesState::Unknown,
             is_last_resort: false,
             failed_checks: None,
+            has_unsettled_check: false,
             is_used_externally: false,
             healthy_until: Instant::NEVER,
             unresponsive_since: None,

@@ -60,7 +60,7 @@ pub(crate) fn config_with_groups(nodes: u8, groups: u8) -> Config {
                 services: ServicesKind::None,
                 has_required_check: false,
                 has_single_path: true,
-                client_links: agent_common::LinkSet(1),
+                client_links: agent_common::LinkSet::EMPTY,
             })
             .collect(),
         shared: vec![],

@@ -6,7 +6,7 @@ mod status;
 
 use alloc::vec::Vec;
 
-use agent_common::{Explanation, GroupId, GroupSet, NodeId, Progress};
+use agent_common::{Explanation, Fault, GroupId, GroupSet, NodeId, Progress};
 
 use crate::base::gateway::GatewayStatus;
 use crate::base::{
@@ -15,7 +15,7 @@ use crate::base::{
     Reachability, Reason, ResourceCommand, ServicesKind, ServicesReport, Start,
 };
 use crate::lease::{GroupContext, Lease, PeerClaims};
-use crate::peers::{Peer, add_gateway_evidence};
+use crate::peers::{Gateways, Peer};
 use crate::resources::{Completion, Resources};
 use crate::votes::{Cluster, Identity};
 
@@ -32,7 +32,9 @@ pub(crate) struct GroupEntry {
     pub(crate) resources: Resources,
     /// The peers' claims at the last evaluation.
     pub(crate) claims: PeerClaims,
-    gateway: GatewayStatus,
+    gateways: Gateways,
+    /// True if a client interface carried nothing at the last evaluation.
+    was_silent: bool,
     /// True if gratuitous ARP must be repeated as soon as there is no competing holder.
     must_announce: bool,
     /// True if the holder has just become unable to serve, and waits for this node's claim table.
@@ -99,7 +101,7 @@ impl Groups {
 
     pub(crate) fn set_gateway(&mut self, group: GroupId, status: GatewayStatus) {
         if let Some(entry) = self.get_mut(group) {
-            entry.gateway = status;
+            entry.gateways.update(status);
         }
     }
 
@@ -362,18 +364,23 @@ impl GroupEntry {
             Start::Resumed(handover) => handover.groups.get(group.id.index()),
         };
         let was_served = handover.is_some_and(|handover| handover.serves);
+        let mut resources = Resources::new(
+            group.id,
+            group_config,
+            group.eligible_nodes.contains(config.me),
+            config.gate,
+            handover.map(restored_services),
+        );
+        if handover.is_some_and(|handover| handover.vote.health.has(Fault::Checks)) {
+            resources.await_check_results();
+        }
         Self {
             lease: Lease::new(backoff_seed(config, group.id), &group, handover, config, now),
-            resources: Resources::new(
-                group.id,
-                group_config,
-                group.eligible_nodes.contains(config.me),
-                config.gate,
-                handover.map(restored_services),
-            ),
+            resources,
             group,
             claims: PeerClaims::default(),
-            gateway: GatewayStatus::default(),
+            gateways: Gateways::new(handover.is_some_and(|handover| handover.has_reached_gateway)),
+            was_silent: false,
             must_announce: false,
             must_answer: false,
             is_self_fenced: false,
@@ -485,7 +492,7 @@ impl GroupEntry {
         let mut found = cluster
             .paths
             .reachability(group.client_links, group.eligible_nodes);
-        add_gateway_evidence(&mut found, &self.gateway, group, &cluster.peers);
+        self.gateways.add_evidence(&mut found, group, &cluster.peers);
         found
     }
 
@@ -515,8 +522,13 @@ impl GroupEntry {
     }
 
     pub(crate) fn handover_state(&self, cluster: &Cluster) -> HandoverGroup {
-        self.lease
-            .handover_state(cluster, self.status(cluster), self.resources.handover_state())
+        let lease = self
+            .lease
+            .handover_state(cluster, self.status(cluster), self.resources.handover_state());
+        HandoverGroup {
+            has_reached_gateway: self.gateways.were_reached,
+            ..lease
+        }
     }
 
     fn evaluate(&mut self, cluster: &Cluster, out: &mut ActionQueue) {
@@ -557,7 +569,10 @@ impl GroupEntry {
                 break;
             }
         }
-        self.unreachable_since = self.network_fault_onset(cluster).unwrap_or(Instant::NEVER);
+        let network = self.reachability(cluster);
+        self.unreachable_since = self.network_fault_onset(network).unwrap_or(Instant::NEVER);
+        self.must_announce |= self.was_silent && !network.is_silent;
+        self.was_silent = network.is_silent;
         self.announce(out);
         self.self_fence_if_stuck(cluster, out);
         self.report_changes(cluster, out);
@@ -565,8 +580,7 @@ impl GroupEntry {
 
     /// Returns since when clients have not reached this node. A partial fault counts only once the group leaves
     /// for it.
-    fn network_fault_onset(&self, cluster: &Cluster) -> Option<Instant> {
-        let network = self.reachability(cluster);
+    fn network_fault_onset(&self, network: Reachability) -> Option<Instant> {
         if network.is_unreachable || self.lease.switchover.left_for == Some(LeaseReason::Unreachable) {
             network.cut_off_since
         } else {
@@ -584,9 +598,9 @@ impl GroupEntry {
         may_serve && self.claims.holder.is_none() && !cluster.lifecycle.is_leaving()
     }
 
-    /// Repeats gratuitous ARP in three cases: a competing holder has released the group; a peer has returned
-    /// and claims nothing; or the gate has just opened, having blocked earlier announcements while the
-    /// services started.
+    /// Repeats gratuitous ARP in four cases: a competing holder has released the group; a peer has returned
+    /// and claims nothing; the clients' network has returned, as when a switch port begins to forward; or the
+    /// gate has just opened, having blocked earlier announcements while the services started.
     fn announce(&mut self, out: &mut ActionQueue) {
         let is_held = self.lease.held_until().is_some();
         let has_competitor = self.claims.holder.is_some();

@@ -22,6 +22,9 @@ impl Lease {
         if is_held && self.switchover.has_failed() {
             flags |= Claim::SWITCHOVER_FAILED;
         }
+        if local.is_unsettled() {
+            flags |= Claim::UNSETTLED;
+        }
         flags |= self.split_brain.flag(cluster);
         let is_for_candidate = candidate.is_some() && self.reservation.node == candidate;
         if is_for_candidate && self.reservation.commit.is_saved {

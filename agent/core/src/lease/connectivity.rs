@@ -88,7 +88,7 @@ impl Connectivity {
     }
 
     /// Returns whether a peer requests the group because of its higher score, which must have lasted for half
-    /// of `reachtime`.
+    /// of `reachtime` if the request could be a failback.
     pub(crate) fn explains_request(&self, context: &GroupContext<'_>) -> bool {
         let cluster = context.cluster;
         let own_score = cluster.score(cluster.settings.me);
@@ -98,7 +98,7 @@ impl Connectivity {
             .requesting
             .iter()
             .any(|node| cluster.score(node) > own_score)
-            && self.behind_since.is_some_and(has_lasted)
+            && (!context.group.auto_failback || self.behind_since.is_some_and(has_lasted))
     }
 }
 

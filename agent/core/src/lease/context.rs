@@ -146,6 +146,8 @@ pub(crate) struct PeerClaims {
     pub(crate) last_resort: NodeSet,
     /// The available peers that are still stopping the group's services.
     pub(crate) stopping: NodeSet,
+    /// The available peers whose health may be about to change.
+    pub(super) unsettled: NodeSet,
     /// The peers that have reserved the group for an unreachable node, `reserved_for`: they vote for no
     /// other.
     pub(super) reserving: NodeSet,
@@ -258,6 +260,9 @@ impl PeerClaims {
                 self.requesting_takeover.insert(node);
             }
             Intent::LastResort | Intent::Yields | Intent::CannotServe => self.last_resort.insert(node),
+        }
+        if claim.flags & Claim::UNSETTLED != 0 || !peer_claim.peer.has_current_claims() {
+            self.unsettled.insert(node);
         }
         // A request hides the last-resort flag.
         if claim.is_wanted() && !claim.health.is_good() {

@@ -117,6 +117,8 @@ impl Lease {
             operator_override: self.switchover.operator_override,
             switchover_failed: self.switchover.has_failed(),
             ready_since: self.switchover.return_timer.ready_since,
+            initial_score: Some(self.switchover.initial_score).filter(|score| *score != 0),
+            has_reached_gateway: false,
             has_newest_data: self.reservation.commit.has_majority || self.sync_set.is_sole_member,
             services,
             confirmed_stopped: self.exclusive.writers.confirmed_stopped,

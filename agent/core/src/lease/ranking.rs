@@ -17,6 +17,8 @@ use super::probation::Probation;
 /// with faults of its own: this many deadtimes, and at least [`STATEFUL_DELAY_MIN`].
 const STATEFUL_DEADTIMES: u32 = 6;
 const STATEFUL_DELAY_MIN: Duration = Duration::from_secs(5);
+/// The longest time for which a switchover waits for the nodes' health to settle.
+const SETTLE_MAX: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Ranking {
@@ -60,12 +62,21 @@ impl Ranking {
         let found = deciding_fault(own, context).and_then(|fault| Some((fault, reason(fault, context)?)));
         let since = self.outranked_since.filter(|_| is_holding).unwrap_or(now);
         self.outranked_since = found.map(|_| since);
+        let is_premature = found.is_some_and(|(fault, _)| is_premature(own, fault, context));
+        let settles_at = if is_premature {
+            since.after(SETTLE_MAX)
+        } else {
+            now
+        };
         let due_at = match found {
             None => Instant::NEVER,
-            Some((fault, _)) if is_local(fault) && !context.claims.ready().is_empty() => now,
+            Some((fault, _)) if is_local(fault) && !context.claims.ready().is_empty() => settles_at,
             // The successor may be unable to campaign, and then this node is better than none.
             Some(_) if !is_holding => Instant::NEVER,
-            Some((fault, _)) => since.after(delay(fault, context)).max(self.retry.ends_at()),
+            Some((fault, _)) => since
+                .after(delay(fault, context))
+                .max(self.retry.ends_at())
+                .max(settles_at),
         };
         self.due = found.filter(|_| due_at <= now).map(|(_, reason)| reason);
         self.next_wakeup = if due_at > now { due_at } else { Instant::NEVER };
@@ -96,6 +107,17 @@ fn deciding_fault(own: Health, context: &GroupContext<'_>) -> Option<Fault> {
     });
     let has_hidden = own.has(Fault::Unreachable) && has_hidden_successor(context);
     faults.max().or(has_hidden.then_some(Fault::Unreachable))
+}
+
+/// Returns whether the difference in health may be gone in a moment: the nodes notice a common fault, and its end,
+/// at different times, and one that has just started has noticed none. A holder that serves nobody does not wait.
+fn is_premature(own: Health, fault: Fault, context: &GroupContext<'_>) -> bool {
+    let mut healthier = context
+        .successors()
+        .filter(|(_, health)| own.fault_beyond(*health).is_some());
+    let may_recover = fault == Fault::Checks && context.local.has_unsettled_check;
+    fault < Fault::Unreachable
+        && (may_recover || healthier.all(|(node, _)| context.claims.unsettled.contains(node)))
 }
 
 /// Returns whether a peer still receives an eligible node on the clients' network that this node cannot reach at

@@ -56,7 +56,7 @@ pub(crate) struct Switchover {
     /// the next request.
     tried_at: Option<Instant>,
     /// This node's ping score when it acquired the group.
-    initial_score: u8,
+    pub(super) initial_score: u8,
     pub(super) connectivity: Connectivity,
     pub(super) carrier_loss: CarrierLoss,
     pub(super) ranking: Ranking,
@@ -85,7 +85,7 @@ impl Switchover {
             preparing_since: None,
             is_requesting: false,
             tried_at: None,
-            initial_score: 0,
+            initial_score: handover.and_then(|handover| handover.initial_score).unwrap_or(0),
             connectivity: Connectivity::new(),
             carrier_loss: CarrierLoss::NONE,
             ranking: Ranking::new(),
@@ -282,7 +282,8 @@ impl Switchover {
         let failback_at = fault.map_or_else(|| self.failback_at(holder, context), |_| Instant::NEVER);
         let due_at = better_connected_at.min(failback_at);
         // Reaching more ping groups outweighs loss.
-        let can_take = can_take(context) && fault.is_none_or(|fault| fault == Fault::Lossy);
+        let is_as_healthy = fault.is_none_or(|fault| fault == Fault::Lossy);
+        let can_take = can_take(context) && is_as_healthy && !context.local.is_unsettled();
         let wants = match self.operator_override {
             OperatorOverride::Takeover => true,
             OperatorOverride::Nothing if !context.local.is_contested => can_take && due_at <= now,
@@ -311,7 +312,8 @@ impl Switchover {
     fn failback_at(&self, holder: Holder, context: &GroupContext<'_>) -> Instant {
         let rank = |node: NodeId| context.group.prefer.iter().position(|other| *other == node);
         let is_preferred = rank(context.cluster.settings.me) < rank(holder.node);
-        let is_better = is_preferred || context.claims.last_resort.contains(holder.node);
+        let is_better =
+            is_preferred || (context.claims.last_resort - context.claims.unsettled).contains(holder.node);
         let may_move = !holder.is_pinned() && !holder.switchover_failed;
         // On probation, this node would tie with a holder that has the same fault, and win by `prefer`.
         if context.group.auto_failback && is_better && may_move && !self.is_on_probation {

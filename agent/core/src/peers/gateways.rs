@@ -5,6 +5,9 @@
 //! |---|---|---|
 //! | cut off | is silent | is steady |
 //! | lossy | misses many probes | is lossless |
+//!
+//! A gateway that has never answered this node may just ignore it. Its silence counts only if no heartbeats
+//! arrive on a link there either.
 
 use core::time::Duration;
 
@@ -18,28 +21,51 @@ use super::Peer;
 /// The time from a gateway's last answer after which a peer that has lost it too advertises that.
 const PEER_NOTICE_TIME: Duration = Duration::from_millis(1200);
 
-/// Adds the evidence of this node's probes, `own`, to that of the heartbeats.
-pub(crate) fn add_gateway_evidence(
-    found: &mut Reachability,
-    own: &GatewayStatus,
-    group: &Group,
-    peers: &[Peer],
-) {
-    found.gateway = own.reach;
-    if let Some(silence) = own.silence {
-        found.is_suspect = true;
-        let reference = best_reach(group, peers, silence.since.after(PEER_NOTICE_TIME));
-        if reference >= GatewayReach::Steady {
-            found.cut_off_since.get_or_insert(silence.since);
-            // Otherwise the clients in the subnet may still be served.
-            found.is_unreachable |= own.is_all_silent && !receives_any(group, peers);
+/// The results of this node's probes for one group.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Gateways {
+    status: GatewayStatus,
+    /// True if all of them have answered. This survives a restart.
+    pub(crate) were_reached: bool,
+}
+
+impl Gateways {
+    pub(crate) fn new(were_reached: bool) -> Self {
+        Self {
+            were_reached,
+            ..Self::default()
         }
     }
-    if own.lossy_since.is_some() && best_reach(group, peers, Instant::ZERO) == GatewayReach::Lossless {
-        found.lossy_since = found.lossy_since.or(own.lossy_since);
+
+    pub(crate) fn update(&mut self, status: GatewayStatus) {
+        self.status = status;
+        self.were_reached |= status.reach >= GatewayReach::Steady;
     }
-    // A node that starts while it is cut off must not take the group back, since nothing would make it leave.
-    found.is_suspect |= own.is_unproven && best_reach(group, peers, Instant::ZERO) >= GatewayReach::Steady;
+
+    /// Adds their evidence to that of the heartbeats.
+    pub(crate) fn add_evidence(&self, found: &mut Reachability, group: &Group, peers: &[Peer]) {
+        let own = &self.status;
+        found.gateway = own.reach;
+        if own.lossy_since.is_some() && best_reach(group, peers, Instant::ZERO) == GatewayReach::Lossless {
+            found.lossy_since = found.lossy_since.or(own.lossy_since);
+        }
+        let Some(silence) = own.silence else {
+            found.is_unsettled |= own.is_unproven;
+            return;
+        };
+        let is_deaf = !receives_any(group, peers);
+        let is_evidence = self.were_reached || is_deaf && !group.client_links.is_empty();
+        let has_reference =
+            best_reach(group, peers, silence.since.after(PEER_NOTICE_TIME)) >= GatewayReach::Steady;
+        found.is_silent |= is_deaf;
+        // Even a doubt prevents a failback, since nothing would make the group leave again.
+        found.is_suspect |= has_reference || is_deaf && is_evidence;
+        if is_evidence && has_reference {
+            found.cut_off_since.get_or_insert(silence.since);
+            // While heartbeats arrive, the clients in the subnet may still be served.
+            found.is_unreachable |= own.is_all_silent && is_deaf;
+        }
+    }
 }
 
 /// Returns the best that a live peer has advertised in a heartbeat that arrived at `from` or later.

@@ -10,7 +10,7 @@ mod peer;
 mod round_trip;
 
 pub(crate) use config_comparison::ConfigComparison;
-pub(crate) use gateways::add_gateway_evidence;
+pub(crate) use gateways::Gateways;
 pub(crate) use paths::Paths;
 pub(crate) use peer::Peer;
 #[cfg(test)]

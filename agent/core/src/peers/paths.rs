@@ -14,6 +14,7 @@ use core::time::Duration;
 use agent_common::ids::MAX_LINKS;
 use agent_common::{LinkId, LinkReport, LinkSet, NodeId, NodeSet, Reception};
 
+use crate::base::config::Timing;
 use crate::base::{Instant, Reachability, SWITCH_SETTLE, Settings};
 
 use super::Peer;
@@ -26,6 +27,8 @@ const REPORTED_GAPS: u8 = 4;
 const LOSSY_GAPS: u8 = 16;
 /// The time for which loss must last, because a short keepalive fills the window within a single burst.
 const LOSS_TIME: Duration = Duration::from_secs(3);
+/// The time without a working path after which gratuitous ARP may have been lost despite its repetitions.
+const SILENT_TIME: Duration = Duration::from_secs(1);
 /// The number of heartbeats that still report a link after its fault, so that the peers learn of the recovery.
 const FINAL_REPORTS: u8 = 8;
 
@@ -36,6 +39,10 @@ struct Verdict {
     cut_off_since: Option<Instant>,
     /// True if there is evidence for that, even if it has not lasted yet.
     is_suspect: bool,
+    /// True if this process has just started, and receives no peer here.
+    is_unsettled: bool,
+    /// True if no path has worked for [`SILENT_TIME`].
+    is_silent: bool,
     /// When the loss began, once it has lasted.
     lossy_since: Option<Instant>,
     /// While there is evidence: the live peers that do not report the link.
@@ -57,13 +64,15 @@ struct Port {
 }
 
 /// This node's ports, by link id.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub(crate) struct Paths {
     ports: [Port; MAX_LINKS],
     /// False while no link has a fault, so that a steady state costs nothing.
     pub(crate) is_active: bool,
     /// The time until which silence is no evidence, because a restart of this agent may have caused it.
     pub(crate) resumes_until: Instant,
+    /// The time by which this process has found a port that was dead from the start.
+    settles_at: Instant,
 }
 
 /// The paths of one link.
@@ -75,6 +84,15 @@ struct LinkPaths<'a> {
 }
 
 impl Paths {
+    pub(crate) fn new(timing: Timing, now: Instant) -> Self {
+        Self {
+            ports: [Port::default(); MAX_LINKS],
+            is_active: true,
+            resumes_until: Instant::ZERO,
+            settles_at: now.after(timing.initdead).after(timing.deadtime),
+        }
+    }
+
     /// Returns whether the latest sample of `peer` may be evidence.
     pub(crate) fn is_affected_by(peer: &Peer, now: Instant) -> bool {
         peer.has_link_fault || now < peer.link_report_until
@@ -93,13 +111,11 @@ impl Paths {
         {
             let me = settings.me;
             let before = port.verdict;
-            port.update(
-                &LinkPaths { link, me, peers, now },
-                settings,
-                now < self.resumes_until,
-            );
+            let paths = LinkPaths { link, me, peers, now };
+            port.update(&paths, settings, now < self.resumes_until);
+            port.verdict.is_unsettled = now < self.settles_at && !paths.receives_any();
             has_changed |= port.verdict != before;
-            self.is_active |= port.reports_left != 0;
+            self.is_active |= port.reports_left != 0 || port.verdict.is_unsettled;
         }
         has_changed
     }
@@ -125,7 +141,12 @@ impl Paths {
         let verdicts = links
             .iter()
             .filter_map(|link| Some(self.ports.get(link.index())?.verdict));
-        for verdict in verdicts.filter(|verdict| (verdict.not_reporting & eligible).is_empty()) {
+        for verdict in verdicts {
+            found.is_unsettled |= verdict.is_unsettled;
+            found.is_silent |= verdict.is_silent;
+            if !(verdict.not_reporting & eligible).is_empty() {
+                continue;
+            }
             found.is_suspect |= verdict.is_suspect;
             found.lossy_since = found.lossy_since.max(verdict.lossy_since);
             found.cut_off_since = found.cut_off_since.max(verdict.cut_off_since);
@@ -169,6 +190,10 @@ impl Port {
                 .filter(|_| is_cut_off)
                 .map(|since| since.before(settings.timing.warntime)),
             is_suspect: has_evidence,
+            is_unsettled: false,
+            is_silent: self
+                .isolated_since
+                .is_some_and(|since| since.after(SILENT_TIME) <= now),
             lossy_since: self
                 .losing_since
                 .filter(|since| since.after(LOSS_TIME) <= now)
@@ -188,6 +213,12 @@ impl Port {
 }
 
 impl LinkPaths<'_> {
+    fn receives_any(&self) -> bool {
+        self.peers
+            .iter()
+            .any(|peer| peer.reception(self.link).is_receiving())
+    }
+
     fn is_reporting(&self, peer: &Peer) -> bool {
         peer.is_alive() && self.now < peer.link_report_until && peer.link_report.links().contains(self.link)
     }

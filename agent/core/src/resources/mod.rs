@@ -167,11 +167,17 @@ impl Resources {
             is_used_externally: self.services.is_used_externally(),
             is_unhealthy: self.services.report.is_last_resort,
             failed_checks: self.services.report.failed_checks,
+            has_unsettled_check: self.services.report.has_unsettled_check,
             is_contested: false,
             healthy_until: self.services.report.healthy_until,
             sync_set_version: self.services.sync_set_version(),
             must_prepare: self.services.is_up() && self.services.report.must_prepare,
         }
+    }
+
+    /// Lets the checks count as unsettled until the executor has reported.
+    pub(crate) const fn await_check_results(&mut self) {
+        self.services.report.has_unsettled_check = true;
     }
 
     /// Returns the time since which the services have not responded to clients.

@@ -70,7 +70,7 @@ impl Cluster {
             duplicates: NodeSet::EMPTY,
             peers,
             configs: ConfigComparison::new(config),
-            paths: Paths::default(),
+            paths: Paths::new(config.timing, now),
             promises,
             score: 0,
             has_watchdog: false,

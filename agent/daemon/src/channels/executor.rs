@@ -56,6 +56,7 @@ struct GroupSlot {
     in_sync_replicas: AtomicU32,
     /// The weight of the failed checks, shifted left by one, plus 1 if they are minor. 0 for none.
     failed_checks: AtomicU32,
+    has_unsettled_check: AtomicBool,
     /// Seqlock counter of the report: odd during an update.
     changes: AtomicU32,
     /// Id of the current or last holder, plus 1. 0 if there was none.
@@ -159,6 +160,7 @@ impl ExecutorMailbox {
             .failed_checks
             .map_or(0, |checks| u32::from(checks.weight) << 1 | u32::from(checks.are_minor));
         slot.failed_checks.store(failed_checks, Ordering::Release);
+        slot.has_unsettled_check.store(report.has_unsettled_check, Ordering::Release);
         slot.report.store(u64::from(report.number) << 8 | flags | state, Ordering::Release);
         slot.changes.fetch_add(1, Ordering::AcqRel);
         self.has_reports.store(true, Ordering::Release);
@@ -314,6 +316,7 @@ impl ExecutorMailbox {
                 .filter(|since| *since != Instant::ZERO),
             sync_set_version: slot.sync_version.load(Ordering::Acquire),
             in_sync_replicas: NodeSet(slot.in_sync_replicas.load(Ordering::Acquire)),
+            has_unsettled_check: slot.has_unsettled_check.load(Ordering::Acquire),
             must_prepare: packed & MUST_PREPARE != 0,
             is_outdated: packed & OUTDATED != 0,
         }
@@ -409,6 +412,7 @@ mod tests {
                 unresponsive_since: Some(Instant(8)),
                 sync_set_version: 3,
                 in_sync_replicas: NodeSet(0b110),
+                has_unsettled_check: true,
                 must_prepare: true,
                 is_outdated: true,
             };

@@ -139,6 +139,8 @@ struct ManagedGroup {
     name: String,
     /// Set if the group has a check that must pass.
     must_pass: bool,
+    /// Set if it has a check that ranks the nodes.
+    is_ranked: bool,
     /// Set if the group has a replicated service, which needs the state of the other nodes.
     replicates: bool,
     /// Sequence number of the last command sent to this executor; 0 for none.
@@ -208,6 +210,7 @@ impl ExecutorClient {
             id,
             name: name.to_owned(),
             must_pass: services.checks.iter().any(|check| check.mode == CheckMode::Require),
+            is_ranked: services.checks.iter().any(|check| check.mode == CheckMode::Prefer),
             replicates: services.has_replicated_database(),
             last_command: 0,
             cluster_state: None,
@@ -482,6 +485,7 @@ impl ExecutorClient {
             state,
             is_last_resort,
             failed_checks: report.failed_checks,
+            has_unsettled_check: report.has_unsettled_check,
             is_used_externally,
             healthy_until,
             unresponsive_since: report.unresponsive_since,
@@ -619,10 +623,11 @@ impl ExecutorClient {
                     state: ServicesState::Failed,
                     is_last_resort: true,
                     failed_checks: None,
+                    has_unsettled_check: false,
                     ..last
                 }
             } else {
-                ServicesReport { state: ServicesState::Unknown, ..last }
+                ServicesReport { state: ServicesState::Unknown, has_unsettled_check: false, ..last }
             };
             if report == last {
                 continue;
@@ -642,9 +647,13 @@ impl ExecutorClient {
         for group in &self.groups {
             let last = self.queues.mailbox.reported(group.id);
             let healthy_until = if group.must_pass { Instant::ZERO } else { Instant::NEVER };
-            self.queues
-                .mailbox
-                .report(group.id, ServicesReport { state: ServicesState::Unknown, healthy_until, ..last });
+            let report = ServicesReport {
+                state: ServicesState::Unknown,
+                healthy_until,
+                has_unsettled_check: group.is_ranked,
+                ..last
+            };
+            self.queues.mailbox.report(group.id, report);
         }
     }
 

@@ -125,6 +125,7 @@ fn report(phase: Phase, failure: Option<(&str, u64)>) -> GroupReport {
         is_last_resort: false,
         healthy_until: None,
         failed_checks: None,
+        has_unsettled_check: false,
         unresponsive_since: None,
         blocker_text: None,
         external_use: None,

@@ -57,6 +57,8 @@ fn state() -> HandoverState {
         operator_override: OperatorOverride::Nothing,
         switchover_failed: false,
         ready_since: None,
+        initial_score: None,
+        has_reached_gateway: false,
         has_newest_data: false,
         services: HandoverServices::default(),
         confirmed_stopped: NodeSet::EMPTY,

@@ -258,6 +258,7 @@ fn services() -> ExecutorView {
         ],
         is_last_resort: true,
         failed_checks: None,
+        has_unsettled_check: false,
         healthy_until: None,
         unresponsive_since: None,
         blocker_text: None,

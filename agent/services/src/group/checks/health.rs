@@ -33,6 +33,7 @@ impl Health {
     ) -> bool {
         let is_good = result.is_ok();
         let before = self.passes;
+        let was_settled = self.is_settled();
         self.streak = if self.last_was_good == is_good { self.streak.saturating_add(1) } else { 1 };
         self.last_was_good = is_good;
         let needed = match (is_good, before) {
@@ -48,9 +49,14 @@ impl Health {
             if has_changed {
                 self.failure = None;
             }
-            return self.record_reason(&reason.to_string(), now);
+            return self.record_reason(&reason.to_string(), now) || !was_settled;
         }
-        has_changed
+        has_changed || was_settled != self.is_settled()
+    }
+
+    /// Returns whether the check has a state, and the latest result agrees with it.
+    pub(super) fn is_settled(&self) -> bool {
+        self.passes == Some(self.last_was_good)
     }
 
     /// Records the reason of a failure, and returns whether it differs from the previous one.
@@ -123,6 +129,25 @@ mod tests {
                 Some(passes),
                 "{rise} {fall} {results}"
             );
+        }
+    }
+
+    #[test]
+    fn a_check_is_unsettled_between_its_thresholds_and_reports_that() {
+        let mut health = after("+");
+        for (is_good, is_settled, is_news) in [
+            (false, false, true),
+            (true, true, true),
+            (true, true, false),
+            (false, false, true),
+            (false, true, true),
+            (true, false, true),
+            (false, true, true),
+            (false, true, false),
+        ] {
+            let has_changed =
+                health.record(&is_good.then_some(()).ok_or("a"), Thresholds::DEFAULT, Instant(1));
+            assert_eq!((health.is_settled(), has_changed), (is_settled, is_news), "{health:?}");
         }
     }
 

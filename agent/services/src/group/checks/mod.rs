@@ -235,6 +235,11 @@ impl Checks {
         Some(FailedChecks { weight: weights(false).sum(), are_minor })
     }
 
+    /// Returns whether a `prefer` check may be about to pass or fail.
+    pub(crate) fn has_unsettled(&self) -> bool {
+        self.with_mode(CheckMode::Prefer).any(|check| !check.health.borrow().is_settled())
+    }
+
     /// Returns until when this node may serve the group, or `None` without `require` checks.
     pub(crate) fn healthy_until(&self) -> Option<Instant> {
         self.with_mode(CheckMode::Require).map(|check| check.healthy_until()).min()
