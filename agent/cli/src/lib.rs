@@ -276,11 +276,12 @@ fn run_command(Cli { config, socket, command }: Cli) -> Result<Exit, Failure> {
         Command::Manifest(args) => return manifest::manifest(&args),
         Command::Keygen(args) => return keygen::keygen(&args),
         Command::Standby(GroupArgs { group, .. }) => {
-            outage_warning::before_standby(&config, socket.clone())?;
+            outage_warning::before_standby(&config, socket.clone(), group.as_deref())?;
             let done = format!("{} on standby on this node", group_is(group.as_deref()));
             (Request::Standby { group }, done)
         }
         Command::Takeover(GroupArgs { group, .. }) => {
+            outage_warning::before_takeover(&config, socket.clone(), group.as_deref())?;
             let done = format!("{} served here", group_is(group.as_deref()));
             (Request::Takeover { group }, done)
         }

@@ -5,8 +5,9 @@ use std::io::{self, BufRead as _, IsTerminal as _};
 use std::path::{Path, PathBuf};
 
 use agent_api::states::Word::Known;
-use agent_api::status::{GroupStatus, Status};
+use agent_api::status::{GroupStatus, NodeHealth, Status};
 use agent_api::verdict::Served;
+use agent_common::Fault;
 use agent_config::settings::Settings;
 use agent_core::PeerState;
 use agent_core::config::Policy;
@@ -15,11 +16,51 @@ use crate::client::Agent;
 use crate::print::{self, Exit, Failure};
 
 const APPLY_PROMPT: &str = "Apply the configuration anyway?";
+const MOVE_PROMPT: &str = "Move the groups anyway?";
 
-/// Warns about the effect of stopping this node, since that often follows `xbeat standby`.
-pub(super) fn before_standby(config: &Path, socket: Option<PathBuf>) -> Result<(), Failure> {
-    let warning = status(config, socket).and_then(|status| status.stop_warning);
-    warn_and_confirm(warning.as_slice(), "Move the groups anyway?")
+/// Warns about the effect of stopping this node, since that often follows `xbeat standby`, and about successors
+/// that clients do not reach.
+pub(super) fn before_standby(
+    config: &Path,
+    socket: Option<PathBuf>,
+    group: Option<&str>,
+) -> Result<(), Failure> {
+    let Some(status) = status(config, socket) else { return Ok(()) };
+    let stranded = selected(&status, group)
+        .filter(|group| group.holder.as_ref() == Some(&status.node) && group.ready.is_empty());
+    let mut warnings = cut_off(stranded, |node| node != status.node);
+    warnings.extend(status.stop_warning);
+    warn_and_confirm(&warnings, MOVE_PROMPT)
+}
+
+/// Warns if clients do not reach this node, since the command overrules that.
+pub(super) fn before_takeover(
+    config: &Path,
+    socket: Option<PathBuf>,
+    group: Option<&str>,
+) -> Result<(), Failure> {
+    let Some(status) = status(config, socket) else { return Ok(()) };
+    warn_and_confirm(&cut_off(selected(&status, group), |node| node == status.node), MOVE_PROMPT)
+}
+
+fn selected<'a>(status: &'a Status, name: Option<&str>) -> impl Iterator<Item = &'a GroupStatus> {
+    status.groups.iter().filter(move |group| name.is_none_or(|name| name == group.name))
+}
+
+/// Returns a warning for each possible successor that is cut off from a group's clients.
+fn cut_off<'a>(
+    groups: impl Iterator<Item = &'a GroupStatus>,
+    is_successor: impl Fn(&str) -> bool,
+) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for GroupStatus { name, health, .. } in groups {
+        for NodeHealth { node, faults, probation, .. } in health {
+            if is_successor(node) && !probation && faults.contains(&Known(Fault::Unreachable)) {
+                warnings.push(format!("{node} is cut off from the clients of {name}. See `xbeat status`"));
+            }
+        }
+    }
+    warnings
 }
 
 /// Warns about groups that are down, since they stay down in maintenance mode.
@@ -201,6 +242,22 @@ mod tests {
             groups: vec![group("web"), group("database")],
             voters: Voters { number: 1, names: NAMES.map(str::to_owned).to_vec(), ..Voters::default() },
             ..Status::default()
+        }
+    }
+
+    #[test]
+    fn a_move_to_a_node_that_is_cut_off_is_questioned() {
+        let mut status = status_with(&NAMES, Some("alpha"));
+        for (probation, group, successor, count) in [
+            (false, None, "beta", 1),
+            (true, None, "beta", 0),
+            (false, Some("database"), "beta", 0),
+            (false, None, "alpha", 0),
+        ] {
+            let faults = vec![Known(Fault::Unreachable)];
+            status.groups[0].health =
+                vec![NodeHealth { node: "beta".to_owned(), faults, probation, failed_weight: 0 }];
+            assert_eq!(cut_off(selected(&status, group), |node| node == successor).len(), count);
         }
     }
 
