@@ -42,6 +42,10 @@ impl Fault {
         let last_renewal = at.before(deadtime);
         let (at, accuracy, if_cut_off) = match (self.onset.filter(|onset| *onset < at), self.lapse) {
             (Some(onset), _) => (onset, Accuracy::Measured, None),
+            // Clients may have had no service since the ping group failed, or may not have noticed that.
+            (None, Lapse::Served) if self.cause.cause == Cause::Connectivity => {
+                (at, accuracy.or_longer(), None)
+            }
             (None, Lapse::Served) => (at, accuracy, None),
             (None, Lapse::Unknown) => (at, accuracy, Some(last_renewal)),
             (None, Lapse::Unserved) => (last_renewal, Accuracy::AtMost, None),

@@ -78,6 +78,13 @@ fn the_holder_reports_why_it_lost_the_group() {
 }
 
 #[test]
+fn the_downtime_of_a_move_for_a_ping_group_is_a_lower_bound() {
+    let mut cluster = Cluster::new();
+    cluster.switch_over(LeaseReason::Connectivity);
+    assert_eq!(cluster.history(ALL), ["alpha > beta, connectivity, 3 ms or more"]);
+}
+
+#[test]
 fn the_new_holder_reports_who_ran_takeover() {
     let mut cluster = Cluster::new();
     cluster.run_command(BETA, r#"{"command":"takeover"}"#);
