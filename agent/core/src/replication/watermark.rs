@@ -3,18 +3,18 @@
 //!
 //! The primary proposes a new one about once a second (`publisher`). The agents exchange it, keep the greatest,
 //! and write it to disk. Nothing waits for that, so a voter may have an older one, or none.
+//!
+//! [`Watermark`] is a wire format of `reports`: change no field.
 
 use alloc::borrow::ToOwned as _;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 
+use serde::{Deserialize, Serialize};
+
 /// A position in a database's log, with the history that leads to it.
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-#[cfg_attr(
-    feature = "serde",
-    derive(serde::Serialize, serde::Deserialize),
-    serde(default)
-)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Position {
     /// Identifies the database, or is 0 if the engine cannot.
     pub system: u32,
@@ -41,12 +41,8 @@ impl Position {
 }
 
 /// The meaning of a watermark's position and node.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-#[cfg_attr(
-    feature = "serde",
-    derive(serde::Serialize, serde::Deserialize),
-    serde(rename_all = "lowercase")
-)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
 pub enum WatermarkKind {
     /// The position no longer binds any node.
     #[default]
@@ -61,12 +57,8 @@ pub enum WatermarkKind {
     Restored,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-#[cfg_attr(
-    feature = "serde",
-    derive(serde::Serialize, serde::Deserialize),
-    serde(default)
-)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Watermark {
     /// Increases with each restore, forced service and choice of the operator, so that no update undoes one.
     pub era: u32,
@@ -104,12 +96,8 @@ impl Watermark {
 }
 
 /// What one agent remembers about a group's data.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[cfg_attr(
-    feature = "serde",
-    derive(serde::Serialize, serde::Deserialize),
-    serde(default)
-)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Watermarks {
     pub newest: Watermark,
     /// The last [`WatermarkKind::Acknowledged`] one of this node's own primary, until the node replicates. A
