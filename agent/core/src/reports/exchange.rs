@@ -77,6 +77,15 @@ pub(super) enum Origin {
     Observed,
     /// This node's report.
     Report,
+    /// This node's watermarks. They change all the time, so they get no more than their turn.
+    Watermarks,
+}
+
+impl Origin {
+    /// Returns whether an item describes this node's current state, and replaces its predecessor.
+    const fn is_state(self) -> bool {
+        matches!(self, Self::Report | Self::Watermarks)
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -128,6 +137,10 @@ pub(super) struct Exchange {
     items: BTreeMap<ItemId, Item>,
     items_added: u64,
     pass: Option<Pass>,
+    /// The pass that waits for one over the watermarks.
+    interrupted: Option<Pass>,
+    /// The value of `datagrams_sent` from which the watermarks may interrupt again.
+    watermarks_due: u64,
     datagrams_sent: u64,
     acks: VecDeque<ItemId>,
     peers: BTreeMap<NodeId, Peer>,
@@ -141,21 +154,26 @@ impl Exchange {
             items: BTreeMap::new(),
             items_added: 0,
             pass: None,
+            interrupted: None,
+            watermarks_due: 0,
             datagrams_sent: 0,
             acks: VecDeque::new(),
             peers: BTreeMap::new(),
         }
     }
 
+    pub(super) const fn me(&self) -> NodeId {
+        self.me
+    }
+
     pub(super) const fn session(&self) -> Session {
         self.session
     }
 
-    /// Adds an item of at most [`ITEM_MAX`] bytes, which the nodes `acked_by` have. A report replaces the
-    /// previous one.
+    /// Adds an item of at most [`ITEM_MAX`] bytes, which the nodes `acked_by` have.
     pub(super) fn add(&mut self, bytes: Vec<u8>, origin: Origin, acked_by: NodeSet) {
-        if origin == Origin::Report {
-            self.items.retain(|_, item| item.origin != Origin::Report);
+        if origin.is_state() {
+            self.items.retain(|_, item| item.origin != origin);
         }
         self.items_added += 1;
         let blind_passes_left = if origin == Origin::Relayed {
@@ -209,15 +227,7 @@ impl Exchange {
     /// Returns the next datagram, if one is needed. `peers` are expected to answer, and this node `lacks` the
     /// reports of some.
     pub(super) fn poll(&mut self, peers: NodeSet, lacks: NodeSet) -> Option<Datagram> {
-        let is_done = |pass: &mut Pass| {
-            self.items
-                .get(&pass.id)
-                .is_some_and(|item| !item.is_wanted(peers))
-        };
-        self.pass.take_if(is_done);
-        if self.pass.is_none() {
-            self.pass = self.next_pass(peers);
-        }
+        self.choose_pass(peers);
         let pass = self.pass.as_ref().filter(|_| self.acks.len() < ACKS_ALONE);
         let chunk = pass.and_then(Pass::chunk);
         if chunk.is_none() && self.acks.is_empty() && lacks.is_empty() {
@@ -245,9 +255,40 @@ impl Exchange {
         datagram
     }
 
+    /// Continues the current pass, or begins the next. A database may be waiting for the watermarks, so they
+    /// interrupt a long item.
+    fn choose_pass(&mut self, peers: NodeSet) {
+        for pass in [&mut self.pass, &mut self.interrupted] {
+            pass.take_if(|pass| {
+                self.items
+                    .get(&pass.id)
+                    .is_some_and(|item| !item.is_wanted(peers))
+            });
+        }
+        let current = self.pass.take().or_else(|| self.interrupted.take());
+        let may_interrupt = self.watermarks_due <= self.datagrams_sent
+            && current
+                .as_ref()
+                .is_none_or(|pass| pass.item.origin != Origin::Watermarks);
+        match self.next_pass(peers, |origin| origin == Origin::Watermarks) {
+            Some(watermarks) if may_interrupt => {
+                self.interrupted = current;
+                self.pass = Some(watermarks);
+            }
+            watermarks => {
+                self.pass = current
+                    .or_else(|| self.next_pass(peers, |origin| origin != Origin::Watermarks))
+                    .or(watermarks);
+            }
+        }
+    }
+
     /// Chooses the most urgent item that is due, or else the one that is due next.
-    fn next_pass(&self, peers: NodeSet) -> Option<Pass> {
-        let wanted = self.items.iter().filter(|(_, item)| item.is_wanted(peers));
+    fn next_pass(&self, peers: NodeSet, is_eligible: fn(Origin) -> bool) -> Option<Pass> {
+        let wanted = self
+            .items
+            .iter()
+            .filter(|(_, item)| is_eligible(item.origin) && item.is_wanted(peers));
         let (id, item) = wanted.max_by_key(|(_, item)| {
             (
                 Reverse(item.due.max(self.datagrams_sent)),
@@ -271,6 +312,11 @@ impl Exchange {
         let Some(pass) = self.pass.take_if(is_complete) else {
             return;
         };
+        if pass.item.origin == Origin::Watermarks {
+            // A fixed period could resonate with a peer that receives only every n-th datagram.
+            self.watermarks_due =
+                self.datagrams_sent + BACKOFF + u64::from(self.datagrams_sent.count_ones() % 2);
+        }
         if let Some(item) = self.items.get_mut(&pass.id) {
             item.due = self.datagrams_sent + (BACKOFF << item.passes.min(BACKOFF_DOUBLINGS_MAX));
             item.passes = item.passes.wrapping_add(1);
@@ -298,7 +344,7 @@ impl Exchange {
             };
         }
         let lacks_report = NodeSet(lacks).contains(self.me);
-        let is_lost = |item: &&mut Item| has_restarted || lacks_report && item.origin == Origin::Report;
+        let is_lost = |item: &&mut Item| has_restarted || lacks_report && item.origin.is_state();
         for item in self
             .items
             .values_mut()

@@ -3,7 +3,7 @@
 //!
 //! A node reports its problems and its readiness in a [`NodeReport`], of which the newest version counts. It
 //! reports its periods of service as [`Fact`]s, which every node also passes on, so that they outlive their
-//! author.
+//! author. The watermarks of its databases are an item of their own, since they change every second.
 //!
 //! | module | contents |
 //! |---|---|
@@ -35,6 +35,11 @@ pub use fact::{
 };
 pub use history::{Entry, EntryKind, cause_of, entries};
 pub use recorder::{Environment, Fault, Lapse, Recorder, attribution, interruption};
+
+use crate::replication::Watermark;
+
+/// The newest watermark that a node knows, by group.
+pub type GroupWatermarks = BTreeMap<String, Watermark>;
 
 /// Maximum size of an encoded report. A larger one is not sent.
 pub const REPORT_MAX: usize = exchange::ITEM_MAX;
@@ -71,6 +76,11 @@ enum Item {
         group: String,
         fact: Fact,
     },
+    /// The sender makes it an item of its own, so a peer learns that it has no newer ones.
+    Watermarks {
+        sender: u8,
+        newest: GroupWatermarks,
+    },
 }
 
 /// What a datagram has changed.
@@ -78,6 +88,7 @@ enum Item {
 pub enum Update {
     Report,
     Facts { group: String },
+    Watermarks(GroupWatermarks),
 }
 
 /// One node's own report, those of its peers, and the facts about each group.
@@ -88,6 +99,9 @@ pub struct Reports {
     version: u64,
     peers: BTreeMap<NodeId, NodeReport>,
     facts: BTreeMap<String, Facts>,
+    watermarks: GroupWatermarks,
+    /// The peers whose watermarks have arrived since their report was last discarded.
+    watermarks_from: NodeSet,
 }
 
 impl Reports {
@@ -98,6 +112,8 @@ impl Reports {
             exchange: Exchange::new(me, session),
             own: None,
             version: 0,
+            watermarks: BTreeMap::new(),
+            watermarks_from: NodeSet::EMPTY,
             peers: BTreeMap::new(),
             facts: groups
                 .into_iter()
@@ -123,6 +139,26 @@ impl Reports {
         }
     }
 
+    /// Sets this node's watermarks, which are sent if they have changed. Returns `false` if new ones exceed
+    /// [`REPORT_MAX`].
+    pub fn publish_watermarks(&mut self, newest: GroupWatermarks) -> bool {
+        if self.watermarks == newest {
+            return true;
+        }
+        self.watermarks.clone_from(&newest);
+        let sender = self.exchange.me().raw();
+        let Some(bytes) = encode(&Item::Watermarks { sender, newest }) else {
+            return false;
+        };
+        self.exchange.add(bytes, Origin::Watermarks, NodeSet::EMPTY);
+        true
+    }
+
+    /// Returns whether the watermarks of `peer` have arrived since it was last dead.
+    pub const fn has_watermarks(&self, peer: NodeId) -> bool {
+        self.watermarks_from.contains(peer)
+    }
+
     /// Sends this node's report once more if one of `nodes` has not acknowledged it. Call it periodically, for
     /// the peers whose heartbeats do not arrive here.
     pub fn repeat(&mut self, nodes: NodeSet) {
@@ -139,7 +175,10 @@ impl Reports {
         self.exchange.forget_report(peer);
         match report {
             Some(report) => self.peers.insert(peer, report),
-            None => self.peers.remove(&peer),
+            None => {
+                self.watermarks_from.remove(peer);
+                self.peers.remove(&peer)
+            }
         };
     }
 
@@ -203,6 +242,10 @@ impl Reports {
             Item::Report { report, .. } => {
                 self.peers.insert(peer, report);
                 Some(Update::Report)
+            }
+            Item::Watermarks { newest, .. } => {
+                self.watermarks_from.insert(peer);
+                Some(Update::Watermarks(newest))
             }
             Item::Fact { group, fact } => {
                 let is_new = self.facts.contains_key(&group)

@@ -159,6 +159,60 @@ fn a_report_that_keeps_changing_still_arrives() {
     assert!(receiver.report(id(0)).is_some() && receiver.is_arriving(id(0)));
 }
 
+fn watermarks(number: u64) -> GroupWatermarks {
+    let mut watermark = Watermark {
+        era: 3,
+        number,
+        node: "a".to_owned(),
+        ..Watermark::default()
+    };
+    watermark.position.branches.insert(2, 5);
+    [(WEB.to_owned(), watermark)].into()
+}
+
+#[test]
+fn equal_watermarks_arrive_again_after_a_peer_was_dead() {
+    let mut nodes = [node(0), node(1)];
+    for node in &mut nodes {
+        node.publish(report(1));
+        assert!(node.publish_watermarks(watermarks(1)));
+    }
+    for nth in 1..=4 {
+        assert!(!nodes[0].has_watermarks(id(1)));
+        exchange(&mut nodes, |round, sender| sender == 0 || round % nth == 0);
+        assert!(nodes[0].has_watermarks(id(1)), "{nth}");
+        nodes[0].set_report(id(1), None);
+    }
+}
+
+#[test]
+fn watermarks_neither_wait_for_a_long_report_nor_starve_it() {
+    let [mut sender, mut receiver] = [node(0), node(1)];
+    sender.publish(report(20));
+    let mut newest = 0;
+    for number in 1..90 {
+        sender.publish_watermarks(watermarks(number));
+        let datagram = sender.poll(NodeSet::from_iter([id(1)])).unwrap();
+        if let Some(Update::Watermarks(received)) = receiver.receive(id(0), &datagram) {
+            newest = received[WEB].number;
+        }
+        assert!(number - newest < 6, "{newest} of {number}");
+    }
+    assert_eq!(receiver.report(id(0)), Some(&report(20)));
+}
+
+#[test]
+fn the_encoding_of_watermarks_is_stable() {
+    let bytes = encode(&Item::Watermarks {
+        sender: 7,
+        newest: watermarks(9),
+    });
+    assert_eq!(
+        bytes.unwrap(),
+        b"\x02\x07\x01\x03web\x03\x09\0\x01a\0\x01\x02\x05\0\0"
+    );
+}
+
 #[test]
 fn a_node_that_receives_nothing_still_reports() {
     let [mut deaf, mut peer] = [node(0), node(1)];

@@ -1,7 +1,5 @@
-//! Fragments and reassembles the texts that nodes exchange in heartbeats.
-//!
-//! `watermarks/text.rs` defines one. The others are for release 0.4.0: see `problems/peer_reports.rs` and
-//! `transitions/legacy.rs`.
+//! Fragments and reassembles the texts that peers of release 0.4.0 exchange in heartbeats: see
+//! `problems/peer_reports.rs` and `transitions/legacy.rs`.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -49,24 +47,13 @@ impl PeerTexts {
         self.sent.insert(topic, text);
     }
 
-    /// Returns whether `text` is the last one that was queued.
-    pub(super) fn is_sent(&self, topic: Topic, text: &str) -> bool {
-        self.sent.get(&topic).is_some_and(|sent| sent == text)
-    }
-
     pub(super) const fn unsent(&mut self) -> &mut VecDeque<ReportFragment> {
         &mut self.unsent
     }
 
-    /// Stops sending the texts that only earlier releases need.
-    pub(super) fn stop_legacy(&mut self) {
-        self.sent.retain(|topic, _| matches!(topic, Topic::Watermark(_)));
-        self.unsent.retain(|fragment| matches!(fragment.topic, Topic::Watermark(_)));
-    }
-
-    /// Drops those texts of a node that has been upgraded.
-    pub(super) fn forget_legacy(&mut self, node: NodeId) {
-        self.received.retain(|(sender, topic), _| *sender != node || matches!(topic, Topic::Watermark(_)));
+    /// Drops the texts of a node that has been upgraded.
+    pub(super) fn forget(&mut self, node: NodeId) {
+        self.received.retain(|(sender, _), _| *sender != node);
     }
 
     /// Stores a fragment. Returns the sanitized text if it is complete, and whether it has changed.

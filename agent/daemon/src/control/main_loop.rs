@@ -168,7 +168,7 @@ impl MainLoop {
             bgp_passwords: file_changes::watch_bgp_passwords(settings),
             histogram_file,
             uptime_recorded_until: clock::now(),
-            watermarks: WatermarkState::new(&context.agent, persistent_state.maintenance.number),
+            watermarks: WatermarkState::new(settings, persistent_state.maintenance.number),
             context,
         })
     }
@@ -239,7 +239,7 @@ impl MainLoop {
         self.publish_transitions(Instant::NEVER);
         self.update_histograms();
         self.histogram_file.close(&self.context.agent.gaps.histograms, clock::now());
-        self.watermarks.close(&self.context.agent.settings);
+        self.watermarks.file.close(self.watermarks.groups.clone(), clock::now());
         self.publish_now(EventKind::agent("ended"), Severity::Info);
         Ok(self.context.agent.reports.to_carried(&self.context.agent.settings))
     }
@@ -274,13 +274,6 @@ impl MainLoop {
     }
 
     fn apply_thread_event(&mut self, message: &ThreadEvent) {
-        if let ThreadEvent::Transition(Transition {
-            change: Change::Peer { peer, to: PeerState::Dead, .. },
-            ..
-        }) = message
-        {
-            self.watermarks.mark_dead(*peer);
-        }
         match message {
             ThreadEvent::PeerIdentified { at, node, name, release } => {
                 let AgentInfo { settings, releases, reports, .. } = &mut self.context.agent;

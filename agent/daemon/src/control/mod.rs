@@ -18,7 +18,7 @@ pub mod status;
 pub mod store;
 pub mod transitions;
 pub mod voters;
-mod watermarks;
+mod watermark_file;
 
 use std::io;
 use std::sync::Arc;

@@ -34,7 +34,7 @@ pub enum ReportState {
 #[derive(Debug)]
 pub struct PeerReports {
     pub exchange: Reports,
-    /// The texts of earlier releases, and the watermarks.
+    /// The texts of earlier releases.
     pub texts: PeerTexts,
     /// The nodes that are not known to send datagrams.
     unconfirmed: NodeSet,
@@ -101,7 +101,7 @@ impl PeerReports {
     pub(super) fn confirm(&mut self, node: NodeId, at: Instant) {
         self.unconfirmed.remove(node);
         self.old.remove(node);
-        self.texts.forget_legacy(node);
+        self.texts.forget(node);
         self.expected_since.entry(node).or_insert(at);
     }
 
@@ -137,6 +137,12 @@ impl PeerReports {
             }
         }
         self.exchange.set_report(node, Some(report));
+    }
+
+    /// Returns since when the watermarks of a peer have been expected, if they have not arrived.
+    pub(super) fn lacks_watermarks_since(&self, node: NodeId) -> Option<Instant> {
+        let is_missing = self.may_exchange(node) && !self.exchange.has_watermarks(node);
+        self.expected_since.get(&node).copied().filter(|_| is_missing)
     }
 
     pub(super) fn is_arriving(&self, node: NodeId) -> bool {

@@ -11,6 +11,7 @@ use agent_core::reports::Update;
 use agent_kernel::clock;
 
 use crate::channels::commands::{COMMANDS, Command};
+use crate::control::fragments::PeerTexts;
 use crate::control::main_loop::MainLoop;
 use crate::control::problems::peer_reports::{self, Throttle};
 use crate::control::status::inputs::AgentInfo;
@@ -102,7 +103,7 @@ impl MainLoop {
         } else if self.outbox.has_legacy && self.context.queues.commands.send(Command::ForgetLegacy).is_ok() {
             self.outbox.has_legacy = false;
             let AgentInfo { reports, transitions, .. } = &mut self.context.agent;
-            reports.texts.stop_legacy();
+            reports.texts = PeerTexts::default();
             transitions.explanations.own.values_mut().for_each(|(_, is_sent)| *is_sent = false);
         }
         self.flush_fragments();
@@ -140,33 +141,33 @@ impl MainLoop {
     pub(super) fn receive_datagram(&mut self, node: NodeId, datagram: &Datagram, at: Instant) {
         let AgentInfo { transitions, reports, .. } = &mut self.context.agent;
         reports.confirm(node, at);
-        if let Some(Update::Facts { group }) = reports.exchange.receive(node, datagram) {
-            transitions.mark_outdated(&group);
+        match reports.exchange.receive(node, datagram) {
+            Some(Update::Facts { group }) => transitions.mark_outdated(&group),
+            Some(Update::Watermarks(newest)) => self.watermarks.merge(&newest),
+            Some(Update::Report) | None => {}
         }
     }
 
     pub(super) fn receive_fragment(&mut self, node: NodeId, fragment: &ReportFragment, at: Instant) {
         let AgentInfo { settings, transitions, reports, .. } = &mut self.context.agent;
-        // A newer peer sends the other texts only for the old ones.
-        if !matches!(fragment.topic, Topic::Watermark(_)) && !reports.is_legacy(node) {
+        // A newer peer sends texts only for the old ones.
+        if !reports.is_legacy(node) {
             return;
         }
         let Some((text, has_changed)) = reports.texts.receive(node, fragment) else { return };
         match fragment.topic {
-            // An unchanged text counts too: it shows that a returning peer has no newer one.
-            Topic::Watermark(group) => self.watermarks.receive(node, group, text, settings),
             Topic::Outages(group) if has_changed => {
                 let [node, group] = [settings.node_name(node), settings.group_name(group)];
                 transitions.receive_legacy_lines(node, group, text, at, &mut reports.exchange);
             }
-            Topic::Outages(_) => {}
+            Topic::Outages(_) | Topic::Watermark(_) => {}
             Topic::Problems | Topic::Group(_) => reports.apply_texts(node, settings),
         }
     }
 
     /// Queues unsent fragments for the realtime thread. Half of the queue stays free for commands; the
     /// remaining fragments are sent shortly afterwards.
-    pub(super) fn flush_fragments(&mut self) {
+    fn flush_fragments(&mut self) {
         let unsent = self.context.agent.reports.texts.unsent();
         let commands = &mut self.context.queues.commands;
         while commands.free_slots() > COMMANDS / 2

@@ -1,30 +1,26 @@
 //! Passes the databases' watermarks between the executor, the peers and the disk, and handles `xbeat resync`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use agent_api::executor::protocol::{GroupReport, ReplicationRole};
 use agent_api::problem::Code;
 use agent_api::states::Word::Known;
-use agent_common::{GroupId, NodeId, NodeSet, Release, Topic};
+use agent_common::{GroupId, NodeId, NodeSet};
 use agent_config::settings::{GroupSettings, Settings};
 use agent_core::Instant;
 use agent_core::replication::Watermarks;
+use agent_core::reports::GroupWatermarks;
 use agent_kernel::clock;
 use tracing::warn;
 
 use crate::channels::executor::ExecutorRequest;
 use crate::control::main_loop::{LookupError, MainLoop};
 use crate::control::status::inputs::AgentInfo;
-use crate::control::watermarks::file::{Groups, WatermarkFile};
-use crate::control::watermarks::{Exchange, text};
-use crate::handover::process::StartMode;
+use crate::control::watermark_file::{Groups, WatermarkFile};
 
-const FIRST_RELEASE_WITH_WATERMARKS: Release = Release { major: 0, minor: 5, patch: 0 };
-/// Number of keepalives for which a returning peer's watermark is waited for. Its other reports may come first.
+/// Number of keepalives for which a returning peer's watermarks are waited for.
 const WAIT_KEEPALIVES: u32 = 40;
-/// Number of keepalives between two updates to the peers, so that each can arrive before the next replaces it.
-const SEND_KEEPALIVES: u32 = 6;
 /// Minimum interval between two writes on a node without a database, which may run from an SD card.
 const WITNESS_SAVE_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -53,123 +49,72 @@ pub(super) enum ResyncError {
 }
 
 pub(super) struct WatermarkState {
-    groups: BTreeMap<GroupId, Exchange>,
-    file: WatermarkFile,
+    pub(super) groups: Groups,
+    /// The copies that the executor has.
+    forwarded: Groups,
+    pub(super) file: WatermarkFile,
     /// The number of the last maintenance command that was applied.
     maintenance_number: u64,
     pub(super) due: Option<Instant>,
 }
 
 impl WatermarkState {
-    pub(super) fn new(agent: &AgentInfo, maintenance_number: u64) -> Self {
-        let (file, mut saved) = WatermarkFile::open(&agent.settings.runtime.state_dir);
-        // Peers do not repeat their reports for a process that resumes.
-        let received_from = match agent.process.start_mode {
-            StartMode::Fresh { .. } => NodeSet::EMPTY,
-            StartMode::Resumed { .. } => NodeId::all().collect(),
-        };
-        let groups = agent.settings.listed_groups().filter(|(_, group)| group.services.has_sql_database());
-        let groups = groups.map(|(id, group)| {
-            (id, Exchange::new(saved.remove(&group.name).unwrap_or_default(), received_from))
-        });
-        Self { groups: groups.collect(), file, maintenance_number, due: None }
+    pub(super) fn new(settings: &Settings, maintenance_number: u64) -> Self {
+        let (file, mut saved) = WatermarkFile::open(&settings.runtime.state_dir);
+        let groups = settings.listed_groups().filter(|(_, group)| group.services.has_sql_database());
+        let groups =
+            groups.map(|(_, group)| (group.name.clone(), saved.remove(&group.name).unwrap_or_default()));
+        Self { groups: groups.collect(), forwarded: Groups::new(), file, maintenance_number, due: None }
     }
 
-    pub(super) fn receive(&mut self, peer: NodeId, group: GroupId, line: &str, settings: &Settings) {
-        if let Some((exchange, watermark)) = self.groups.get_mut(&group).zip(text::decode(line, settings)) {
-            exchange.watermarks.merge(&watermark);
-            exchange.mark_received(peer);
+    pub(super) fn merge(&mut self, received: &GroupWatermarks) {
+        for (group, watermarks) in &mut self.groups {
+            received.get(group).into_iter().for_each(|newest| watermarks.merge(newest));
         }
-    }
-
-    pub(super) fn mark_dead(&mut self, peer: NodeId) {
-        self.groups.values_mut().for_each(|exchange| exchange.mark_dead(peer));
-    }
-
-    pub(super) fn close(&mut self, settings: &Settings) {
-        self.file.close(self.to_saved(settings), clock::now());
-    }
-
-    fn to_saved(&self, settings: &Settings) -> Groups {
-        let groups = self.groups.iter().map(|(id, exchange)| {
-            (
-                settings.group_name(*id).to_owned(),
-                Watermarks { is_pending: false, ..exchange.watermarks.clone() },
-            )
-        });
-        groups.collect()
     }
 }
 
 impl MainLoop {
     /// Takes the executor's proposals, and passes on whatever has changed.
     pub(super) fn update_watermarks(&mut self) {
-        let now = clock::now();
-        let mut due = Instant::NEVER;
-        if !self.watermarks.groups.is_empty() {
-            self.apply_forced_service();
-            due = self.exchange_watermarks(now);
-            self.flush_fragments();
-        }
-        let settings = &self.context.agent.settings;
-        let has_database =
-            self.watermarks.groups.keys().any(|id| data_nodes(settings, *id).contains(settings.me));
-        let interval = if has_database { Duration::ZERO } else { WITNESS_SAVE_INTERVAL };
-        due = due.min(self.watermarks.file.save(self.watermarks.to_saved(settings), interval, now));
-        self.watermarks.due = Some(due).filter(|due| *due != Instant::NEVER);
-    }
-
-    /// Updates each group, and returns when one must be updated again.
-    fn exchange_watermarks(&mut self, now: Instant) -> Instant {
-        let senders = self.reachable_senders();
+        self.apply_forced_service();
+        let awaited_until = self.watermarks_awaited_until();
         let AgentInfo { settings, reports, .. } = &mut self.context.agent;
-        let queues = &mut self.context.queues;
-        let executor = queues.services.read();
-        let keepalive = settings.timing.keepalive;
-        let mut due = Instant::NEVER;
-        for (&id, exchange) in &mut self.watermarks.groups {
-            if let Some(report) = executor.groups.get(settings.group_name(id)) {
-                exchange.watermarks.record(report.watermark.as_ref(), is_streaming(report));
+        let WatermarkState { groups, forwarded, file, due, .. } = &mut self.watermarks;
+        let executor = self.context.queues.services.read();
+        let mut save_interval = WITNESS_SAVE_INTERVAL;
+        let local =
+            settings.listed_groups().filter(|(id, _)| data_nodes(settings, *id).contains(settings.me));
+        for (group, GroupSettings { name, .. }) in local {
+            let Some(watermarks) = groups.get_mut(name) else { continue };
+            save_interval = Duration::ZERO;
+            if let Some(report) = executor.groups.get(name) {
+                watermarks.record(report.watermark.as_ref(), is_streaming(report));
             }
-            let awaited_until = exchange.await_peers(senders, now.after(keepalive * WAIT_KEEPALIVES));
-            exchange.watermarks.is_pending = now < awaited_until;
-            if exchange.watermarks.is_pending {
-                due = due.min(awaited_until);
-            }
-
-            let line = text::encode(&exchange.watermarks.newest, settings);
-            match (reports.texts.is_sent(Topic::Watermark(id), &line), now >= exchange.send_from) {
-                (true, _) => {}
-                (false, false) => due = due.min(exchange.send_from),
-                (false, true) => {
-                    reports.texts.send(Topic::Watermark(id), &[line]);
-                    exchange.send_from = now.after(keepalive * SEND_KEEPALIVES);
+            let current = Watermarks { is_pending: awaited_until.is_some(), ..watermarks.clone() };
+            // Requests would pile up while the executor is unavailable.
+            if executor.unreachable_reason.is_none() && forwarded.get(name) != Some(&current) {
+                let request = ExecutorRequest::Watermarks { group, watermarks: Box::new(current.clone()) };
+                if self.context.queues.requests.send(request).is_ok() {
+                    forwarded.insert(name.clone(), current);
                 }
             }
-
-            // Requests would pile up while the executor is unavailable.
-            let has_executor =
-                data_nodes(settings, id).contains(settings.me) && executor.unreachable_reason.is_none();
-            if has_executor && exchange.forwarded.as_ref() != Some(&exchange.watermarks) {
-                let watermarks = Box::new(exchange.watermarks.clone());
-                let is_sent =
-                    queues.requests.send(ExecutorRequest::Watermarks { group: id, watermarks }).is_ok();
-                exchange.forwarded = is_sent.then(|| exchange.watermarks.clone());
-            }
         }
-        due
+        let newest = groups.iter().map(|(name, watermarks)| (name.clone(), watermarks.newest.clone()));
+        if !reports.exchange.publish_watermarks(newest.collect()) {
+            warn!("the watermarks of the databases are too large to be sent to the other nodes");
+        }
+        let save_at = file.save(groups.clone(), save_interval, clock::now());
+        *due = awaited_until.into_iter().chain([save_at]).min().filter(|due| *due != Instant::NEVER);
+        self.send_reports();
     }
 
-    /// Returns the reachable peers, except those of a release without watermarks.
-    fn reachable_senders(&mut self) -> NodeSet {
+    /// Returns the end of the wait for reachable peers, which may have newer watermarks.
+    fn watermarks_awaited_until(&mut self) -> Option<Instant> {
         let inputs = self.status_inputs();
-        let peers = inputs
-            .agent
-            .settings
-            .known_nodes()
-            .map(|(id, _)| id)
-            .filter(|id| *id != inputs.agent.settings.me);
-        peers.filter(|id| inputs.is_reachable(*id) && !lacks_watermarks(inputs.agent, *id)).collect()
+        let AgentInfo { settings, reports, .. } = inputs.agent;
+        let since = inputs.reachable_peers().filter_map(|peer| reports.lacks_watermarks_since(peer)).max()?;
+        Some(since.after(settings.timing.keepalive * WAIT_KEEPALIVES)).filter(|until| inputs.now < *until)
     }
 
     /// Gives up the data of the nodes that `xbeat maintenance off --without` has named. Each node does so, since
@@ -182,13 +127,14 @@ impl MainLoop {
             return;
         }
         let inputs = self.status_inputs();
-        let is_off = |node: &NodeId| *node != inputs.agent.settings.me && !inputs.is_reachable(*node);
-        let abandoned: NodeSet = command.abandoned_nodes.iter().filter(is_off).collect();
+        let abandoned: NodeSet = command.abandoned_nodes.iter().filter(|node| !inputs.is_up(*node)).collect();
         let settings = &self.context.agent.settings;
-        for (&id, exchange) in &mut self.watermarks.groups {
-            let nodes = text::names(abandoned & data_nodes(settings, id), settings);
-            if !nodes.is_empty() {
-                exchange.watermarks.abandon(&nodes);
+        for (id, group) in settings.listed_groups() {
+            let nodes = names(abandoned & data_nodes(settings, id), settings);
+            if let Some(watermarks) =
+                self.watermarks.groups.get_mut(&group.name).filter(|_| !nodes.is_empty())
+            {
+                watermarks.abandon(&nodes);
             }
         }
     }
@@ -196,17 +142,15 @@ impl MainLoop {
     /// Makes the data of node `from` the group's.
     pub(super) fn resync(&mut self, group: &str, from: &str) -> Result<(), ResyncError> {
         let (id, node) = (self.find_group(group)?, self.find_node(from)?);
-        let exchange =
-            self.watermarks.groups.get(&id).ok_or_else(|| ResyncError::NoDatabase(group.to_owned()))?;
-        let earlier_choice = exchange.watermarks.newest.chosen().is_some();
-        self.check_resync(id, node, earlier_choice)?;
+        let known = self.watermarks.groups.get(group).cloned();
+        let mut watermarks = known.ok_or_else(|| ResyncError::NoDatabase(group.to_owned()))?;
+        self.check_resync(id, node, watermarks.newest.chosen().is_some())?;
         let settings = &self.context.agent.settings;
-        let mut others = text::names(data_nodes(settings, id), settings);
+        let mut others = names(data_nodes(settings, id), settings);
         others.remove(from);
         warn!("the operator has chosen the data of {from} for {group}: it replaces that of the other nodes");
-        if let Some(exchange) = self.watermarks.groups.get_mut(&id) {
-            exchange.watermarks.choose(from, others);
-        }
+        watermarks.choose(from, others);
+        self.watermarks.groups.insert(group.to_owned(), watermarks);
         self.update_watermarks();
         Ok(())
     }
@@ -222,7 +166,6 @@ impl MainLoop {
         let inputs = self.status_inputs();
         let settings = &inputs.agent.settings;
         let name = |node| settings.node_name(node).to_owned();
-        let is_up = |node| node == settings.me || inputs.is_reachable(node);
         if inputs.snapshot.maintenance {
             return Err(ResyncError::Maintenance);
         }
@@ -233,7 +176,7 @@ impl MainLoop {
                 && problem.subject.group.as_deref() == Some(settings.group_name(group))
         });
         let mut candidates: BTreeSet<String> = if earlier_choice {
-            text::names(data_nodes(settings, group), settings)
+            names(data_nodes(settings, group), settings)
         } else {
             conflicts.filter_map(|problem| problem.subject.node.clone()).collect()
         };
@@ -241,7 +184,7 @@ impl MainLoop {
             return Err(ResyncError::NoConflict(settings.group_name(group).to_owned()));
         }
         candidates.extend(view.holder.map(name));
-        if !is_up(node) {
+        if !inputs.is_up(node) {
             return Err(ResyncError::Down(name(node)));
         }
         if !candidates.contains(&name(node)) {
@@ -250,18 +193,18 @@ impl MainLoop {
                 candidates: candidates.into_iter().collect(),
             });
         }
-        if let Some(reserved) = view.reserved_for.filter(|reserved| !is_up(*reserved)) {
+        if let Some(reserved) = view.reserved_for.filter(|reserved| !inputs.is_up(*reserved)) {
             return Err(ResyncError::Reserved(name(reserved)));
         }
-        match view.holder.filter(|holder| *holder != node && lacks_watermarks(inputs.agent, *holder)) {
+        match view.holder.filter(|holder| *holder != node && !inputs.agent.reports.may_exchange(*holder)) {
             Some(holder) => Err(ResyncError::OldHolder(name(holder))),
             None => Ok(()),
         }
     }
 }
 
-fn lacks_watermarks(agent: &AgentInfo, node: NodeId) -> bool {
-    agent.releases.get(node).is_some_and(|release| release < FIRST_RELEASE_WITH_WATERMARKS)
+fn names(nodes: NodeSet, settings: &Settings) -> BTreeSet<String> {
+    nodes.iter().map(|node| settings.node_name(node).to_owned()).collect()
 }
 
 /// Returns the nodes that have a copy of the group's database.

@@ -128,6 +128,15 @@ impl StatusInputs<'_> {
         self.snapshot.nodes.get(id.index()).copied().unwrap_or_default()
     }
 
+    pub(in crate::control) fn reachable_peers(&self) -> impl Iterator<Item = NodeId> {
+        let nodes = self.agent.settings.known_nodes().map(|(id, _)| id);
+        nodes.filter(|id| *id != self.agent.settings.me && self.is_reachable(*id))
+    }
+
+    pub(in crate::control) fn is_up(&self, id: NodeId) -> bool {
+        id == self.agent.settings.me || self.is_reachable(id)
+    }
+
     pub(in crate::control) fn is_reachable(&self, id: NodeId) -> bool {
         matches!(self.view(id).state, PeerState::Up | PeerState::Late)
     }

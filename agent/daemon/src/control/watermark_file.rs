@@ -19,9 +19,9 @@ const FILE_MAX: u64 = 1024 * 1024;
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The watermarks by group name.
-pub(in crate::control) type Groups = BTreeMap<String, Watermarks>;
+pub(super) type Groups = BTreeMap<String, Watermarks>;
 
-pub(in crate::control) struct WatermarkFile {
+pub(super) struct WatermarkFile {
     file: BackgroundFile,
     /// The contents of the last write, and its time.
     saved: (Groups, Instant),
@@ -29,7 +29,7 @@ pub(in crate::control) struct WatermarkFile {
 
 impl WatermarkFile {
     /// Loads the watermarks of the previous agent. The peers replace those that cannot be read.
-    pub(in crate::control) fn open(state_dir: &Path) -> (Self, Groups) {
+    pub(super) fn open(state_dir: &Path) -> (Self, Groups) {
         let path = state_dir.join(FILE_NAME);
         let groups = match files::read(&path, FILE_MAX) {
             Ok(text) => serde_json::from_slice(&text).map_err(|error| error.to_string()),
@@ -47,7 +47,7 @@ impl WatermarkFile {
 
     /// Starts a write if one is due, and returns when to call again. A watermark that has only advanced is
     /// written at most once per `interval`.
-    pub(in crate::control) fn save(&mut self, groups: Groups, interval: Duration, now: Instant) -> Instant {
+    pub(super) fn save(&mut self, groups: Groups, interval: Duration, now: Instant) -> Instant {
         let is_idle = self.file.wait(Duration::ZERO);
         let (saved, saved_at) = &self.saved;
         if groups == *saved && !self.file.has_failed() {
@@ -72,7 +72,7 @@ impl WatermarkFile {
     }
 
     /// Saves at shutdown.
-    pub(in crate::control) fn close(&mut self, groups: Groups, now: Instant) {
+    pub(super) fn close(&mut self, groups: Groups, now: Instant) {
         self.file.wait(FLUSH_TIMEOUT);
         self.save(groups, Duration::ZERO, now);
         self.file.wait(FLUSH_TIMEOUT);
