@@ -72,7 +72,17 @@ const LAYERS: &[(&str, &[&str])] = &[
     ),
     (
         "agent/core/src",
-        &["replication reports", "node", "operator", "groups", "lease resources", "votes", "peers", "base"],
+        &[
+            "reports",
+            "replication",
+            "node",
+            "operator",
+            "groups",
+            "lease resources",
+            "votes",
+            "peers",
+            "base",
+        ],
     ),
     (
         "agent-common/src",

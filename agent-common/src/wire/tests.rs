@@ -404,10 +404,6 @@ fn peer_report_is_sent_in_fragments() {
     };
     assert_eq!(body(&beat)[more_at..more_at + MORE_HEAD_LEN], [MORE_PROBLEMS, 0, 23]);
     assert_eq!(read(&body(&beat)), Ok(beat));
-    let watermark = ReportFragment { topic: Topic::Watermark(group), count: 2, ..fragment };
-    let beat = Beat { report_fragment: Some(watermark), ..steady() };
-    assert_eq!(body(&beat)[more_at], MORE_WATERMARK);
-    assert_eq!(read(&body(&beat)), Ok(beat));
 }
 
 #[test]

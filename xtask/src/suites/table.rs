@@ -698,7 +698,7 @@ pub(crate) static SUITES: &[Suite] = &[
             "agent/core/src/replication/revert.rs",
             "agent/core/src/replication/watermark.rs",
             "agent/daemon/src/control/main_loop/watermarks.rs",
-            "agent/daemon/src/control/watermarks/",
+            "agent/daemon/src/control/watermark_file.rs",
             "agent/services/src/databases/mariadb/history.rs",
             "agent/services/src/databases/postgresql/history.rs",
             "agent/services/src/databases/postgresql/position.rs",

@@ -80,7 +80,7 @@ pub enum Event<'a> {
     TransitionCause(Explanation),
     /// A fragment of a peer report, to be sent to the peers.
     PeerReport(ReportFragment),
-    /// No peer needs the causes and the report fragments any more, except those of watermarks.
+    /// No peer needs the causes and the report fragments any more.
     LegacyPeersGone,
     /// Send this datagram once. It replaces one that has not been sent yet.
     Datagram(Datagram),

@@ -40,17 +40,8 @@ impl<T: Copy> RetransmitQueue<T> {
         }
     }
 
-    pub(super) fn retain(&mut self, is_kept: impl Fn(&T) -> bool) {
-        for index in 0..self.items.len() {
-            if self
-                .items
-                .get(index)
-                .and_then(Option::as_ref)
-                .is_some_and(|item| !is_kept(item))
-            {
-                self.set(index, None);
-            }
-        }
+    pub(super) fn clear(&mut self) {
+        (0..self.items.len()).for_each(|index| self.set(index, None));
     }
 
     /// Makes `index` the next to be sent.

@@ -160,7 +160,7 @@ impl MainLoop {
                 let [node, group] = [settings.node_name(node), settings.group_name(group)];
                 transitions.receive_legacy_lines(node, group, text, at, &mut reports.exchange);
             }
-            Topic::Outages(_) | Topic::Watermark(_) => {}
+            Topic::Outages(_) => {}
             Topic::Problems | Topic::Group(_) => reports.apply_texts(node, settings),
         }
     }
