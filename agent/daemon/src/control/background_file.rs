@@ -1,18 +1,30 @@
-//! Replaces a state file from a separate thread, so that a hung disk blocks nothing else.
+//! Loads a JSON state file, and replaces it from a separate thread, so that a hung disk blocks nothing else.
 
-use std::path::PathBuf;
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::thread::Builder;
 use std::time::Duration;
 
 use agent_config::files;
+use serde::de::DeserializeOwned;
 use tracing::warn;
 
 const MODE: u32 = 0o600;
+/// Read limit in bytes. The largest histograms stay below it.
+const FILE_MAX: u64 = 16 * 1024 * 1024;
 /// Stack size of the thread. The whole stack is locked in memory.
 const STACK_SIZE: usize = 256 * 1024;
 /// Time that the agent waits for a write at shutdown.
 pub(super) const FLUSH_TIMEOUT: Duration = Duration::from_millis(300);
+
+/// Returns the content of a file, or the default if it does not exist.
+pub(super) fn read<T: DeserializeOwned + Default>(path: &Path) -> io::Result<T> {
+    match files::read(path, FILE_MAX) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(T::default()),
+        text => Ok(serde_json::from_slice(&text?)?),
+    }
+}
 
 pub(super) struct BackgroundFile {
     path: PathBuf,

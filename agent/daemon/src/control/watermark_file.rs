@@ -1,20 +1,16 @@
 //! Saves the watermarks of all groups to `watermarks.json`.
 
 use std::collections::BTreeMap;
-use std::io::ErrorKind;
 use std::path::Path;
 use std::time::Duration;
 
-use agent_config::files;
 use agent_core::Instant;
 use agent_core::replication::Watermarks;
 use tracing::warn;
 
-use crate::control::background_file::{BackgroundFile, FLUSH_TIMEOUT};
+use crate::control::background_file::{BackgroundFile, FLUSH_TIMEOUT, read};
 
 const FILE_NAME: &str = "watermarks.json";
-/// Read limit in bytes.
-const FILE_MAX: u64 = 1024 * 1024;
 /// Delay before a write that had to wait for another, or has failed, is tried again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -31,12 +27,7 @@ impl WatermarkFile {
     /// Loads the watermarks of the previous agent. The peers replace those that cannot be read.
     pub(super) fn open(state_dir: &Path) -> (Self, Groups) {
         let path = state_dir.join(FILE_NAME);
-        let groups = match files::read(&path, FILE_MAX) {
-            Ok(text) => serde_json::from_slice(&text).map_err(|error| error.to_string()),
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(Groups::new()),
-            Err(error) => Err(files::error_text(&error)),
-        };
-        let groups = groups.unwrap_or_else(|why| {
+        let groups = read(&path).unwrap_or_else(|why| {
             warn!("cannot read {}, and will use the watermarks of the other nodes: {why}", path.display());
             Groups::new()
         });

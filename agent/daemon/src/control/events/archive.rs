@@ -10,12 +10,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, SyncSender};
 use std::thread;
-use std::time::Duration;
 
 use agent_config::files;
 use serde::de::IgnoredAny;
 use tracing::warn;
 
+use crate::control::background_file::FLUSH_TIMEOUT;
 use crate::control::events::disk_check::{DiskChecker, DiskHealth};
 
 const FILE_NAME: &str = "events.jsonl";
@@ -28,8 +28,6 @@ const FILE_MAX: u64 = 100 * ROTATE_SIZE;
 const MODE: u32 = 0o600;
 /// Capacity of the write queue. Further events are not written to disk.
 const QUEUE_CAPACITY: usize = 1024;
-/// Time that the agent waits for pending writes at shutdown.
-const FLUSH_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// An event serialized as JSON, shared by all subscribers.
 pub(in crate::control) type EventLine = Arc<str>;

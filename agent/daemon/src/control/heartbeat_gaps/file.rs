@@ -1,19 +1,15 @@
 //! Saves the heartbeat gap histograms to `silences.json`.
 
-use std::io::{self, ErrorKind};
 use std::path::Path;
 use std::time::Duration;
 
-use agent_config::files;
 use agent_core::Instant;
 use tracing::warn;
 
 use super::histograms::DailyHistograms;
-use crate::control::background_file::{BackgroundFile, FLUSH_TIMEOUT};
+use crate::control::background_file::{BackgroundFile, FLUSH_TIMEOUT, read};
 
 const FILE_NAME: &str = "silences.json";
-/// Read limit in bytes. Histograms of the maximum size stay below it.
-const FILE_MAX: u64 = 16 * 1024 * 1024;
 /// Regular save interval. A crash loses the short gaps of at most this period.
 const SAVE_INTERVAL: Duration = Duration::from_secs(15 * 60);
 /// A gap that made a node late is saved at once, but at most once per this interval.
@@ -41,19 +37,17 @@ impl HistogramFile {
     pub(in crate::control) fn open(state_dir: &Path, now: Instant) -> (Self, DailyHistograms) {
         let path = state_dir.join(FILE_NAME);
         let histograms = read(&path).unwrap_or_else(|why| {
-            warn!("`xbeat tune` starts with an empty history, since {} {why}", path.display());
+            warn!(
+                "`xbeat tune` starts with an empty history, since {} is damaged or unreadable: {why}",
+                path.display()
+            );
             DailyHistograms::default()
         });
-        let file = Self {
-            file: BackgroundFile::new(
-                path,
-                "`xbeat tune` will lose the newest heartbeat gaps when this agent exits",
-            ),
-            unsaved: Unsaved::Uptime,
-            saved_at: now,
-            next_urgent_save: now,
-        };
-        (file, histograms)
+        let file = BackgroundFile::new(
+            path,
+            "`xbeat tune` will lose the newest heartbeat gaps when this agent exits",
+        );
+        (Self { file, unsaved: Unsaved::Uptime, saved_at: now, next_urgent_save: now }, histograms)
     }
 
     pub(in crate::control) fn mark_unsaved(&mut self, change: Unsaved) {
@@ -85,22 +79,6 @@ impl HistogramFile {
         self.saved_at = now;
         self.next_urgent_save = now.after(URGENT_SAVE_INTERVAL);
         self.file.write(serde_json::to_string(histograms).unwrap_or_default());
-    }
-}
-
-#[derive(Debug, thiserror::Error)]
-enum ReadError {
-    #[error("is damaged: {error}")]
-    Corrupt { error: serde_json::Error },
-    #[error("cannot be read: {}", files::error_text(.0))]
-    Io(io::Error),
-}
-
-fn read(path: &Path) -> Result<DailyHistograms, ReadError> {
-    match files::read(path, FILE_MAX) {
-        Ok(text) => serde_json::from_slice(&text).map_err(|error| ReadError::Corrupt { error }),
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(DailyHistograms::default()),
-        Err(error) => Err(ReadError::Io(error)),
     }
 }
 
@@ -149,7 +127,7 @@ mod tests {
             let temp_dir = tempfile::tempdir().unwrap();
             let path = temp_dir.path().join(FILE_NAME);
             fs::write(&path, &sample).unwrap();
-            let found = serde_json::to_value(read(&path).unwrap()).unwrap();
+            let found = serde_json::to_value(read::<DailyHistograms>(&path).unwrap()).unwrap();
             assert_eq!(
                 test_support::lost_field(&serde_json::from_str(&sample).unwrap(), &found),
                 None,
@@ -165,7 +143,7 @@ mod tests {
         let path = temp_dir.path().join(FILE_NAME);
         for content in ["", "{\"days\":[{\"num", "{\"days\":7}"] {
             fs::write(&path, content).unwrap();
-            assert!(read(&path).unwrap_err().to_string().starts_with("is damaged"), "{content}");
+            assert!(read::<DailyHistograms>(&path).is_err(), "{content}");
         }
         for (directory, has_failed) in [(temp_dir.path(), false), (Path::new("/proc/self"), true)] {
             let (mut file, found) = HistogramFile::open(directory, START);
@@ -174,6 +152,6 @@ mod tests {
             assert!(file.file.wait(Duration::from_secs(60)));
             assert_eq!((found, file.file.has_failed()), (DailyHistograms::default(), has_failed));
         }
-        assert_eq!(read(&path).unwrap(), with_uptime(1));
+        assert_eq!(read::<DailyHistograms>(&path).unwrap(), with_uptime(1));
     }
 }
