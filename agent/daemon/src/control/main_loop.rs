@@ -173,13 +173,8 @@ impl MainLoop {
         })
     }
 
-    /// Runs until the realtime thread has exited. `_queries` keeps the channel open while no server holds a
-    /// sender. Returns the peers' reports, for the next process.
-    pub(super) async fn run(
-        &mut self,
-        mut query_receiver: mpsc::Receiver<Query>,
-        _queries: mpsc::Sender<Query>,
-    ) -> io::Result<CarriedReports> {
+    /// Runs until the realtime thread has exited. Returns the peers' reports, for the next process.
+    pub(super) async fn run(&mut self, mut queries: mpsc::Receiver<Query>) -> io::Result<CarriedReports> {
         let state = match &self.context.agent.process.start_mode {
             StartMode::Fresh { .. } => "started",
             StartMode::Resumed { .. } => "resumed",
@@ -214,7 +209,7 @@ impl MainLoop {
                     SignalAction::Restart => self.restart(Requester::Signal),
                 },
                 Some(result) = self.precheck_results.recv() => self.handle_precheck_result(result),
-                Some(query) = query_receiver.recv() => match query {
+                Some(query) = queries.recv() => match query {
                     Query::Request(request, user, client) => {
                         self.context.agent.transitions.record_request(&request, &user, clock::now());
                         self.context.agent.maintenance.record_request(&request, &user, clock::now());
@@ -379,7 +374,10 @@ impl MainLoop {
             Severity::Info => info!(event = kind, group, node, "{}", event.to_text()),
         }
         self.history.add(event);
-        self.notify_hooks(event);
+        // A failing hook would be run for its own failure event, and fail again.
+        if !matches!(event.kind, EventKind::Hook { .. }) {
+            self.notify_hooks(kind.unwrap_or_default().to_owned(), json);
+        }
     }
 
     fn is_duplicated(&mut self) -> bool {
@@ -453,19 +451,10 @@ impl MainLoop {
     /// Reloads the key file, and publishes the result. The old keys stay in use unless the new ones are valid
     /// and the kernel accepts them.
     fn reload_keys(&mut self) -> Response {
-        match self.install_keys().map_err(|error| error.to_string()) {
-            Ok(()) => {
-                self.publish_now(EventKind::config("keys", "reloaded", None), Severity::Info);
-                Response::Done
-            }
-            Err(error) => {
-                self.publish_now(
-                    EventKind::config("keys", "refused", Some(error.clone())),
-                    Severity::Warning,
-                );
-                Response::refused(error)
-            }
-        }
+        let error = self.install_keys().err().map(|error| error.to_string());
+        let to = if error.is_some() { "refused" } else { "reloaded" };
+        self.publish_now(EventKind::config("keys", to, error.clone()), Severity::warning_if(error.is_some()));
+        error.map_or(Response::Done, Response::refused)
     }
 
     /// Loads the key file, and passes the keys to the kernel and the other threads.
@@ -544,12 +533,9 @@ impl MainLoop {
             Request::Tune { days } => client.answer(self.tune(days)),
             Request::Clients { group } => client.answer(self.list_clients(&group)),
             Request::Events { follow, lines } => {
-                let future = if follow { self.history.follow() } else { None };
-                if follow && future.is_none() {
-                    return client.refuse("too many clients are already following the events");
-                }
+                let live = follow.then(|| self.history.follow());
                 let past = self.history.past(lines);
-                client.reply(Reply { answer: Response::Events, past, live: future });
+                client.reply(Reply { answer: Response::Events, past, live });
             }
         }
     }

@@ -117,12 +117,9 @@ async fn serve(
         startup_guard,
     ));
     if let Some(address) = settings.metrics_listen {
-        let queries = queries.clone();
         servers.spawn(async move { http::serve(http::listen(address).await, queries).await });
     }
-    let mut hub = MainLoop::new(context, signals)?;
-    let result = hub.run(query_receiver, queries).await;
-    drop(hub);
+    let result = MainLoop::new(context, signals)?.run(query_receiver).await;
     servers.abort_all();
     // A client's task releases its permit once it has written the last events.
     if tokio::time::timeout(DRAIN_TIMEOUT, client_permits.acquire_many(server::CLIENTS_MAX)).await.is_err() {

@@ -9,6 +9,9 @@ use tokio::sync::oneshot;
 
 use pending::Client;
 
+/// Delay after a failed `accept`, so that file descriptors can be freed.
+const ACCEPT_BACKOFF: std::time::Duration = std::time::Duration::from_millis(100);
+
 pub(super) enum Query {
     /// A request from the control socket, with the name of the requesting user.
     Request(Request, String, Client),

@@ -7,7 +7,6 @@ pub(super) mod databases;
 mod health;
 pub mod inputs;
 pub mod metrics;
-pub mod notifications;
 mod reason;
 pub mod releases;
 pub mod services;

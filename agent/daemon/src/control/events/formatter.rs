@@ -34,7 +34,7 @@ pub enum Severity {
 }
 
 impl Severity {
-    const fn warning_if(is_warning: bool) -> Self {
+    pub(in crate::control) const fn warning_if(is_warning: bool) -> Self {
         if is_warning { Self::Warning } else { Self::Info }
     }
 }

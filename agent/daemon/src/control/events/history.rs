@@ -17,8 +17,6 @@ use crate::control::events::disk_check::DiskHealth;
 pub(in crate::control) const HISTORY_CAPACITY: usize = 2048;
 /// Maximum number of events queued for one follower.
 const BACKLOG: usize = 1024;
-/// Maximum number of followers, counted separately for operators and readers.
-pub(in crate::control) const FOLLOWERS_MAX: usize = 16;
 
 pub(in crate::control) struct History {
     past: VecDeque<EventLine>,
@@ -63,9 +61,8 @@ impl History {
         self.past.iter().skip(self.past.len().saturating_sub(count)).cloned().collect()
     }
 
-    /// Subscribes to new events. Returns `None` if there are too many followers.
-    pub(in crate::control) fn follow(&self) -> Option<broadcast::Receiver<EventLine>> {
-        (self.followers.receiver_count() < 2 * FOLLOWERS_MAX).then(|| self.followers.subscribe())
+    pub(in crate::control) fn follow(&self) -> broadcast::Receiver<EventLine> {
+        self.followers.subscribe()
     }
 }
 
@@ -91,13 +88,10 @@ mod tests {
     }
 
     #[test]
-    fn subscribers_are_limited_and_notified_of_dropped_events() {
+    fn subscribers_are_notified_of_dropped_events() {
         let directory = tempfile::tempdir().unwrap();
         let mut history = History::open(directory.path(), Vec::new());
-        let mut followers: Vec<_> = (0..2 * FOLLOWERS_MAX).map(|_| history.follow().unwrap()).collect();
-        assert!(history.follow().is_none());
-        followers.pop();
-        let mut slow = history.follow().unwrap();
+        let mut slow = history.follow();
         fill(&mut history, BACKLOG + 5);
         assert_eq!(slow.try_recv(), Err(TryRecvError::Lagged(5)));
         assert!(slow.try_recv().unwrap().contains("\"t_ns\":5,"));

@@ -8,7 +8,6 @@ use agent_api::problem::{self, Code};
 use agent_api::states::{DeviceState, Word::Known};
 use agent_api::status::{Status, StopImpact};
 use agent_api::time::span;
-use agent_common::NodeId;
 use agent_core::config::{GateKind, Policy, TieBreak};
 use agent_core::etcd_vote::TERM;
 use agent_core::{GroupView, OperatorCommand};
@@ -27,14 +26,6 @@ const MUTE_MIN: Duration = Duration::from_secs(3);
 const MUTE_MAX: Duration = Duration::from_secs(300);
 /// Maximum time from the fence request until the node's groups have failed over.
 const FENCE_TIMEOUT: Duration = Duration::from_secs(120);
-
-/// The failure that a drill injects.
-enum Fault {
-    /// This node sends no heartbeats for the given time.
-    Mute(Duration),
-    /// Another node is powered off through its fence device.
-    Fence(NodeId),
-}
 
 const POWER_DRILL_HINT: &str = "run `xbeat drill GROUP --power` on another node";
 
@@ -82,44 +73,33 @@ impl MainLoop {
     pub(super) fn drill(&mut self, drill: &Drill, client: Client) {
         match drill {
             Drill::Check { node } => client.finish(self.plan_fault(node).map(drop)),
-            Drill::Fail { node } => {
-                let result = self.plan_fault(node).and_then(|fault| self.inject_fault(node, &fault));
-                client.finish(result);
-            }
+            Drill::Fail { node } => client.finish(self.inject_fault(node)),
             Drill::ClearOverride { group } => {
-                self.submit_operation(
-                    self.select_group(Some(group.clone())).map(OperatorCommand::ClearOverride),
-                    client,
-                );
+                let group = self.find_group(group).map(Some);
+                self.submit_operation(group.map(OperatorCommand::ClearOverride), client);
             }
         }
     }
 
-    fn inject_fault(&mut self, node: &str, fault: &Fault) -> Result<(), DrillError> {
-        let (command, max_duration) = match fault {
-            Fault::Mute(time) => (Command::Mute(*time), *time),
-            Fault::Fence(id) => (Command::Fence(*id), FENCE_TIMEOUT),
+    fn inject_fault(&mut self, node: &str) -> Result<(), DrillError> {
+        let (command, max_duration) = self.plan_fault(node)?;
+        let (fault, option) = if let Command::Mute(time) = command {
+            (format!("sends no heartbeats for {}, as if this node were dead", span(time)), "")
+        } else {
+            (format!("fences {node}"), " --power")
         };
         let started_at = clock::now();
         if !self.send_command(command) {
             return Err(DrillError::QueueFull);
         }
         let user = self.context.agent.transitions.start_drill(node, started_at, max_duration);
-        let message = match fault {
-            Fault::Mute(time) => {
-                format!(
-                    "sends no heartbeats for {}, as if this node were dead: {user} runs `xbeat drill`",
-                    span(*time)
-                )
-            }
-            Fault::Fence(_) => format!("fences {node}: {user} runs `xbeat drill --power`"),
-        };
+        let message = format!("{fault}: {user} runs `xbeat drill{option}`");
         self.publish_now(EventKind::agent(&message), Severity::Warning);
         Ok(())
     }
 
-    /// Checks that `node` may fail now, and returns the fault to inject.
-    fn plan_fault(&mut self, node: &str) -> Result<Fault, DrillError> {
+    /// Checks that `node` may fail now, and returns the command that injects the fault, with its duration.
+    fn plan_fault(&mut self, node: &str) -> Result<(Command, Duration), DrillError> {
         let id = self.find_node(node)?;
         if self.restart_phase.is_some() {
             return Err(DrillError::Restarting);
@@ -129,9 +109,9 @@ impl MainLoop {
         check_versions(&status)?;
         check_failover_targets(node, &status)?;
         if id == self.context.agent.settings.me {
-            self.mute_duration().map(Fault::Mute)
+            self.mute_duration().map(|time| (Command::Mute(time), time))
         } else {
-            check_fence_device(node, &status).map(|()| Fault::Fence(id))
+            check_fence_device(node, &status).map(|()| (Command::Fence(id), FENCE_TIMEOUT))
         }
     }
 
@@ -196,8 +176,7 @@ fn check_versions(status: &Status) -> Result<(), DrillError> {
 
 /// Fails if a group would be unserved while `node` is down, even if it is configured without redundancy.
 fn check_failover_targets(node: &str, status: &Status) -> Result<(), DrillError> {
-    let mut outcomes =
-        status.nodes.iter().filter(|known| known.name == node).flat_map(|known| &known.stop_impacts);
+    let mut outcomes = status.find_node(node).into_iter().flat_map(|known| &known.stop_impacts);
     let Some(StopImpact { group, reason, .. }) = outcomes.find(|outcome| outcome.next.is_none()) else {
         return Ok(());
     };
@@ -206,8 +185,7 @@ fn check_failover_targets(node: &str, status: &Status) -> Result<(), DrillError>
 }
 
 fn check_fence_device(node: &str, status: &Status) -> Result<(), DrillError> {
-    let fence = status.nodes.iter().find(|known| known.name == node).and_then(|known| known.fence.as_ref());
-    match fence {
+    match status.find_node(node).and_then(|known| known.fence.as_ref()) {
         Some(fence) if fence.state == Known(DeviceState::Ready) => Ok(()),
         Some(_) => Err(DrillError::FenceDeviceNotReady { node: node.to_owned() }),
         None => Err(DrillError::NoFenceDevice { node: node.to_owned() }),

@@ -13,7 +13,6 @@ use agent_common::{Name, NodeId};
 use agent_config::hosts::{ChangeError, JoinOutcome};
 use agent_config::settings::Autojoin;
 use agent_config::value::is_name;
-use agent_core::PeerState;
 use agent_core::config::Membership;
 use agent_kernel::clock;
 use tracing::warn;
@@ -26,10 +25,7 @@ pub(super) enum MembershipError {
     /// The host cache has rejected the change.
     #[error(transparent)]
     HostCache(#[from] ChangeError),
-    #[error(
-        "{name} is still up: {help}",
-        help = "stop its agent first, or use --force to remove it while it runs"
-    )]
+    #[error("{name} is still up: stop its agent first, or use --force to remove it while it runs")]
     StillUp { name: String },
 }
 
@@ -47,19 +43,16 @@ impl MainLoop {
         if let Err(error) = saved {
             warn!("{name} has joined, but will be forgotten when this agent exits: {error}");
         }
-        match outcome {
-            JoinOutcome::Known => {}
+        let (change, reason) = match outcome {
+            JoinOutcome::Known => return,
             JoinOutcome::Joined => {
                 self.set_node_name(node, name);
-                self.publish_now(EventKind::node(name, node, NodeChange::Joined, None), Severity::Info);
+                (NodeChange::Joined, None)
             }
-            JoinOutcome::Refused(reason) => {
-                self.publish_now(
-                    EventKind::node(name, node, NodeChange::Refused, Some(reason)),
-                    Severity::Warning,
-                );
-            }
-        }
+            JoinOutcome::Refused(reason) => (NodeChange::Refused, Some(reason)),
+        };
+        let severity = Severity::warning_if(reason.is_some());
+        self.publish_now(EventKind::node(name, node, change, reason), severity);
     }
 
     pub(super) fn add_node(
@@ -80,9 +73,7 @@ impl MainLoop {
     }
 
     pub(super) fn remove_node(&mut self, name: &str, force: bool) -> Result<(), MembershipError> {
-        let nodes = &self.context.queues.snapshots.read().nodes;
-        let view = self.hosts.id_of(name).and_then(|id| nodes.get(id.index()));
-        if !force && view.is_some_and(|node| matches!(node.state, PeerState::Up | PeerState::Late)) {
+        if !force && self.hosts.id_of(name).is_some_and(|id| self.status_inputs().is_reachable(id)) {
             return Err(MembershipError::StillUp { name: name.to_owned() });
         }
         let id = self.hosts.remove(&self.context.agent.settings, name, now_s())?;

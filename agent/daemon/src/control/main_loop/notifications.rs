@@ -15,7 +15,8 @@ impl MainLoop {
         }
         let to = notices.to.clone();
         let failure = notices.failure.clone();
-        if self.context.agent.deliveries.update(notices, clock::now()) {
+        let before = self.context.agent.deliveries.insert(to.clone(), (clock::now(), notices));
+        if before.and_then(|(_, before)| before.failure) != failure {
             match failure {
                 Some(failure) => warn!("notifications to {to}: {failure}"),
                 None => info!("notifications to {to} are delivered again"),

@@ -1,10 +1,9 @@
 //! Sends the control thread's requests to the executor (hook events, maintenance mode, `xbeat cleanup`), and
 //! explains refused commands using the executor's reports.
 
-use agent_api::event::{Event, EventKind};
 use agent_api::executor::protocol::GroupReport;
 use agent_api::request::Response;
-use agent_common::GroupId;
+use agent_common::{GroupId, GroupSet};
 use agent_config::services::{ServiceKind, ServiceSettings};
 use agent_config::settings::GroupSettings;
 use agent_core::{GroupView, Instant, OperatorCommand, Refusal};
@@ -13,30 +12,17 @@ use tracing::warn;
 
 use crate::channels::commands::Command;
 use crate::channels::executor::{ExecutorRequest, ForwardError};
-use crate::control::main_loop::{LookupError, MainLoop};
+use crate::control::ControlContext;
+use crate::control::main_loop::MainLoop;
 use crate::control::socket::pending::Client;
 use crate::control::status::databases;
-
-#[derive(Debug, thiserror::Error)]
-enum CleanupError {
-    #[error(transparent)]
-    Lookup(#[from] LookupError),
-    #[error("{0}")]
-    ExecutorUnavailable(String),
-}
 
 impl MainLoop {
     /// Forwards an event to the hooks that subscribe to it. Never blocks: during a long executor outage,
     /// hooks miss events.
-    pub(super) fn notify_hooks(&mut self, event: &Event) {
-        let mut hooks = self.context.agent.settings.own_hooks().peekable();
-        // A failing hook would be run for its own failure event, and fail again.
-        if hooks.peek().is_none() || matches!(event.kind, EventKind::Hook { .. }) {
-            return;
-        }
-        let Ok(event) = serde_json::to_value(event) else { return };
-        let Some(kind) = event.get("event").and_then(|kind| kind.as_str()).map(str::to_owned) else { return };
-        if !hooks.any(|hook| hook.on.is_empty() || hook.on.contains(&kind)) {
+    pub(super) fn notify_hooks(&mut self, kind: String, event: serde_json::Value) {
+        if !self.context.agent.settings.own_hooks().any(|hook| hook.on.is_empty() || hook.on.contains(&kind))
+        {
             return;
         }
         let is_lost = self.context.queues.requests.send(ExecutorRequest::Event { kind, event }).is_err();
@@ -60,61 +46,29 @@ impl MainLoop {
     pub(super) fn explain_refusal(&mut self, ticket: u32, refusal: Refusal) -> String {
         let text = refusal.text().to_owned();
         let Some(pending) = self.pending.command(ticket) else { return text };
-        match refusal {
-            Refusal::Failed => {
-                text + &self.describe_failures(pending.at)
-                    + &self.describe_missing_addresses(pending.operation)
-            }
-            Refusal::NotStopped => text + &self.describe_failures(pending.at),
-            Refusal::NoTarget | Refusal::NewestData => {
-                self.describe_replication_lag(pending.operation).unwrap_or(text)
-            }
-            Refusal::NoSuchGroup
-            | Refusal::NotEligible
-            | Refusal::NoQuorum
-            | Refusal::Joining
-            | Refusal::Leaving
-            | Refusal::Maintenance
-            | Refusal::NotAwaited
-            | Refusal::Reachable
-            | Refusal::NotHeld
-            | Refusal::Duplicate
-            | Refusal::NotReserved
-            | Refusal::Reserved
-            | Refusal::Superseded
-            | Refusal::Busy
-            | Refusal::TimedOut
-            | Refusal::NotStoppedOnHolder
-            | Refusal::NoRebootLock
-            | Refusal::CameBack => text,
+        let status = self.status_inputs().status();
+        let groups = status.groups.iter().filter(|group| self.is_moved_by(pending.operation, &group.name));
+        let lags: Vec<String> =
+            groups.clone().filter_map(|group| databases::switchover_blocker(group, &status)).collect();
+        let missing: String = groups
+            .filter_map(|group| Some(format!(". {} of {}", group.missing_text()?, group.name)))
+            .collect();
+        if refusal == Refusal::Failed {
+            text + &self.describe_failures(pending.at) + &missing
+        } else if refusal == Refusal::NotStopped {
+            text + &self.describe_failures(pending.at)
+        } else if matches!(refusal, Refusal::NoTarget | Refusal::NewestData) && !lags.is_empty() {
+            format!("{}. Try again once `xbeat status` shows a replica in sync", lags.join(". "))
+        } else {
+            text
         }
     }
 
-    /// Describes the replication lag that prevents a switchover.
-    fn describe_replication_lag(&mut self, operation: OperatorCommand) -> Option<String> {
-        let (OperatorCommand::Standby(group) | OperatorCommand::Takeover(group)) = operation else {
-            return None;
-        };
-        let group = group.map(|group| self.context.agent.settings.group_name(group).to_owned());
-        let status = self.status_inputs().status();
-        let groups =
-            status.groups.iter().filter(|known| group.as_ref().is_none_or(|name| *name == known.name));
-        let reasons: Vec<String> =
-            groups.filter_map(|group| databases::switchover_blocker(group, &status)).collect();
-        (!reasons.is_empty())
-            .then(|| format!("{}. Try again once `xbeat status` shows a replica in sync", reasons.join(". ")))
-    }
-
-    /// Describes the virtual IPs that this node cannot add.
-    fn describe_missing_addresses(&mut self, operation: OperatorCommand) -> String {
+    fn is_moved_by(&self, operation: OperatorCommand, group: &str) -> bool {
         let (OperatorCommand::Standby(wanted) | OperatorCommand::Takeover(wanted)) = operation else {
-            return String::new();
+            return false;
         };
-        let wanted = wanted.map(|group| self.context.agent.settings.group_name(group).to_owned());
-        let status = self.status_inputs().status();
-        let groups =
-            status.groups.iter().filter(|group| wanted.as_ref().is_none_or(|name| *name == group.name));
-        groups.filter_map(|group| Some(format!(". {} of {}", group.missing_text()?, group.name))).collect()
+        wanted.is_none_or(|wanted| self.context.agent.settings.group_name(wanted) == group)
     }
 
     /// Describes the service failures on this node since the given time.
@@ -131,26 +85,30 @@ impl MainLoop {
     }
 
     pub(super) fn cleanup(&mut self, group: Option<String>, client: Client) {
+        let wanted = match self.select_group(group) {
+            Ok(wanted) => wanted,
+            Err(error) => return client.refuse(error),
+        };
         let has_incident = |group: &GroupView| group.switchover_failed || group.split_brain.is_some();
-        let any_has_incident = self.context.queues.snapshots.read().groups.iter().any(has_incident);
-        if let Some(selected) = self.select_group(group.clone()).ok().filter(|_| any_has_incident) {
-            self.send_command(Command::Operate { ticket: 0, operation: OperatorCommand::Cleanup(selected) });
+        if self.context.queues.snapshots.read().groups.iter().any(has_incident) {
+            self.send_command(Command::Operate { ticket: 0, operation: OperatorCommand::Cleanup(wanted) });
         }
-        if let Ok(only) = self.select_group(group.clone()) {
-            self.clear_missing_clients(only);
+        let ControlContext { agent, queues, .. } = &mut self.context;
+        let ids = agent.settings.listed_groups().map(|(id, _)| id);
+        let ids: GroupSet = ids.filter(|id| wanted.is_none_or(|wanted| wanted == *id)).collect();
+        // The queue is full only if no thread tracks clients.
+        let _ = queues.clients.forget_missing.send(ids);
+        let groups = agent.settings.groups_with_services().filter(|(id, ..)| ids.contains(*id));
+        let groups: Vec<String> = groups.map(|(_, name, _)| name.to_owned()).collect();
+        if groups.is_empty() {
+            return client.answer(Response::Done);
         }
-        match self.cleanup_targets(group) {
-            // A group without services has no failures to clear.
-            Ok(groups) if groups.is_empty() => client.answer(Response::Done),
-            Ok(groups) => {
-                let done = Box::new(|result| client.finish(result));
-                let request = ExecutorRequest::Cleanup { groups, done };
-                if let Err(ExecutorRequest::Cleanup { done, .. }) = self.context.queues.requests.send(request)
-                {
-                    done(Err(ForwardError::QueueFull));
-                }
-            }
-            Err(error) => client.refuse(error),
+        if let Some(reason) = &queues.services.read().unreachable_reason {
+            return client.refuse(&**reason);
+        }
+        let request = ExecutorRequest::Cleanup { groups, done: Box::new(|result| client.finish(result)) };
+        if let Err(ExecutorRequest::Cleanup { done, .. }) = queues.requests.send(request) {
+            done(Err(ForwardError::QueueFull));
         }
     }
 
@@ -183,23 +141,6 @@ impl MainLoop {
         }
         for group in synced {
             self.send_command(Command::Operate { ticket: 0, operation: OperatorCommand::Unreserve(group) });
-        }
-    }
-
-    /// Returns the selected groups that have services. Fails if there are any and the executor is
-    /// unavailable.
-    fn cleanup_targets(&mut self, name: Option<String>) -> Result<Vec<String>, CleanupError> {
-        let wanted = self.select_group(name)?;
-        let settings = &self.context.agent.settings;
-        let groups =
-            settings.groups_with_services().filter(|(id, ..)| wanted.is_none_or(|wanted| wanted == *id));
-        let groups: Vec<String> = groups.map(|(_, name, _)| name.to_owned()).collect();
-        if groups.is_empty() {
-            return Ok(groups);
-        }
-        match self.context.queues.services.read().unreachable_reason.clone() {
-            Some(problem) => Err(CleanupError::ExecutorUnavailable(problem.into())),
-            None => Ok(groups),
         }
     }
 }

@@ -13,15 +13,13 @@ use tokio::task::AbortHandle;
 use tokio::time::timeout;
 use tracing::{info, warn};
 
-use crate::control::socket::Query;
+use crate::control::socket::{ACCEPT_BACKOFF, Query};
 
 const CONNECTIONS_MAX: usize = 16;
 /// Maximum size of a request's header section, in bytes.
 const HEAD_MAX: u64 = 8192;
 /// Maximum lifetime of a connection.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
-/// Delay after a failed `accept`, so that file descriptors can be freed.
-const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 /// Interval between attempts to bind a port that is in use.
 const BIND_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";

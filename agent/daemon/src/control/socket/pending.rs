@@ -35,10 +35,7 @@ impl Client {
 
     /// Replies with the result of a request that returns no data.
     pub(in crate::control) fn finish(self, result: Result<(), impl Display>) {
-        match result {
-            Ok(()) => self.answer(Response::Done),
-            Err(error) => self.refuse(error),
-        }
+        self.answer(result.map_or_else(|error| Response::refused(error.to_string()), |()| Response::Done));
     }
 
     pub(in crate::control) fn reply(self, reply: Reply) {
@@ -50,13 +47,8 @@ impl Client {
 /// The clients that wait for the result of a command to the realtime thread, keyed by the command's ticket.
 #[derive(Default)]
 pub(in crate::control) struct PendingClients {
-    clients: BTreeMap<u32, PendingClient>,
+    clients: BTreeMap<u32, (Client, PendingCommand)>,
     last_ticket: u32,
-}
-
-struct PendingClient {
-    client: Client,
-    command: PendingCommand,
 }
 
 /// The command that a client is waiting for.
@@ -70,16 +62,13 @@ impl PendingClients {
     /// Registers a client, and returns its ticket. If too many are waiting, refuses the client and returns
     /// `None`.
     pub(in crate::control) fn add(&mut self, client: Client, operation: OperatorCommand) -> Option<u32> {
-        self.clients.retain(|_, pending| !pending.client.0.is_closed());
+        self.clients.retain(|_, (client, _)| !client.0.is_closed());
         if self.clients.len() >= PENDING_MAX {
             client.refuse("too many commands are in progress: try again");
             return None;
         }
         let ticket = self.next_ticket();
-        self.clients.insert(
-            ticket,
-            PendingClient { client, command: PendingCommand { at: clock::now(), operation } },
-        );
+        self.clients.insert(ticket, (client, PendingCommand { at: clock::now(), operation }));
         Some(ticket)
     }
 
@@ -91,11 +80,11 @@ impl PendingClients {
 
     /// Returns the command with this ticket, or `None` if no client is waiting for it.
     pub(in crate::control) fn command(&self, ticket: u32) -> Option<PendingCommand> {
-        self.clients.get(&ticket).map(|pending| pending.command)
+        self.clients.get(&ticket).map(|(_, command)| *command)
     }
 
     pub(in crate::control) fn answer(&mut self, ticket: u32, answer: Response) {
-        if let Some(PendingClient { client, .. }) = self.clients.remove(&ticket) {
+        if let Some((client, _)) = self.clients.remove(&ticket) {
             client.answer(answer);
         }
     }

@@ -19,18 +19,17 @@ use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::timeout;
 
-use crate::control::events::history::FOLLOWERS_MAX;
-use crate::control::socket::Query;
 use crate::control::socket::pending::{Client, Reply};
+use crate::control::socket::{ACCEPT_BACKOFF, Query};
 
+/// Maximum number of followers of the events, counted separately for operators and readers.
+const FOLLOWERS_MAX: usize = 16;
 /// Maximum number of concurrent clients: all followers, plus as many others.
 pub(in crate::control) const CLIENTS_MAX: u32 = FOLLOWERS_MAX as u32 * 2;
 /// Maximum number of concurrent unauthorized clients, which only get a refusal.
 const UNAUTHORIZED_MAX: usize = 4;
 /// Time limit for a client to send its request, and to read each line of the reply.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Delay after a failed `accept`, so that file descriptors can be freed.
-const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 /// The connection limits of one permission level. Each level has its own, so that it cannot starve the
 /// others.

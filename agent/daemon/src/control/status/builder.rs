@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use agent_api::event::wall_time;
 use agent_api::heartbeat_gaps::LateStatus;
+use agent_api::notifications::DeliveryStatus;
 use agent_api::problem::{Code, Details, Problem};
 use agent_api::states::{ClientState, InterfaceState, LineState, Word::Known};
 use agent_api::status::{
@@ -173,11 +174,17 @@ impl StatusInputs<'_> {
             alarms: Vec::new(),
             named_clients: Vec::new(),
             log_lines: Vec::new(),
-            notices: agent.deliveries.to_status(settings, self.now),
+            notices: settings.notifications.iter().map(|notice| self.delivery(&notice.title)).collect(),
             problem_details: Vec::new(),
             maintenance_since: agent.maintenance.since().filter(|_| snapshot.maintenance),
             bgp: bgp::sessions(self),
         }
+    }
+
+    fn delivery(&self, to: &str) -> DeliveryStatus {
+        let (at, known) = self.agent.deliveries.get(to).cloned().unwrap_or_default();
+        let failing = known.failing.map(|time| time + self.now.since(at));
+        DeliveryStatus { to: to.to_owned(), failing, ..known }
     }
 
     fn send_failures(&self) -> impl Iterator<Item = (String, String)> {

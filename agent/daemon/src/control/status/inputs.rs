@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use agent_api::notifications::DeliveryStatus;
 use agent_api::problem::Details;
 use agent_common::NodeId;
 use agent_config::addresses::monitored_interfaces;
@@ -23,7 +24,6 @@ use crate::control::heartbeat_gaps::GapTracker;
 use crate::control::problems::peer_reports::FIRST_RELEASE_WITH_CODES;
 use crate::control::reachability::results::ProbeResults;
 use crate::control::reports::{CarriedReports, PeerReports, ReportState};
-use crate::control::status::notifications::DeliveryReports;
 use crate::control::status::releases::Releases;
 use crate::control::transitions::TransitionHistory;
 use crate::handover::process::Process;
@@ -41,7 +41,8 @@ pub struct AgentInfo {
     /// The version of xbeat on each node.
     pub releases: Releases,
     pub transitions: TransitionHistory,
-    pub deliveries: DeliveryReports,
+    /// What `xbeat notice` has last reported for each recipient, and when.
+    pub deliveries: BTreeMap<String, (Instant, DeliveryStatus)>,
     /// The reports that peers send in their heartbeats, such as their problems.
     pub reports: PeerReports,
     pub maintenance: MaintenanceOrigin,
@@ -81,7 +82,7 @@ impl AgentInfo {
             process,
             releases: Releases::default(),
             transitions: TransitionHistory::default(),
-            deliveries: DeliveryReports::default(),
+            deliveries: BTreeMap::new(),
             maintenance: MaintenanceOrigin::default(),
             address_failures: BTreeMap::new(),
             probe_results: ProbeResults::default(),
