@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use agent_api::problem::Details;
 use agent_common::{NodeId, NodeSet, Release, Topic};
 use agent_config::settings::Settings;
 use agent_core::reports::{NodeReport, Reports};
@@ -20,16 +21,6 @@ const REPORT_KEEPALIVES: u32 = 600;
 
 /// The peers' reports by node name, as one process passes them to the next.
 pub type CarriedReports = BTreeMap<String, NodeReport>;
-
-/// What this node has of a reachable peer's report.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ReportState {
-    Known,
-    Pending,
-    Overdue,
-    /// The peer runs an earlier release, which sends its report only when that changes.
-    Unavailable,
-}
 
 #[derive(Debug)]
 pub struct PeerReports {
@@ -150,16 +141,17 @@ impl PeerReports {
             || self.is_legacy(node) && self.texts.is_arriving(node, Topic::Problems)
     }
 
-    pub(super) fn state(&self, node: NodeId, now: Instant, settings: &Settings) -> ReportState {
+    /// Returns the problem of a peer whose report is unknown.
+    pub(super) fn missing(&self, node: NodeId, now: Instant, settings: &Settings) -> Option<Details> {
         let shared = settings.links.iter().filter(|link| link.reaches(node));
         let interval = shared.map(|link| link.keepalive).max().unwrap_or_default();
         let timeout = REPORT_TIMEOUT + REPORT_KEEPALIVES * interval;
         let is_due = self.expected_since.get(&node).is_some_and(|since| now.since(*since) < timeout);
         match (self.exchange.report(node), is_due, self.is_legacy(node)) {
-            (Some(_), ..) => ReportState::Known,
-            (None, true, _) => ReportState::Pending,
-            (None, false, false) => ReportState::Overdue,
-            (None, false, true) => ReportState::Unavailable,
+            (Some(_), ..) => None,
+            (None, true, _) => Some(Details::ReportPending {}),
+            (None, false, false) => Some(Details::ReportMissing {}),
+            (None, false, true) => Some(Details::ReportUnavailable {}),
         }
     }
 }

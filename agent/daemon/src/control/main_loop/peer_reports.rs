@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use agent_api::problem::{Code, Problem};
-use agent_api::states::Word::Known;
+use agent_api::problem::Code;
 use agent_api::status::Status;
 use agent_common::{Datagram, NodeId, NodeSet, ReportFragment, Topic};
 use agent_core::Instant;
@@ -48,11 +47,8 @@ impl MainLoop {
                 }
                 None => has_old_peer && index == 0 && problem.entry().is_shared,
             });
-            let extra: Vec<&Problem> = extra.collect();
-            groups.push((
-                group.name.as_str(),
-                peer_reports::readiness_lines(group, &status.node, warnings, &extra),
-            ));
+            let lines = peer_reports::readiness_lines(group, &status.node, warnings, &Vec::from_iter(extra));
+            groups.push((group.name.as_str(), lines));
         }
         let needs_legacy = self.needs_legacy();
         let problems = self.outbox.throttle.lines(&own, &status.node, clock::now());
@@ -64,13 +60,10 @@ impl MainLoop {
                 reports.texts.send(Topic::Group(id), lines);
             }
         }
-        for problem in
-            status.problem_details.iter().filter(|problem| problem.code == Known(Code::PortsAdmitOnlyClients))
-        {
-            let groups = settings
-                .listed_groups()
-                .filter(|(_, group)| problem.subject.group.as_ref() == Some(&group.name));
-            groups.for_each(|(id, _)| probe_results.forget_closed_ports(id));
+        for (id, group) in settings.listed_groups() {
+            if status.has_problem(Code::PortsAdmitOnlyClients, Some(&group.name)) {
+                probe_results.forget_closed_ports(id);
+            }
         }
         self.send_reports();
         status
@@ -86,11 +79,8 @@ impl MainLoop {
     pub(super) fn send_reports(&mut self) {
         if !self.outbox.has_datagram {
             let inputs = self.status_inputs();
-            let peers = inputs.agent.settings.known_nodes().map(|(node, _)| node).filter(|node| {
-                let is_connected = inputs.is_reachable(*node) && !inputs.view(*node).considers_us_dead;
-                *node != inputs.agent.settings.me && is_connected && inputs.agent.reports.may_exchange(*node)
-            });
-            let peers: NodeSet = peers.collect();
+            let peers = inputs.reachable_peers().filter(|node| inputs.is_connected(*node));
+            let peers: NodeSet = peers.filter(|node| inputs.agent.reports.may_exchange(*node)).collect();
             let datagram = self.context.agent.reports.exchange.poll(peers);
             let commands = &mut self.context.queues.commands;
             self.outbox.has_datagram =

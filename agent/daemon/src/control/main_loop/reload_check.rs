@@ -61,7 +61,7 @@ impl<'a> ReloadCheck<'a> {
             node_changes::running_config(&agent.settings, &new_config).allow_third_node(&new_config, is_pair);
         for group in &mut old_config.groups {
             // An address on a missing interface cannot be in use, however long the group retries.
-            group.addresses.retain(|address| !agent.lacks_interface(&address.interface));
+            group.addresses.retain(|vip| agent.interface(&vip.interface).is_none_or(|view| view.index != 0));
         }
         Self { settings: &agent.settings, new, old_config, new_config, snapshot, services }
     }
@@ -76,15 +76,11 @@ impl<'a> ReloadCheck<'a> {
         let is_possible = |served| self.effects(served).refused.is_empty();
         let blocks_reload = |group: &GroupId| !is_possible(GroupSet::from_iter([*group]));
         let standby = if is_possible(GroupSet::EMPTY) {
-            served.iter().filter(blocks_reload).filter_map(|group| self.group_name(group)).collect()
+            served.iter().filter(blocks_reload).map(|id| self.settings.group_name(id).to_owned()).collect()
         } else {
             Vec::new()
         };
         Err(ReloadError { error: refused.join("\n"), standby })
-    }
-
-    fn group_name(&self, group: GroupId) -> Option<String> {
-        self.settings.groups.get(group.index()).map(|group| group.name.clone())
     }
 
     /// Returns the effects of the reload if this node served `served`.

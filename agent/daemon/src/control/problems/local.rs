@@ -17,13 +17,8 @@ pub(super) fn detect(status: &Status) -> Vec<Problem> {
     found.extend(check_programs(status));
     let fence = status.find_node(&status.node).and_then(|me| me.fence.as_ref());
     for device in fence.iter().flat_map(|fence| &fence.devices) {
-        found.extend(
-            device
-                .last
-                .failure
-                .clone()
-                .map(|reason| Details::UnfencingFailed { agent: device.agent.clone(), reason }),
-        );
+        let agent = device.agent.clone();
+        found.extend(device.last.failure.clone().map(|reason| Details::UnfencingFailed { agent, reason }));
     }
     let etcd_failure = status.etcd.as_ref().and_then(|etcd| etcd.last.failure.clone());
     found.extend(etcd_failure.map(|reason| Details::EtcdDown { reason }));

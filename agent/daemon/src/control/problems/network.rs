@@ -23,28 +23,13 @@ use crate::channels::thread_events::AddressGuard;
 /// Time for which a heartbeat that arrived on the wrong interface stays reported.
 const REROUTED_RETENTION: Duration = Duration::from_secs(10);
 
-/// The reason why this node cannot send heartbeats on a link.
-#[derive(Debug)]
-pub(in crate::control) enum SendFault {
-    /// The interface is up, but lacks the configured address.
-    NoAddress {
-        interface: String,
-        address: IpAddr,
-    },
-    Refused(io::Error),
-}
-
-impl SendFault {
-    pub(in crate::control) fn to_details(&self, link: String, port: Option<u16>) -> Details {
-        match self {
-            Self::NoAddress { interface, address } => {
-                Details::NodeAddressMissing { interface: interface.clone(), address: address.to_string() }
-            }
-            Self::Refused(error) if error.kind() == io::ErrorKind::PermissionDenied => {
-                Details::HeartbeatsBlocked { link, port: port.map(u64::from) }
-            }
-            Self::Refused(error) => Details::HeartbeatsNotSent { link, error: error.to_string() },
-        }
+/// Returns the problem of a link on which sending fails with `errno`.
+pub(in crate::control) fn send_refused(errno: i32, link: String, port: Option<u16>) -> Details {
+    let error = io::Error::from_raw_os_error(errno);
+    if error.kind() == io::ErrorKind::PermissionDenied {
+        Details::HeartbeatsBlocked { link, port: port.map(u64::from) }
+    } else {
+        Details::HeartbeatsNotSent { link, error: error.to_string() }
     }
 }
 
@@ -199,8 +184,9 @@ mod tests {
 
     #[test]
     fn a_node_that_cannot_send_blames_neither_its_peers_nor_their_firewalls() {
-        let no_address = SendFault::NoAddress { interface: "eth0".to_owned(), address: [10, 0, 0, 1].into() };
-        let refused = |errno| SendFault::Refused(io::Error::from_raw_os_error(errno));
+        let no_address =
+            Details::NodeAddressMissing { interface: "eth0".to_owned(), address: "10.0.0.1".to_owned() };
+        let refused = |errno| send_refused(errno, "ucast:eth0".to_owned(), Some(694));
         for (fault, code, text) in [
             (no_address, Code::NodeAddressMissing, "alpha has lost its IP address 10.0.0.1 on eth0"),
             (refused(libc::EPERM), Code::HeartbeatsBlocked, "(UDP port 694)"),
@@ -211,8 +197,7 @@ mod tests {
             status.groups[0].holder = None;
             status.nodes[1..].iter_mut().for_each(kill);
             status.send_failures.insert("ucast:eth0".to_owned(), String::new());
-            let status =
-                diagnose(status, vec![fault.to_details("ucast:eth0".to_owned(), Some(694)).on("alpha")]);
+            let status = diagnose(status, vec![fault.on("alpha")]);
             assert_first(&status, code, text);
             assert_eq!(status.problems.len(), 1, "{:?}", status.problems);
         }

@@ -10,9 +10,10 @@ use agent_api::states::Word::{self, Known};
 use agent_api::status::{GroupStatus, NodeStatus, Status};
 use agent_api::time::precise;
 use agent_core::LinkState;
-use agent_core::PeerState::{Dead, Late, Unknown, Up};
+use agent_core::PeerState::{Dead, Late, Up};
 
-use super::{network, rejected};
+use super::network;
+use super::rejected::{self, is_down};
 
 /// Time after which a planned stop or reboot counts as a failure.
 const PLANNED_DOWNTIME_MAX: Duration = Duration::from_secs(30 * 60);
@@ -31,12 +32,8 @@ pub(super) fn detect(status: &Status) -> Vec<Problem> {
         if node.name != status.node && is_expected && !rejected::is_incompatible(node, status) {
             found.extend(unreachable(node, status));
             found.extend(check_links(node, status));
-            found.extend(
-                check_fencing(node)
-                    .into_iter()
-                    .chain(check_timing(node))
-                    .map(|details| details.on(&node.name)),
-            );
+            let details = [check_fencing(node), check_timing(node)].concat();
+            found.extend(details.into_iter().map(|details| details.on(&node.name)));
             found.extend(config_differs(node, status));
         }
     }
@@ -45,10 +42,6 @@ pub(super) fn detect(status: &Status) -> Vec<Problem> {
 
 const fn is_up(node: &NodeStatus) -> bool {
     matches!(node.state, Known(Up | Late))
-}
-
-const fn is_down(node: &NodeStatus) -> bool {
-    matches!(node.state, Known(Unknown | Dead))
 }
 
 /// Returns why heartbeats do not flow in both directions. This node is blamed if it has no quorum or no

@@ -63,7 +63,7 @@ fn incompatible_senders(status: &Status) -> BTreeMap<String, bool> {
     senders.filter(|(name, _)| status.find_node(name).is_none_or(is_down)).collect()
 }
 
-fn is_down(node: &NodeStatus) -> bool {
+pub(super) fn is_down(node: &NodeStatus) -> bool {
     matches!(node.state, Known(Dead | Unknown))
 }
 

@@ -1,13 +1,11 @@
 //! Assembles the status of a node, as `xbeat status` shows it, from the state of its threads.
 
-use std::io;
 use std::net::IpAddr;
 use std::path::Path;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use agent_api::event::wall_time;
-use agent_api::heartbeat_gaps::LateStatus;
 use agent_api::notifications::DeliveryStatus;
 use agent_api::problem::{Code, Details, Problem};
 use agent_api::states::{ClientState, InterfaceState, LineState, Word::Known};
@@ -20,22 +18,19 @@ use agent_api::version;
 use agent_common::maps::{COUNTERS, Direction, LastRejected};
 use agent_common::{GroupId, NodeId, NodeSet, Reject, Release};
 use agent_config::addresses::{all, monitored_interfaces};
-use agent_config::settings::{
-    AddressSettings, Cast, GroupSettings, LinkSettings, Medium, NetworkLink, PingSettings,
-};
+use agent_config::settings::{AddressSettings, GroupSettings, LinkSettings, NetworkLink, PingSettings};
 use agent_config::{consistency, files};
 use agent_core::config::{Policy, TieBreak};
 use agent_core::{GroupView, Instant, LinkView, NodeView, PeerState};
 use agent_kernel::net::interface::own_addresses;
 
 use crate::channels::stats::Stats;
-use crate::control::problems::network::SendFault;
-use crate::control::problems::{self, peer_reports};
+use crate::control::problems::{self, network, peer_reports};
 use crate::control::reachability::schedule::confirmation_time;
 use crate::control::status::inputs::{AgentInfo, StatusInputs};
 use crate::control::status::{addresses, bgp, databases, health, reason, services, stop_impact};
 use crate::control::voters;
-use crate::handover::process::{Process, StartMode};
+use crate::handover::process::{ChangedFiles, Process, StartMode};
 
 impl StatusInputs<'_> {
     pub fn status(&self) -> Status {
@@ -66,19 +61,15 @@ impl StatusInputs<'_> {
         found.extend(
             duplicated.map(|(id, _)| problems::rejected::duplicate_node(settings.node_name(id), status)),
         );
-        found.extend(problems::network::gate(settings, status));
-        found.extend(problems::network::probe_ports(&self.agent.stats, settings, status));
-        let network_problems = problems::network::from_stats(&self.agent.stats, settings, self.now);
+        found.extend(network::gate(settings, status));
+        found.extend(network::probe_ports(&self.agent.stats, settings, status));
+        let network_problems = network::from_stats(&self.agent.stats, settings, self.now);
         found.extend(network_problems.into_iter().map(|details| details.on(me)));
         for (id, group) in settings.listed_groups() {
             found.extend(probe_results.problems(id, &group.name, me));
             if let Some(report) = self.services.groups.get(&group.name) {
-                found.extend(problems::services::detect(
-                    report,
-                    &group.services.on(settings.me),
-                    &group.undecided,
-                    me,
-                ));
+                let services = group.services.on(settings.me);
+                found.extend(problems::services::detect(report, &services, &group.undecided, me));
             }
         }
         found
@@ -162,8 +153,6 @@ impl StatusInputs<'_> {
                 .map(|program| services::program(program, self.now))
                 .collect(),
             etcd: settings.etcd.as_ref().map(|_| services::etcd(self.services, self.now)),
-            problems: Vec::new(),
-            commands: Vec::new(),
             commit: version::parts(agent_api::VERSION).1.map(str::to_owned),
             hooks: services::hooks(self.services),
             stop_warning: stop_impact::stop_warning(self),
@@ -171,13 +160,10 @@ impl StatusInputs<'_> {
                 .reboot_lock
                 .node(settings.me)
                 .map(|node| settings.node_name(node).to_owned()),
-            alarms: Vec::new(),
-            named_clients: Vec::new(),
-            log_lines: Vec::new(),
             notices: settings.notifications.iter().map(|notice| self.delivery(&notice.title)).collect(),
-            problem_details: Vec::new(),
             maintenance_since: agent.maintenance.since().filter(|_| snapshot.maintenance),
             bgp: bgp::sessions(self),
+            ..Status::default()
         }
     }
 
@@ -198,28 +184,20 @@ impl StatusInputs<'_> {
     fn send_problem(&self, link: &LinkSettings) -> Option<Problem> {
         let AgentInfo { settings, stats, .. } = self.agent;
         let errno = stats.send_error.get(link.id.index())?.load(Ordering::Relaxed);
-        let refused = (errno != 0).then(|| SendFault::Refused(io::Error::from_raw_os_error(errno)));
         let port = link.network().map(|network| network.port);
-        let details = self
-            .lacks_address(link, refused.is_some())
-            .or(refused)?
-            .to_details(settings.link_name(link.id), port);
-        Some(details.on(settings.node_name(settings.me)))
+        let refused = (errno != 0).then(|| network::send_refused(errno, settings.link_name(link.id), port));
+        Some(self.lacks_address(link, errno != 0).or(refused)?.on(settings.node_name(settings.me)))
     }
 
-    fn lacks_address(&self, link: &LinkSettings, sends_fail: bool) -> Option<SendFault> {
-        let settings = &self.agent.settings;
-        let Medium::Network(NetworkLink { interface, cast: Cast::Unicast { addresses }, .. }) = &link.medium
-        else {
-            return None;
-        };
-        let address = (*addresses.get(settings.me.index())?)?;
-        let index = monitored_interfaces(settings).iter().position(|name| name == interface)?;
-        let view = self.agent.interfaces.get(index)?;
+    fn lacks_address(&self, link: &LinkSettings, sends_fail: bool) -> Option<Details> {
+        let NetworkLink { interface, cast, .. } = link.network()?;
+        let address = cast.address_of(self.agent.settings.me)?;
+        let view = self.agent.interface(interface)?;
         // A socket outlives the address that it is bound to, so the link still counts as usable.
         let was_removed = sends_fail && !own_addresses().contains(&address);
-        (view.has_carrier && (was_removed || !view.usable.contains(link.id)))
-            .then(|| SendFault::NoAddress { interface: interface.clone(), address })
+        let details =
+            Details::NodeAddressMissing { interface: interface.clone(), address: address.to_string() };
+        (view.has_carrier && (was_removed || !view.usable.contains(link.id))).then_some(details)
     }
 
     fn last_refused(&self) -> impl Iterator<Item = (String, RefusedStatus)> {
@@ -235,21 +213,10 @@ impl StatusInputs<'_> {
     /// Returns the name of the node that sends its heartbeats from this address.
     fn node_at(&self, address: IpAddr) -> Option<String> {
         let settings = &self.agent.settings;
-        let index =
-            settings.links.iter().filter_map(LinkSettings::network).find_map(|link| match &link.cast {
-                Cast::Unicast { addresses } => {
-                    addresses.iter().position(|node_address| *node_address == Some(address))
-                }
-                Cast::Broadcast | Cast::Multicast { .. } => None,
-            });
-        settings.nodes.get(index?).map(|node| node.name.clone())
-    }
-
-    /// Returns the newest release in the cluster, unless an upgrade may be in progress.
-    fn newest_release(&self) -> Option<Release> {
-        let reachable =
-            self.agent.settings.known_nodes().map(|(id, _)| id).filter(|id| self.is_reachable(*id));
-        self.agent.releases.newest_after_upgrade(reachable, self.agent.process.started_at, self.now)
+        let mut networks = settings.links.iter().filter_map(LinkSettings::network);
+        let id =
+            networks.find_map(|link| NodeId::all().find(|id| link.cast.address_of(*id) == Some(address)));
+        Some(settings.node_name(id?).to_owned())
     }
 
     /// Returns the sums of the counters of the eBPF program and of the socket receive path.
@@ -272,7 +239,8 @@ impl StatusInputs<'_> {
 
     /// Returns the status of a node, which is unknown before the first snapshot.
     fn node_status(&self, id: NodeId) -> NodeStatus {
-        let settings = &self.agent.settings;
+        let AgentInfo { settings, releases, process, gaps, .. } = self.agent;
+        let name = settings.node_name(id);
         let view = self.view(id);
         let own = id == settings.me;
         let state = match (own, self.snapshot.leaving) {
@@ -283,11 +251,13 @@ impl StatusInputs<'_> {
         let shared =
             settings.links.iter().filter(|link| !own && link.reaches(id) && link.reaches(settings.me));
         let known = settings.nodes.get(id.index());
-        let release = if own { Some(agent_core::RELEASE) } else { self.agent.releases.get(id) };
+        let release = if own { Some(agent_core::RELEASE) } else { releases.get(id) };
+        let late = gaps.histograms.late_status(name, settings.timing.warntime, wall_time(self.now));
+        let newest = releases.newest_after_upgrade(self.reachable_peers(), process.started_at, self.now);
         let is_older =
             |newest: &Release| self.is_reachable(id) && release.is_some_and(|release| release < *newest);
         NodeStatus {
-            name: settings.node_name(id).to_owned(),
+            name: name.to_owned(),
             state: Known(state),
             witness: known.is_some_and(|node| node.witness),
             incarnation: if own { self.snapshot.incarnation } else { view.incarnation },
@@ -303,21 +273,11 @@ impl StatusInputs<'_> {
             version: release.map(|release| release.to_string()),
             stopped: view.has_left,
             stop_impacts: stop_impact::if_stops(self, id),
-            late: self.late_status(id),
-            newer: self.newest_release().filter(is_older),
+            // This node's own lateness is reported by its peers.
+            late: late.filter(|_| !own),
+            newer: newest.filter(is_older),
             heartbeats: view.accepted,
         }
-    }
-
-    /// Returns how often a peer was late. This node's own lateness is reported by its peers.
-    fn late_status(&self, id: NodeId) -> Option<LateStatus> {
-        let AgentInfo { settings, gaps, .. } = self.agent;
-        let late = gaps.histograms.late_status(
-            settings.node_name(id),
-            settings.timing.warntime,
-            wall_time(self.now),
-        );
-        late.filter(|_| id != settings.me)
     }
 
     fn missing_clients(&self, group: GroupId) -> u64 {
@@ -364,10 +324,7 @@ impl StatusInputs<'_> {
             used_externally: names(view.used_externally),
             switchover_failed: view.switchover_failed,
             watchdog_wait: view.watchdog_wait,
-            reserved_for: view
-                .reserved_for
-                .or(view.reserved_elsewhere)
-                .map(|reserved| self.agent.settings.node_name(reserved).to_owned()),
+            reserved_for: view.reserved_for.or(view.reserved_elsewhere).map(name),
             services: services::for_group(group, self.services, &self.agent.settings, self.now)
                 .filter(|_| is_eligible),
             ready: stop_impact::ready_nodes(self, id, group, &view).into_iter().map(name).collect(),
@@ -393,7 +350,7 @@ impl StatusInputs<'_> {
             missing_clients: self.missing_clients(id),
             alerts_missing_clients: group.alert_missing_clients,
             has_services: !group.services.services.is_empty() || !group.services.checks.is_empty(),
-            needs_agent: group.is_routed() || group.probe_port.is_some(),
+            needs_agent: group.needs_agent(),
             eligible: group.prefer.iter().copied().map(name).collect(),
             has_hidden_candidate: view.has_hidden_candidate,
         }
@@ -414,7 +371,7 @@ impl StatusInputs<'_> {
     /// and needs no vote.
     fn split_brain_suspects(&self, group: &GroupSettings, view: &GroupView) -> NodeSet {
         let settings = &self.agent.settings;
-        let allows_split_brain = match settings.quorum.effective_policy(self.snapshot.voters.membership) {
+        let allows_split_brain = match self.policy() {
             Policy::TwoNode(TieBreak::Always | TieBreak::Ping) => view.holder == Some(settings.me),
             Policy::TwoNode(TieBreak::Fence | TieBreak::Etcd) | Policy::Majority => false,
         };
@@ -472,7 +429,7 @@ impl StatusInputs<'_> {
             state: Known(view.state),
             rtt: view.rtt,
         });
-        let policy = settings.quorum.effective_policy(self.snapshot.voters.membership);
+        let policy = self.policy();
         let breaks_tie = settings.tie_break_ping == Some(index) && policy == Policy::TwoNode(TieBreak::Ping);
         let extension = self.view(settings.me).deadtime.saturating_sub(settings.timing.deadtime);
         Some(PingStatus {
@@ -496,6 +453,7 @@ fn process_status(process: &Process, stats: &Stats, state_dir: &Path) -> Process
         StartMode::Fresh { why } => ("fresh", why.clone(), None),
         StartMode::Resumed { paused_at } => ("carried", None, Some(*paused_at)),
     };
+    let ChangedFiles { configuration, keys, bgp_passwords, .. } = &process.changed_files;
     let began_at = Instant(stats.began_ns.load(Ordering::Relaxed));
     ProcessStatus {
         pid: std::process::id(),
@@ -513,13 +471,6 @@ fn process_status(process: &Process, stats: &Stats, state_dir: &Path) -> Process
             .or_else(|| files::unwritable_reason(state_dir))
             .map(|why| format!("{}: {why}", state_dir.display())),
         shares_state: process.state_dir_lock.is_contested(),
-        modified_files: process
-            .changed_files
-            .configuration
-            .iter()
-            .chain(&process.changed_files.keys)
-            .chain(&process.changed_files.bgp_passwords)
-            .cloned()
-            .collect(),
+        modified_files: configuration.iter().chain(keys).chain(bgp_passwords).cloned().collect(),
     }
 }

@@ -4,9 +4,7 @@
 //! remaining nodes, the holder of the group is assumed to be the primary.
 
 use agent_api::databases::{DatabaseStatus, InstanceStatus};
-use agent_api::executor::protocol::{
-    Commits, Lag, ReplicaReport, Replication, ReplicationRole, Transactions,
-};
+use agent_api::executor::protocol::{Commits, Lag, Replication, ReplicationRole, Transactions};
 use agent_api::states::{
     InstanceState,
     Word::{Known, Other},
@@ -16,7 +14,6 @@ use agent_common::{GroupId, NodeId, NodeSet, Progress};
 use agent_config::services::{ServiceKind, ServiceSettings};
 use agent_config::settings::GroupSettings;
 use agent_core::GroupView;
-use agent_core::PeerState::{Late, Up};
 
 use crate::control::status::inputs::StatusInputs;
 
@@ -66,12 +63,14 @@ fn instance_status(
     let status = match local {
         Some(replication) if node == inputs.agent.settings.me => local_status(replication),
         Some(Replication { role: ReplicationRole::Primary { replicas, .. }, .. }) => {
-            replica_status(replicas.iter().find(|replica| replica.node == name))
+            match replicas.iter().find(|replica| replica.node == name) {
+                Some(replica) => with_lag(replica.lag, in_state(InstanceState::Replicating)),
+                None => in_state(InstanceState::Disconnected),
+            }
         }
         Some(_) | None => {
             let serves = view.holder == Some(node) && view.progress == Progress::Serving;
-            let state = if serves { InstanceState::Primary } else { InstanceState::Unknown };
-            InstanceStatus { state: Known(state), ..InstanceStatus::default() }
+            in_state(if serves { InstanceState::Primary } else { InstanceState::Unknown })
         }
     };
     InstanceStatus { node: name.to_owned(), ..status }
@@ -83,29 +82,19 @@ fn commit_mode(local: Option<&Replication>, kind: &ServiceKind) -> Option<Commit
     if let Some(Replication { role: ReplicationRole::Primary { commits, .. }, .. }) = local {
         return Some(*commits);
     }
-    match kind {
-        ServiceKind::Postgresql(settings) if !settings.synchronous => Some(Commits::Local),
-        ServiceKind::Redis(_) => Some(Commits::Local),
-        ServiceKind::Mariadb(settings) if !settings.synchronous => Some(Commits::Local),
-        ServiceKind::Postgresql(_)
-        | ServiceKind::Mariadb(_)
-        | ServiceKind::Systemd { .. }
-        | ServiceKind::Ocf(_)
-        | ServiceKind::Lsb { .. }
-        | ServiceKind::Heartbeat { .. }
-        | ServiceKind::Filesystem(_)
-        | ServiceKind::Drbd { .. } => None,
-    }
+    let is_asynchronous = matches!(kind, ServiceKind::Redis(_))
+        || matches!(kind, ServiceKind::Postgresql(settings) if !settings.synchronous)
+        || matches!(kind, ServiceKind::Mariadb(settings) if !settings.synchronous);
+    is_asynchronous.then_some(Commits::Local)
 }
 
 fn local_status(replication: &Replication) -> InstanceStatus {
     let data = InstanceStatus {
-        state: Known(InstanceState::from_role(&replication.role)),
         problem: replication.problem.clone(),
         cause: replication.cause.clone(),
         is_unwritable: replication.is_unwritable,
         newest_age: replication.newest_age,
-        ..InstanceStatus::default()
+        ..in_state(InstanceState::from_role(&replication.role))
     };
     match &replication.role {
         ReplicationRole::Replica { lag: Some(lag), .. } => with_lag(*lag, data),
@@ -121,13 +110,8 @@ fn local_status(replication: &Replication) -> InstanceStatus {
     }
 }
 
-/// Returns the state of a replica as the primary sees it.
-fn replica_status(replica: Option<&ReplicaReport>) -> InstanceStatus {
-    let data = |state| InstanceStatus { state: Known(state), ..InstanceStatus::default() };
-    replica.map_or_else(
-        || data(InstanceState::Disconnected),
-        |replica| with_lag(replica.lag, data(InstanceState::Replicating)),
-    )
+fn in_state(state: InstanceState) -> InstanceStatus {
+    InstanceStatus { state: Known(state), ..InstanceStatus::default() }
 }
 
 fn with_lag(lag: Lag, data: InstanceStatus) -> InstanceStatus {
@@ -150,31 +134,25 @@ pub(in crate::control) fn connected_replicas(
     group: &GroupSettings,
 ) -> Option<NodeSet> {
     let services = inputs.services.groups.get(&group.name)?.services.iter();
-    let primaries = services.filter_map(|service| match &service.replication.as_ref()?.role {
-        ReplicationRole::Primary { replicas, .. } => Some(replicas),
-        ReplicationRole::Stopped
-        | ReplicationRole::Replica { .. }
-        | ReplicationRole::Rewinding { .. }
-        | ReplicationRole::Cloning { .. } => None,
+    let per_primary = services.filter_map(|service| {
+        let ReplicationRole::Primary { replicas, .. } = &service.replication.as_ref()?.role else {
+            return None;
+        };
+        let nodes = inputs.agent.settings.known_nodes().filter(|(id, _)| group.prefer.contains(id));
+        let connected = nodes.filter(|(_, node)| replicas.iter().any(|replica| replica.node == node.name));
+        Some(connected.map(|(id, _)| id).collect::<NodeSet>())
     });
-    let settings = &inputs.agent.settings;
-    let contains =
-        |replicas: &[ReplicaReport], id| replicas.iter().any(|known| known.node == settings.node_name(id));
-    primaries
-        .map(|replicas| {
-            group.prefer.iter().copied().filter(|id| contains(replicas, *id)).collect::<NodeSet>()
-        })
-        .reduce(|all, nodes| all & nodes)
+    per_primary.reduce(|all, nodes| all & nodes)
 }
 
 /// Explains why the state of its replicas prevents a group's switchover, if it does.
 pub(in crate::control) fn switchover_blocker(group: &GroupStatus, status: &Status) -> Option<String> {
     let replicas = group.databases.iter().flat_map(|database| {
         database.replicas().filter(|data| is_out_of_sync(data)).map(|data| {
-            if is_unreachable(&data.node, status) {
-                format!("{} is unreachable", data.node)
-            } else {
+            if status.is_node_up(&data.node) {
                 data.to_text(database.primary())
+            } else {
+                format!("{} is unreachable", data.node)
             }
         })
     });
@@ -197,8 +175,4 @@ fn is_out_of_sync(replica: &InstanceStatus) -> bool {
         ) => true,
         Known(InstanceState::Unknown | InstanceState::Primary) | Other(_) => false,
     }
-}
-
-fn is_unreachable(name: &str, status: &Status) -> bool {
-    status.nodes.iter().any(|node| node.name == name && !matches!(node.state, Known(Up | Late)))
 }

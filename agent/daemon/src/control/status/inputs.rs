@@ -8,7 +8,7 @@ use agent_api::problem::Details;
 use agent_common::NodeId;
 use agent_config::addresses::monitored_interfaces;
 use agent_config::settings::Settings;
-use agent_core::config::GateKind;
+use agent_core::config::{GateKind, Policy};
 use agent_core::reports::NodeReport;
 use agent_core::{AddressRef, Failure, Instant, NodeView, PeerState, Snapshot};
 use agent_kernel::xdp::counters::KernelView;
@@ -23,7 +23,7 @@ use crate::control::events::maintenance::MaintenanceOrigin;
 use crate::control::heartbeat_gaps::GapTracker;
 use crate::control::problems::peer_reports::FIRST_RELEASE_WITH_CODES;
 use crate::control::reachability::results::ProbeResults;
-use crate::control::reports::{CarriedReports, PeerReports, ReportState};
+use crate::control::reports::{CarriedReports, PeerReports};
 use crate::control::status::releases::Releases;
 use crate::control::transitions::TransitionHistory;
 use crate::handover::process::Process;
@@ -92,10 +92,8 @@ impl AgentInfo {
         }
     }
 
-    /// Returns whether the links thread has found no interface with this name.
-    pub(in crate::control) fn lacks_interface(&self, name: &str) -> bool {
-        let mut interfaces = monitored_interfaces(&self.settings).into_iter().zip(&self.interfaces);
-        interfaces.any(|(known, view)| known == name && view.index == 0)
+    pub(in crate::control) fn interface(&self, name: &str) -> Option<&InterfaceView> {
+        self.interfaces.get(monitored_interfaces(&self.settings).iter().position(|known| *known == name)?)
     }
 }
 
@@ -112,17 +110,16 @@ impl StatusInputs<'_> {
 
     /// Returns the problem of a reachable peer whose report is unknown.
     pub(in crate::control) fn missing_report(&self, id: NodeId) -> Option<Details> {
-        let AgentInfo { settings, reports, .. } = self.agent;
-        // A peer that does not receive this node's requests has another problem.
-        let is_connected = id != settings.me && self.is_reachable(id) && !self.view(id).considers_us_dead;
-        match reports.state(id, self.now, settings) {
-            ReportState::Pending if is_connected => Some(Details::ReportPending {}),
-            ReportState::Overdue if is_connected => Some(Details::ReportMissing {}),
-            ReportState::Unavailable if is_connected => Some(Details::ReportUnavailable {}),
-            ReportState::Known | ReportState::Pending | ReportState::Overdue | ReportState::Unavailable => {
-                None
-            }
-        }
+        self.agent.reports.missing(id, self.now, &self.agent.settings).filter(|_| self.is_connected(id))
+    }
+
+    /// Returns whether heartbeats pass in both directions between this node and a peer.
+    pub(in crate::control) fn is_connected(&self, id: NodeId) -> bool {
+        id != self.agent.settings.me && self.is_reachable(id) && !self.view(id).considers_us_dead
+    }
+
+    pub(super) fn policy(&self) -> Policy {
+        self.agent.settings.quorum.effective_policy(self.snapshot.voters.membership)
     }
 
     pub(in crate::control) fn view(&self, id: NodeId) -> NodeView {

@@ -28,7 +28,6 @@ use prometheus_client::registry::Registry;
 use crate::channels::pings::PingView;
 use crate::channels::stats::{self, BUCKETS_US, Stats};
 use crate::control::status::inputs::{AgentInfo, StatusInputs};
-use crate::control::transitions::TransitionHistory;
 
 /// All metrics in output order, each with its name (without the `xbeat_` prefix), type and help text.
 const METRICS: [(&str, MetricType, &str); 89] = [
@@ -219,13 +218,10 @@ pub fn render(inputs: &StatusInputs<'_>) -> String {
     let common = vec![("cluster", status.cluster.clone()), ("node", status.node.clone())];
     let mut scrape = Scrape { common, series: BTreeMap::new() };
     heartbeats(inputs, &mut scrape);
-    nodes(&status, &mut scrape);
-    late_peers(inputs.agent, &mut scrape);
+    nodes(inputs.agent, &status, &mut scrape);
     links(inputs, &status, &mut scrape);
     problems(&status, &mut scrape);
-    groups(&status, &mut scrape);
-    virtual_ips(inputs, &status, &mut scrape);
-    transitions(&inputs.agent.transitions, &status, &mut scrape);
+    groups(inputs.agent, &status, &mut scrape);
     services(&status, &mut scrape);
     databases(&status, &mut scrape);
     pings(&status, inputs.pings, &mut scrape);
@@ -250,10 +246,6 @@ fn heartbeats(inputs: &StatusInputs<'_>, scrape: &mut Scrape) {
     for reason in Reject::ALL {
         scrape.counter("heartbeats_rejected", &[("reason", reason.label())], total(reason.index()));
     }
-    let AgentInfo { settings, stats, .. } = inputs.agent;
-    for (id, group) in settings.listed_groups() {
-        scrape.counter("connections_ended", &[("group", &group.name)], read(stats.connections_ended.get(id)));
-    }
     for drops in inputs.gate_drops() {
         let address = ("address", drops.address.as_str());
         scrape.counter("gate_dropped", &[address, ("direction", "ingress")], drops.ingress);
@@ -261,8 +253,8 @@ fn heartbeats(inputs: &StatusInputs<'_>, scrape: &mut Scrape) {
     }
 }
 
-fn nodes(status: &Status, scrape: &mut Scrape) {
-    for node in &status.nodes {
+fn nodes(agent: &AgentInfo, status: &Status, scrape: &mut Scrape) {
+    for ((id, _), node) in agent.settings.known_nodes().zip(&status.nodes) {
         scrape.gauge("node_score", &[("node", &node.name)], node.score);
         if node.name == status.node {
             continue;
@@ -271,6 +263,9 @@ fn nodes(status: &Status, scrape: &mut Scrape) {
         scrape.state_set("peer_state", &[peer], "state", &node.state);
         scrape.seconds("peer_last_heard_age_seconds", &[peer], node.last_seen);
         scrape.counter("peer_heartbeats", &[peer], node.heartbeats);
+        for cause in GapCause::ALL {
+            scrape.counter("peer_late", &[peer, ("cause", cause.word())], agent.gaps.times_late(id, *cause));
+        }
         if let Some(version) = &node.version {
             scrape.gauge("peer_info", &[peer, ("version", version)], 1);
         }
@@ -279,15 +274,6 @@ fn nodes(status: &Status, scrape: &mut Scrape) {
             scrape.state_set("link_state", &labels, "state", &link.state);
             scrape.gauge("link_loss_ratio", &labels, link.loss);
             scrape.seconds("link_rtt_seconds", &labels, link.rtt);
-        }
-    }
-}
-
-fn late_peers(agent: &AgentInfo, scrape: &mut Scrape) {
-    for (id, peer) in agent.settings.known_nodes().filter(|(id, _)| *id != agent.settings.me) {
-        for cause in GapCause::ALL {
-            let labels = [("peer", peer.name.as_str()), ("cause", cause.word())];
-            scrape.counter("peer_late", &labels, agent.gaps.times_late(id, *cause));
         }
     }
 }
@@ -335,8 +321,8 @@ fn problems(status: &Status, scrape: &mut Scrape) {
     }
 }
 
-fn groups(status: &Status, scrape: &mut Scrape) {
-    for group in &status.groups {
+fn groups(agent: &AgentInfo, status: &Status, scrape: &mut Scrape) {
+    for ((id, _), group) in agent.settings.listed_groups().zip(&status.groups) {
         let label = ("group", group.name.as_str());
         scrape.state_set("group_state", &[label], "state", &group.state);
         for node in status.nodes.iter().filter(|node| !node.joined) {
@@ -353,36 +339,21 @@ fn groups(status: &Status, scrape: &mut Scrape) {
         }
         scrape.gauge("clients_missing", &[label], group.missing_clients as f64);
         scrape.seconds("group_lease_seconds", &[label], group.lease);
-    }
-}
-
-fn virtual_ips(inputs: &StatusInputs<'_>, status: &Status, scrape: &mut Scrape) {
-    let settings = &inputs.agent.settings;
-    for vip in addresses::own(settings).filter(|vip| !vip.is_repeat) {
-        let name = settings.group_name(vip.group);
-        let address = vip.address.address.to_string();
-        let Some(group) = status.groups.iter().find(|group| group.name == name) else { continue };
-        let is_ready = !group.missing.iter().any(|missing| missing.address == address);
-        scrape.gauge("address_ready", &[("group", name), ("address", &address)], is_ready);
-    }
-    for group in &status.groups {
-        for unlisted in &group.unlisted {
-            let labels =
-                [("peer", unlisted.node.as_str()), ("group", &group.name), ("address", &unlisted.address)];
-            scrape.gauge("peer_lacks_address", &labels, 1);
+        scrape.counter("connections_ended", &[label], read(agent.stats.connections_ended.get(id)));
+        for vip in addresses::own(&agent.settings).filter(|vip| vip.group == id && !vip.is_repeat) {
+            let address = vip.address.address.to_string();
+            let is_ready = !group.missing.iter().any(|missing| missing.address == address);
+            scrape.gauge("address_ready", &[label, ("address", &address)], is_ready);
         }
-    }
-}
-
-fn transitions(transitions: &TransitionHistory, status: &Status, scrape: &mut Scrape) {
-    for group in &status.groups {
-        let totals = transitions.totals(&group.name);
+        for vip in &group.unlisted {
+            scrape.gauge("peer_lacks_address", &[("peer", &vip.node), label, ("address", &vip.address)], 1);
+        }
+        let totals = agent.transitions.totals(&group.name);
         for (cause, count) in totals.transitions {
-            scrape.counter("moves", &[("group", &group.name), ("cause", cause.word())], count);
+            scrape.counter("moves", &[label, ("cause", cause.word())], count);
         }
-        let labels = [("group", group.name.as_str())];
-        scrape.counter("outages", &labels, totals.outages);
-        scrape.add("outage_seconds", &labels, Value::Seconds(totals.downtime.as_secs_f64()));
+        scrape.counter("outages", &[label], totals.outages);
+        scrape.add("outage_seconds", &[label], Value::Seconds(totals.downtime.as_secs_f64()));
     }
 }
 

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use agent_api::executor::protocol::{
     CheckReport, DeviceReport, Failure, FenceReport, GroupReport, OffReason, OffState, ProgramReport,
-    ServiceReport,
 };
 use agent_api::executor::service::Phase;
 use agent_api::problem::Problem;
@@ -15,7 +14,6 @@ use agent_api::services::{
 use agent_api::states::{CheckState, DeviceState, ProgramState, Word::Known};
 use agent_api::version;
 use agent_common::NodeId;
-use agent_config::services::ServiceSettings;
 use agent_config::settings::{GroupSettings, Settings};
 use agent_core::{Instant, NodeView, PeerState, ServicesState};
 
@@ -116,7 +114,7 @@ pub(in crate::control) fn for_group(
     let can_fail_over = local.can_move_at_once();
     let me = settings.node_name(settings.me);
     let list = local.services.iter().map(|settings| {
-        let report = find_report(report, settings);
+        let report = report.and_then(|report| report.services.iter().find(|own| own.name == settings.name));
         let note = report.and_then(|report| anomaly(report, settings, can_fail_over));
         ServiceStatus {
             name: settings.name.clone(),
@@ -137,11 +135,6 @@ pub(in crate::control) fn for_group(
         list: list.collect(),
         checks: report.iter().flat_map(|report| &report.checks).map(|report| check(report, now)).collect(),
     })
-}
-
-/// Finds a service in the executor's report.
-fn find_report<'a>(report: Option<&'a GroupReport>, settings: &ServiceSettings) -> Option<&'a ServiceReport> {
-    report?.services.iter().find(|report| report.name == settings.name)
 }
 
 fn check(report: &CheckReport, now: Instant) -> CheckStatus {

@@ -13,6 +13,9 @@ use agent_core::config::{Policy, TieBreak};
 use crate::control::status::inputs::StatusInputs;
 use crate::control::status::{bgp, databases, services};
 
+const NO_OTHER_NODE: &str = "no other node could take over now";
+const NEWEST_DATA: &str = "no other node has its newest data";
+
 /// The reason why no node could continue to serve a group.
 enum NoFailover {
     /// The configuration has no other eligible node.
@@ -64,7 +67,7 @@ fn lacks_address(inputs: &StatusInputs<'_>, id: GroupId, view: &GroupView, node:
 /// Returns what happens to each affected group if `node` stops now.
 pub(in crate::control) fn if_stops(inputs: &StatusInputs<'_>, node: NodeId) -> Vec<StopImpact> {
     let settings = &inputs.agent.settings;
-    if !inputs.snapshot.quorum || !is_up(inputs, node) {
+    if !inputs.snapshot.quorum || !inputs.is_up(node) {
         return Vec::new();
     }
     let groups = settings.groups.iter().zip(&inputs.snapshot.groups);
@@ -106,7 +109,7 @@ fn failover_candidates(
     if candidates.is_empty() {
         return Err(NoFailover::NoOtherNode);
     }
-    retain_able(&mut candidates, "no other eligible node is up", |id| is_up(inputs, id))?;
+    retain_able(&mut candidates, "no other eligible node is up", |id| inputs.is_up(id))?;
     retain_able(&mut candidates, "its disk is in use on the other nodes", |id| {
         !view.used_externally.contains(id)
     })?;
@@ -120,7 +123,7 @@ fn failover_candidates(
     let replicas = databases::connected_replicas(inputs, group);
     let reserved = view.reserved_for.or(view.reserved_elsewhere).filter(|_| view.holder.is_none());
     let is_with_holder = view.reserved_for.is_some() && view.reserved_for == view.holder;
-    retain_able(&mut candidates, "no other node has its newest data", |id| {
+    retain_able(&mut candidates, NEWEST_DATA, |id| {
         !is_with_holder
             && replicas.is_none_or(|nodes| nodes.contains(id))
             && reserved.is_none_or(|node| node == id)
@@ -140,19 +143,18 @@ fn check_quorum(inputs: &StatusInputs<'_>, stopped: NodeId, survivors: &[NodeId]
         return Ok(());
     }
     let has_etcd = inputs.services.etcd.as_ref().is_some_and(|etcd| etcd.failure.is_none());
-    let (reason, blamed) =
-        match inputs.agent.settings.quorum.effective_policy(inputs.snapshot.voters.membership) {
-            Policy::Majority => {
-                (quorum_loss_without(inputs, stopped), voters.iter().find(|id| !is_up(inputs, *id)))
-            }
-            Policy::TwoNode(TieBreak::Ping) if survivors.iter().all(|id| inputs.view(*id).score == 0) => {
-                (Some("the other node reaches no ping group".to_owned()), None)
-            }
-            Policy::TwoNode(TieBreak::Etcd) if !has_etcd => {
-                (Some("etcd does not answer".to_owned()), Some(inputs.agent.settings.me))
-            }
-            Policy::TwoNode(_) => (None, None),
-        };
+    let (reason, blamed) = match inputs.policy() {
+        Policy::Majority => {
+            (quorum_loss_without(inputs, stopped), voters.iter().find(|id| !inputs.is_up(*id)))
+        }
+        Policy::TwoNode(TieBreak::Ping) if survivors.iter().all(|id| inputs.view(*id).score == 0) => {
+            (Some("the other node reaches no ping group".to_owned()), None)
+        }
+        Policy::TwoNode(TieBreak::Etcd) if !has_etcd => {
+            (Some("etcd does not answer".to_owned()), Some(inputs.agent.settings.me))
+        }
+        Policy::TwoNode(_) => (None, None),
+    };
     reason.map_or(Ok(()), |reason| Err(NoFailover::Fault(reason, blamed)))
 }
 
@@ -171,10 +173,6 @@ fn check_fencing(inputs: &StatusInputs<'_>, holder: NodeId, group: &GroupSetting
     Err(NoFailover::Fault(format!("{name} has {what}{reason}"), None))
 }
 
-fn is_up(inputs: &StatusInputs<'_>, id: NodeId) -> bool {
-    id == inputs.agent.settings.me || inputs.is_reachable(id)
-}
-
 /// Returns a warning about the groups that would be unserved while this node is stopped, if there are any.
 pub(in crate::control) fn stop_warning(inputs: &StatusInputs<'_>) -> Option<String> {
     let settings = &inputs.agent.settings;
@@ -191,13 +189,9 @@ pub(in crate::control) fn stop_warning(inputs: &StatusInputs<'_>) -> Option<Stri
         return unserved_warning(served.map(|(group, _)| group), node, &reason);
     }
     let held: Vec<_> = served.filter(|(_, view)| view.holder == Some(settings.me)).collect();
-    let blockers = [
-        (SwitchoverBlocker::NoOtherNode, "no other node could take over now"),
-        (SwitchoverBlocker::NewestData, "no other node has its newest data"),
-    ];
-    let warnings = blockers.into_iter().filter_map(|(blocker, reason)| {
+    let warnings = [NO_OTHER_NODE, NEWEST_DATA].into_iter().filter_map(|reason| {
         let blocked =
-            held.iter().filter(|(group, view)| switchover_blocker(inputs, group, view) == Some(blocker));
+            held.iter().filter(|(group, view)| switchover_blocker(inputs, group, view) == Some(reason));
         unserved_warning(blocked.map(|(group, _)| *group), node, reason)
     });
     let warnings: Vec<String> = warnings.collect();
@@ -215,18 +209,11 @@ fn unserved_warning<'a>(
         .then(|| format!("no node serves {} while {node} is stopped: {reason}", names.join(" and ")))
 }
 
-/// The reason why no other node could run a group.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum SwitchoverBlocker {
-    NoOtherNode,
-    NewestData,
-}
-
 fn switchover_blocker(
     inputs: &StatusInputs<'_>,
     group: &GroupSettings,
     view: &GroupView,
-) -> Option<SwitchoverBlocker> {
+) -> Option<&'static str> {
     let me = inputs.agent.settings.me;
     let others = group.prefer.iter().copied().filter(|id| *id != me);
     let others: NodeSet =
@@ -234,17 +221,14 @@ fn switchover_blocker(
     let replicas = databases::connected_replicas(inputs, group).unwrap_or(others);
     let is_reserved = view.has_newest_data && view.reserved_for == Some(me);
     if others.is_empty() {
-        Some(SwitchoverBlocker::NoOtherNode)
-    } else if is_reserved || (others & replicas).is_empty() {
-        Some(SwitchoverBlocker::NewestData)
-    } else {
-        None
+        return Some(NO_OTHER_NODE);
     }
+    (is_reserved || (others & replicas).is_empty()).then_some(NEWEST_DATA)
 }
 
 /// Returns why the other nodes would lose quorum without this one.
 fn cluster_would_stop(inputs: &StatusInputs<'_>) -> Option<String> {
-    match inputs.agent.settings.quorum.effective_policy(inputs.snapshot.voters.membership) {
+    match inputs.policy() {
         Policy::Majority => quorum_loss_without(inputs, inputs.agent.settings.me),
         // The other node needs etcd's vote even after a switchover.
         Policy::TwoNode(TieBreak::Etcd) => {
@@ -264,7 +248,7 @@ fn quorum_loss_without(inputs: &StatusInputs<'_>, stopped: NodeId) -> Option<Str
     }
     let settings = &inputs.agent.settings;
     let others = voters.iter().filter(|id| *id != stopped);
-    let (remaining, unreachable): (Vec<NodeId>, Vec<NodeId>) = others.partition(|id| is_up(inputs, *id));
+    let (remaining, unreachable): (Vec<NodeId>, Vec<NodeId>) = others.partition(|id| inputs.is_up(*id));
     if 2 * remaining.len() > voters.len() {
         return None;
     }
