@@ -83,14 +83,6 @@ enum Item {
     },
 }
 
-/// What a datagram has changed.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Update {
-    Report,
-    Facts { group: String },
-    Watermarks(GroupWatermarks),
-}
-
 /// One node's own report, those of its peers, and the facts about each group.
 #[derive(Clone, Debug)]
 pub struct Reports {
@@ -99,6 +91,7 @@ pub struct Reports {
     version: u64,
     peers: BTreeMap<NodeId, NodeReport>,
     facts: BTreeMap<String, Facts>,
+    revisions: BTreeMap<String, u64>,
     watermarks: GroupWatermarks,
     /// The peers whose watermarks have arrived since their report was last discarded.
     watermarks_from: NodeSet,
@@ -112,6 +105,7 @@ impl Reports {
             exchange: Exchange::new(me, session),
             own: None,
             version: 0,
+            revisions: BTreeMap::new(),
             watermarks: BTreeMap::new(),
             watermarks_from: NodeSet::EMPTY,
             peers: BTreeMap::new(),
@@ -191,6 +185,11 @@ impl Reports {
         self.facts.get(group).unwrap_or(Facts::NONE)
     }
 
+    /// Returns a number that rises whenever the facts about a group change.
+    pub fn revision(&self, group: &str) -> u64 {
+        self.revisions.get(group).copied().unwrap_or(0)
+    }
+
     /// Adds what this node has just observed. Returns whether the facts have changed.
     pub fn observe(&mut self, group: &str, facts: impl IntoIterator<Item = Fact>) -> bool {
         let mut has_changed = false;
@@ -209,6 +208,7 @@ impl Reports {
         let Some(displaced) = self.facts.entry(group.into()).or_default().insert(&fact) else {
             return false;
         };
+        *self.revisions.entry(group.into()).or_default() += 1;
         if let Some(bytes) = encode(&Item::Fact {
             group: group.into(),
             fact,
@@ -236,21 +236,23 @@ impl Reports {
         self.exchange.poll(peers, lacks)
     }
 
-    pub fn receive(&mut self, peer: NodeId, datagram: &Datagram) -> Option<Update> {
+    /// Handles a datagram. Returns the watermarks of the peer, if it completes them.
+    pub fn receive(&mut self, peer: NodeId, datagram: &Datagram) -> Option<GroupWatermarks> {
         let bytes = self.exchange.receive(peer, datagram)?;
         match postcard::from_bytes(&bytes).ok()? {
             Item::Report { report, .. } => {
                 self.peers.insert(peer, report);
-                Some(Update::Report)
+                None
             }
             Item::Watermarks { newest, .. } => {
                 self.watermarks_from.insert(peer);
-                Some(Update::Watermarks(newest))
+                Some(newest)
             }
             Item::Fact { group, fact } => {
-                let is_new = self.facts.contains_key(&group)
-                    && self.insert(&group, fact, Origin::Relayed, NodeSet::from_iter([peer]));
-                is_new.then_some(Update::Facts { group })
+                if self.facts.contains_key(&group) {
+                    self.insert(&group, fact, Origin::Relayed, NodeSet::from_iter([peer]));
+                }
+                None
             }
         }
     }

@@ -193,7 +193,7 @@ fn watermarks_neither_wait_for_a_long_report_nor_starve_it() {
     for number in 1..90 {
         sender.publish_watermarks(watermarks(number));
         let datagram = sender.poll(NodeSet::from_iter([id(1)])).unwrap();
-        if let Some(Update::Watermarks(received)) = receiver.receive(id(0), &datagram) {
+        if let Some(received) = receiver.receive(id(0), &datagram) {
             newest = received[WEB].number;
         }
         assert!(number - newest < 6, "{newest} of {number}");

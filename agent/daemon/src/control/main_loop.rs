@@ -211,7 +211,7 @@ impl MainLoop {
                 Some(result) = self.precheck_results.recv() => self.handle_precheck_result(result),
                 Some(query) = queries.recv() => match query {
                     Query::Request(request, user, client) => {
-                        self.context.agent.transitions.record_request(&request, &user, clock::now());
+                        self.context.agent.transitions.evidence.record_request(&request, &user, clock::now());
                         self.context.agent.maintenance.record_request(&request, &user, clock::now());
                         self.handle_request(request, client);
                     }
@@ -303,7 +303,11 @@ impl MainLoop {
             }
             ThreadEvent::Answer { ticket, answer, .. } => self.handle_command_result(*ticket, *answer),
             ThreadEvent::PeerReport { at, node, fragment } => self.receive_fragment(*node, fragment, *at),
-            ThreadEvent::Datagram { at, node, datagram } => self.receive_datagram(*node, datagram, *at),
+            ThreadEvent::Datagram { at, node, datagram } => {
+                let reports = &mut self.context.agent.reports;
+                reports.confirm(*node, *at);
+                self.watermarks.merge(&reports.exchange.receive(*node, datagram).unwrap_or_default());
+            }
             ThreadEvent::DatagramSent { .. } => self.outbox.has_datagram = false,
             ThreadEvent::Transition(_)
             | ThreadEvent::Address { .. }
@@ -322,7 +326,7 @@ impl MainLoop {
     }
 
     fn handle_probe_event(&mut self, event: ProbeEvent) {
-        let AgentInfo { settings, transitions, reports, probe_results, .. } = &mut self.context.agent;
+        let AgentInfo { settings, probe_results, .. } = &mut self.context.agent;
         let snapshot = self.context.queues.snapshots.read();
         match event {
             ProbeEvent::Due => self.probes.start_round(snapshot, settings),
@@ -331,18 +335,11 @@ impl MainLoop {
                 self.report_problems();
             }
             ProbeEvent::HostUp(node) => {
-                // If acknowledgements were lost, the lease ended earlier than its last heartbeat suggests.
-                let mut links = snapshot.nodes.get(node.index()).into_iter().flat_map(|view| &view.links);
-                if links.all(|link| link.loss_ppm == 0) {
-                    transitions.record_host_up(node, &mut reports.exchange, settings);
-                }
-                self.publish_transitions(clock::now());
+                self.with_history(|history, reports, context| history.record_host_up(node, reports, context))
             }
-            ProbeEvent::Route { group, lease, reached } => {
-                self.record_route(group, lease, reached);
-                self.publish_transitions(clock::now());
-            }
+            ProbeEvent::Route { group, lease, reached } => self.record_route(group, lease, reached),
         }
+        self.publish_transitions(clock::now());
     }
 
     fn handle_command_result(&mut self, ticket: u32, answer: CommandReply) {

@@ -19,11 +19,9 @@ mod restore;
 mod tests;
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use agent_api::event::EventKind;
 use agent_api::history::{Publisher, Totals};
-use agent_api::request::Request;
 use agent_api::transitions::{FENCED_BY_DRILL, GroupTransition};
 use agent_common::{Cause, GroupId, NodeId};
 use agent_config::settings::Settings;
@@ -44,7 +42,7 @@ const DUPLICATE_DEADTIMES: u32 = 20;
 #[derive(Debug, Default)]
 pub struct TransitionHistory {
     groups: BTreeMap<String, GroupHistory>,
-    evidence: Evidence,
+    pub(super) evidence: Evidence,
     pub(super) explanations: Explanations,
     /// Set when the listed transitions may have changed.
     pub(super) has_changed: bool,
@@ -64,8 +62,8 @@ struct GroupHistory {
     recorder: Recorder,
     commits: CommitWatch,
     publisher: Publisher,
-    /// Set if the facts or the holder have changed since the entries were derived.
-    is_outdated: bool,
+    /// The revision of the facts, and the holder, from which the entries were derived.
+    derived_from: (u64, Option<LeaseId>),
     /// The peer's lease that has begun to serve with the last change.
     successor: Option<LeaseId>,
 }
@@ -101,7 +99,6 @@ impl TransitionHistory {
         if let Some(lease) = holder_before.filter(|_| has_moved) {
             history.publisher.record_loss(lease, transition.at);
         }
-        history.is_outdated |= has_moved;
         self.add(group, facts, reports, context.settings);
         let is_mine =
             matches!(transition.change, Change::Group { holder, .. } if holder == Some(context.settings.me));
@@ -120,7 +117,6 @@ impl TransitionHistory {
         let history = self.groups.entry(name.to_owned()).or_default();
         for fact in facts {
             if reports.observe(name, [fact.clone()]) {
-                history.is_outdated = true;
                 self.explanations.explain(group, &fact, history.recorder.holder(), settings);
             }
         }
@@ -144,13 +140,14 @@ impl TransitionHistory {
         }
     }
 
-    /// Records that a peer has sent new facts about a group.
-    pub fn mark_outdated(&mut self, group: &str) {
-        self.groups.entry(group.to_owned()).or_default().is_outdated = true;
-    }
-
     /// Records that the host of a dead peer is up, which means that it served clients until its lease expired.
-    pub fn record_host_up(&mut self, node: NodeId, reports: &mut Reports, settings: &Settings) {
+    pub fn record_host_up(&mut self, node: NodeId, reports: &mut Reports, context: NodeContext<'_>) {
+        let NodeContext { settings, snapshot, .. } = context;
+        // If acknowledgements were lost, the lease ended earlier than its last heartbeat suggests.
+        let mut links = snapshot.nodes.get(node.index()).into_iter().flat_map(|view| &view.links);
+        if links.any(|link| link.loss_ppm > 0) {
+            return;
+        }
         for (id, group) in settings.listed_groups() {
             let Some(history) = self.groups.get(&group.name) else { continue };
             let facts = history.recorder.find_host_up(node, reports.facts(&group.name));
@@ -173,9 +170,7 @@ impl TransitionHistory {
         let view = snapshot.groups.get(group.index()).copied().unwrap_or_default();
         let mut facts = Vec::new();
         if let Some(holder) = view.holder {
-            let holder_before = history.recorder.holder().cloned();
             facts = history.recorder.follow_epoch((holder, view.epoch), now, reports.facts(name), &evidence);
-            history.is_outdated |= history.recorder.holder() != holder_before.as_ref();
         }
         if let Some((replica, since)) = history.commits.update(group, context, now)
             && let Some(lease) = history.recorder.holder().cloned()
@@ -223,7 +218,9 @@ impl TransitionHistory {
         }
         let mut events = Vec::new();
         for (name, history) in &mut self.groups {
-            if std::mem::take(&mut history.is_outdated) {
+            let inputs = (reports.revision(name), history.recorder.holder().cloned());
+            if history.derived_from != inputs {
+                history.derived_from = inputs;
                 let entries = reports::entries(reports.facts(name), history.recorder.holder());
                 history.publisher.set_entries(name, &entries, now, settings);
                 self.has_changed = true;
@@ -234,21 +231,6 @@ impl TransitionHistory {
         }
         self.has_changed |= !events.is_empty();
         events
-    }
-
-    /// Records an operator command that was run on this node.
-    pub fn record_request(&mut self, request: &Request, user: &str, at: Instant) {
-        self.evidence.record_request(request, user, at);
-    }
-
-    /// Records that a drill makes `node` fail for at most `duration`. Returns the user who started it.
-    pub fn start_drill(&mut self, node: &str, now: Instant, duration: Duration) -> String {
-        self.evidence.start_drill(node, now..now.after(duration))
-    }
-
-    /// Returns whether `node` is the target of a drill at this time.
-    pub fn is_drill_target(&self, node: &str, at: Instant) -> bool {
-        self.evidence.drill_user(node, at).is_some()
     }
 
     /// Returns the peer's lease that has just begun to serve a group, if this node can tell when clients reach

@@ -88,11 +88,11 @@ impl MainLoop {
         } else {
             (format!("fences {node}"), " --power")
         };
-        let started_at = clock::now();
+        let now = clock::now();
         if !self.send_command(command) {
             return Err(DrillError::QueueFull);
         }
-        let user = self.context.agent.transitions.start_drill(node, started_at, max_duration);
+        let user = self.context.agent.transitions.evidence.start_drill(node, now..now.after(max_duration));
         let message = format!("{fault}: {user} runs `xbeat drill{option}`");
         self.publish_now(EventKind::agent(&message), Severity::Warning);
         Ok(())
@@ -120,7 +120,7 @@ impl MainLoop {
         let agent = &self.context.agent;
         let settings = &agent.settings;
         let me = settings.me;
-        if agent.transitions.is_drill_target(settings.node_name(me), clock::now()) {
+        if agent.transitions.evidence.drill_user(settings.node_name(me), clock::now()).is_some() {
             return Err(DrillError::AlreadyRunning);
         }
         let snapshot = self.context.queues.snapshots.read();

@@ -4,9 +4,8 @@ use std::time::Duration;
 
 use agent_api::problem::Code;
 use agent_api::status::Status;
-use agent_common::{Datagram, NodeId, NodeSet, ReportFragment, Topic};
+use agent_common::{NodeId, NodeSet, ReportFragment, Topic};
 use agent_core::Instant;
-use agent_core::reports::Update;
 use agent_kernel::clock;
 
 use crate::channels::commands::{COMMANDS, Command};
@@ -14,6 +13,7 @@ use crate::control::fragments::PeerTexts;
 use crate::control::main_loop::MainLoop;
 use crate::control::problems::peer_reports::{self, Throttle};
 use crate::control::status::inputs::AgentInfo;
+use crate::control::transitions::TransitionHistory;
 
 const REPORT_DELAY: Duration = Duration::from_millis(100);
 
@@ -128,18 +128,8 @@ impl MainLoop {
         }
     }
 
-    pub(super) fn receive_datagram(&mut self, node: NodeId, datagram: &Datagram, at: Instant) {
-        let AgentInfo { transitions, reports, .. } = &mut self.context.agent;
-        reports.confirm(node, at);
-        match reports.exchange.receive(node, datagram) {
-            Some(Update::Facts { group }) => transitions.mark_outdated(&group),
-            Some(Update::Watermarks(newest)) => self.watermarks.merge(&newest),
-            Some(Update::Report) | None => {}
-        }
-    }
-
     pub(super) fn receive_fragment(&mut self, node: NodeId, fragment: &ReportFragment, at: Instant) {
-        let AgentInfo { settings, transitions, reports, .. } = &mut self.context.agent;
+        let AgentInfo { settings, reports, .. } = &mut self.context.agent;
         // A newer peer sends texts only for the old ones.
         if !reports.is_legacy(node) {
             return;
@@ -148,7 +138,7 @@ impl MainLoop {
         match fragment.topic {
             Topic::Outages(group) if has_changed => {
                 let [node, group] = [settings.node_name(node), settings.group_name(group)];
-                transitions.receive_legacy_lines(node, group, text, at, &mut reports.exchange);
+                TransitionHistory::receive_legacy_lines(node, group, text, at, &mut reports.exchange);
             }
             Topic::Outages(_) => {}
             Topic::Problems | Topic::Group(_) => reports.apply_texts(node, settings),

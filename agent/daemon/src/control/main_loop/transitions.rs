@@ -48,7 +48,7 @@ pub(super) async fn wait_until(due: Option<Instant>) {
 }
 
 impl MainLoop {
-    fn with_history<T>(
+    pub(super) fn with_history<T>(
         &mut self,
         work: impl FnOnce(&mut TransitionHistory, &mut Reports, NodeContext<'_>) -> T,
     ) -> T {
@@ -65,13 +65,8 @@ impl MainLoop {
         if let ThreadEvent::Explained { at, sent_at, node, explanation } = message
             && reports.is_legacy(*node)
         {
-            transitions.receive_explanation(
-                *node,
-                explanation,
-                [*sent_at, *at],
-                &mut reports.exchange,
-                settings,
-            );
+            let times = [*sent_at, *at];
+            transitions.receive_explanation(*node, explanation, times, &mut reports.exchange, settings);
         }
         let ThreadEvent::Transition(Transition { change, at }) = message else { return };
         reports.observe(*change, *at);
@@ -107,20 +102,17 @@ impl MainLoop {
         });
         for (at, kind) in events {
             let is_failure = matches!(&kind, EventKind::Moved(transition) if transition.is_failure());
-            self.publish(&Event::at(at, kind), if is_failure { Severity::Warning } else { Severity::Info });
+            self.publish(&Event::at(at, kind), Severity::warning_if(is_failure));
         }
         self.send_reports();
     }
 
     pub(super) fn list_transitions(&mut self, group: Option<&str>) -> Response {
-        match self.select_group(group.map(str::to_owned)) {
-            Ok(_) => {
-                let AgentInfo { transitions, gaps, .. } = &self.context.agent;
-                let late =
-                    gaps.histograms.late(wall_time(clock::now())).take(LATE_LISTED_MAX).cloned().collect();
-                Response::Transitions { transitions: transitions.list(group), late }
-            }
-            Err(error) => Response::refused(error.to_string()),
+        if let Some(Err(error)) = group.map(|name| self.find_group(name)) {
+            return Response::refused(error.to_string());
         }
+        let AgentInfo { transitions, gaps, .. } = &self.context.agent;
+        let late = gaps.histograms.late(wall_time(clock::now())).take(LATE_LISTED_MAX).cloned().collect();
+        Response::Transitions { transitions: transitions.list(group), late }
     }
 }

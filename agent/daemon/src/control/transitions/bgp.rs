@@ -20,8 +20,8 @@ pub(super) struct SessionOutage {
     pub(super) began: Instant,
     /// [`Instant::NEVER`] while it lasts.
     ended: Instant,
-    /// The error that ended the last session.
-    error: String,
+    /// Names the error that ended the last session.
+    pub(super) cause: CauseDetails,
 }
 
 impl SessionHistory {
@@ -38,8 +38,8 @@ impl SessionHistory {
         let are_all_down =
             settings.bgp.as_ref().is_some_and(|bgp| bgp.routers.len() == self.failed_routers.len());
         if is_new && are_all_down {
-            self.last_outage =
-                Some(SessionOutage { began: at, ended: Instant::NEVER, error: one_line(error) });
+            let cause = CauseDetails::with_detail(Cause::Failed, format!("BGP: {}", one_line(error)));
+            self.last_outage = Some(SessionOutage { began: at, ended: Instant::NEVER, cause });
         }
     }
 
@@ -47,11 +47,5 @@ impl SessionHistory {
     pub(super) fn outage_at(&self, group: &str, at: Instant, settings: &Settings) -> Option<&SessionOutage> {
         let is_routed = settings.find_group(group).is_some_and(GroupSettings::is_routed);
         self.last_outage.as_ref().filter(|outage| is_routed && (outage.began..=outage.ended).contains(&at))
-    }
-}
-
-impl SessionOutage {
-    pub(super) fn cause(&self) -> CauseDetails {
-        CauseDetails { detail: format!("BGP: {}", self.error), ..CauseDetails::new(Cause::Failed) }
     }
 }

@@ -33,7 +33,7 @@ const REASON_MAX: usize = 600;
 const COMMANDS_MAX: usize = 16;
 
 #[derive(Debug, Default)]
-pub(super) struct Evidence {
+pub(in crate::control) struct Evidence {
     /// Time and length of the realtime thread's last stall.
     last_stall: Option<(Instant, Duration)>,
     /// The interface that most recently lost its carrier.
@@ -142,17 +142,11 @@ impl Evidence {
                 (Known(Phase::Running), Known(Phase::Stopped | Phase::Starting))
                     | (Known(Phase::Starting), Known(Phase::Stopped))
             );
-            match reason {
-                Some(reason) => self.record_failure(group, service, reason, at),
-                None if stopped_externally => {
-                    let why = "it was stopped or restarted externally".to_owned();
-                    // A manual stop does not count as a failure of the service.
-                    self.failures.insert(
-                        group.clone(),
-                        Failure { resource: service.clone(), reason: why, count: 0, at },
-                    );
-                }
-                None => {}
+            if let Some(reason) = reason {
+                self.record_failure(group, service, reason, at);
+            } else if stopped_externally {
+                // A manual stop does not count as a failure of the service.
+                self.record_failure(group, service, "it was stopped or restarted externally", at).count = 0;
             }
         }
         if let EventKind::Check { group, check, to: Known(CheckState::Failed), reason } = event {
@@ -182,39 +176,25 @@ impl Evidence {
                 known.recovered_at = Some(at);
             }
         }
-        if let Change::Failed { address, failure, .. } = change
+        if let Change::Failed { address, .. } | Change::Vanished { address } = change
             && let Some(vip) = settings.address(address)
         {
-            let why = describe_add_failure(failure, &vip.interface);
-            self.record_failure(
-                settings.group_name(address.group),
-                &format!("address {}", vip.address),
-                &why,
-                at,
-            );
-        }
-        if let Change::Vanished { address } = change {
-            let address_text =
-                settings.address(address).map(|vip| vip.address.to_string()).unwrap_or_default();
-            let why = "it was removed externally";
-            self.record_failure(
-                settings.group_name(address.group),
-                &format!("address {address_text}"),
-                why,
-                at,
-            );
+            let why = if let Change::Failed { failure, .. } = change {
+                describe_add_failure(failure, &vip.interface)
+            } else {
+                "it was removed externally".to_owned()
+            };
+            let group = settings.group_name(address.group);
+            self.record_failure(group, &format!("address {}", vip.address), &why, at);
         }
     }
 
-    fn record_failure(&mut self, group: &str, resource: &str, reason: &str, at: Instant) {
+    fn record_failure(&mut self, group: &str, resource: &str, reason: &str, at: Instant) -> &mut Failure {
         let known = self.failures.entry(group.to_owned()).or_default();
         let count = if known.resource == resource { known.count.saturating_add(1) } else { 1 };
-        *known = Failure {
-            resource: resource.to_owned(),
-            reason: truncate(&one_line(reason), REASON_MAX),
-            count,
-            at,
-        };
+        let reason = truncate(&one_line(reason), REASON_MAX);
+        *known = Failure { resource: resource.to_owned(), reason, count, at };
+        known
     }
 
     /// Returns why this node, although it held the group, did not serve clients from `began` on.
@@ -225,7 +205,7 @@ impl Evidence {
         let is_relevant =
             |lost: &&LostCarrier| lost.at >= earliest && has_vip_on(group, &lost.interface, settings);
         if let Some(outage) = self.sessions.outage_at(group, began, settings) {
-            outage.cause()
+            outage.cause.clone()
         } else if let Some(lost) = self.lost_carrier.as_ref().filter(is_relevant) {
             interface_cause(&lost.interface, lost.was_set_down)
         } else if self.failures.get(group).is_some_and(|failure| failure.at >= earliest) {
@@ -260,13 +240,11 @@ impl Evidence {
         self.find_user(|command| command.at > before && command.takes_over(group))
     }
 
-    pub(super) fn record_request(&mut self, request: &Request, user: &str, at: Instant) {
+    pub(in crate::control) fn record_request(&mut self, request: &Request, user: &str, at: Instant) {
         if request.is_read_only() {
             return;
         }
-        if self.commands.len() == COMMANDS_MAX {
-            self.commands.pop_back();
-        }
+        self.commands.truncate(COMMANDS_MAX - 1);
         self.commands.push_front(OperatorCommand { at, request: request.clone(), user: one_line(user) });
     }
 
@@ -276,7 +254,7 @@ impl Evidence {
     }
 
     /// Records the start of a drill that was requested on this node. Returns the requesting user.
-    pub(super) fn start_drill(&mut self, node: &str, period: Range<Instant>) -> String {
+    pub(in crate::control) fn start_drill(&mut self, node: &str, period: Range<Instant>) -> String {
         let user = self
             .find_user(|command| matches!(&command.request, Request::Drill(Drill::Fail { node: target }) if target == node));
         let user = user.filter(|user| !user.is_empty()).unwrap_or_else(|| "an operator".to_owned());
@@ -285,7 +263,7 @@ impl Evidence {
     }
 
     /// Returns the user whose drill targets `node` at this time.
-    pub(super) fn drill_user(&self, node: &str, at: Instant) -> Option<&String> {
+    pub(in crate::control) fn drill_user(&self, node: &str, at: Instant) -> Option<&String> {
         let drill = self.drill.as_ref().filter(|drill| drill.node == node && drill.period.contains(&at));
         drill.map(|drill| &drill.user)
     }
@@ -298,43 +276,37 @@ impl Evidence {
         })
     }
 
-    /// Returns why this node has lost a group, or `None` if the next holder is the better source.
+    /// Returns why this node has lost a group, which is unknown if the next holder is the better source.
     fn loss_cause(
         &self,
         group: GroupId,
         reason: LeaseReason,
         at: Instant,
         context: &NodeContext<'_>,
-    ) -> Option<CauseDetails> {
+    ) -> CauseDetails {
         let name = context.settings.group_name(group);
-        Some(match reason {
+        match reason {
             LeaseReason::Standby => {
                 let user = self
                     .find_user(|command| matches!(&command.request, Request::Standby { group: target } if applies_to(target, name)));
-                CauseDetails { detail: user.unwrap_or_default(), ..CauseDetails::new(Cause::Standby) }
+                CauseDetails::with_detail(Cause::Standby, user.unwrap_or_default())
             }
-            LeaseReason::Takeover | LeaseReason::Superseded => return None,
+            LeaseReason::Takeover | LeaseReason::Superseded => CauseDetails::default(),
             LeaseReason::Duplicate => CauseDetails::new(Cause::Duplicate),
             LeaseReason::Failback => CauseDetails::new(Cause::Failback),
             LeaseReason::Connectivity => CauseDetails::new(Cause::Connectivity),
             LeaseReason::Leaving => CauseDetails::new(Cause::Stopped),
             LeaseReason::NotEligible => CauseDetails::new(Cause::Configuration),
             LeaseReason::NoCarrier => match self.sessions.outage_at(name, at, context.settings) {
-                Some(outage) => outage.cause(),
+                Some(outage) => outage.cause.clone(),
                 None => self
                     .carrier_loss_cause(at, context)
                     .unwrap_or_else(|| unreachable_cause(group, context.settings)),
             },
-            LeaseReason::Unreachable => {
-                self.carrier_loss_cause(at, context).unwrap_or_else(|| CauseDetails {
-                    detail: "the clients' network: it was cut off from the other nodes".to_owned(),
-                    ..CauseDetails::new(Cause::Failed)
-                })
-            }
-            LeaseReason::Lossy => CauseDetails {
-                detail: "the clients' network: it kept losing packets".to_owned(),
-                ..CauseDetails::new(Cause::Failed)
-            },
+            LeaseReason::Unreachable => self
+                .carrier_loss_cause(at, context)
+                .unwrap_or_else(|| failed("the clients' network: it was cut off from the other nodes")),
+            LeaseReason::Lossy => failed("the clients' network: it kept losing packets"),
             LeaseReason::Failed
             | LeaseReason::Unhealthy
             | LeaseReason::FencingFailed
@@ -345,8 +317,8 @@ impl Evidence {
             LeaseReason::Expired | LeaseReason::PingLost | LeaseReason::SendFailed => {
                 self.lease_expiry_cause(reason, at, context)
             }
-            LeaseReason::Majority | LeaseReason::TieBreak | LeaseReason::Resumed => return None,
-        })
+            LeaseReason::Majority | LeaseReason::TieBreak | LeaseReason::Resumed => CauseDetails::default(),
+        }
     }
 
     fn failure_cause(&self, group: &str) -> CauseDetails {
@@ -381,7 +353,7 @@ impl Evidence {
         context: &NodeContext<'_>,
     ) -> CauseDetails {
         if let Some(user) = self.drill_user(context.settings.node_name(context.settings.me), at) {
-            return CauseDetails { detail: user.clone(), ..CauseDetails::new(Cause::OneWayLink) };
+            return CauseDetails::with_detail(Cause::OneWayLink, user.clone());
         }
         let is_recent = |then: Instant| at.since(then) < RECENT;
         let deadtime = context.settings.timing.deadtime;
@@ -412,10 +384,7 @@ impl Evidence {
         if receives_heartbeats {
             return CauseDetails::new(Cause::OneWayLink);
         }
-        CauseDetails {
-            detail: describe_peer_loss_order(context).unwrap_or_default(),
-            ..CauseDetails::new(Cause::Link)
-        }
+        CauseDetails::with_detail(Cause::Link, describe_peer_loss_order(context).unwrap_or_default())
     }
 
     /// Returns the cause for a link or VIP interface that has no carrier, or had none a moment ago.
@@ -460,7 +429,7 @@ impl Environment for GroupEvidence<'_> {
 
     fn is_indirect(&self) -> bool {
         let group = self.context.settings.groups.get(self.group.index());
-        group.is_some_and(|group| group.is_routed() || group.probe_port.is_some())
+        group.is_some_and(|group| group.needs_agent())
     }
 
     fn in_maintenance(&self) -> bool {
@@ -469,7 +438,7 @@ impl Environment for GroupEvidence<'_> {
 
     fn lease_loss(&self, reason: LeaseReason, at: Instant) -> Fault {
         let settings = self.context.settings;
-        let cause = self.evidence.loss_cause(self.group, reason, at, &self.context).unwrap_or_default();
+        let cause = self.evidence.loss_cause(self.group, reason, at, &self.context);
         self.evidence.fault(cause, settings.group_name(self.group), at, settings)
     }
 
@@ -536,6 +505,10 @@ fn has_vip_on(group: &str, interface: &str, settings: &Settings) -> bool {
         .is_some_and(|group| group.addresses.iter().any(|vip| vip.interface == interface))
 }
 
+fn failed(detail: &str) -> CauseDetails {
+    CauseDetails::with_detail(Cause::Failed, detail)
+}
+
 fn interface_cause(name: &str, is_set_down: bool) -> CauseDetails {
     let number = if is_set_down { ADMIN_DOWN } else { 0 };
     CauseDetails { cause: Cause::Interface, number, detail: name.to_owned() }
@@ -549,5 +522,5 @@ fn unreachable_cause(group: GroupId, settings: &Settings) -> CauseDetails {
         Some((false, Some(port))) => format!("probe port {port}: it could not be opened"),
         Some((false, None)) | None => String::new(),
     };
-    CauseDetails { detail, ..CauseDetails::new(Cause::Failed) }
+    failed(&detail)
 }

@@ -87,9 +87,8 @@ impl TransitionHistory {
         let group = settings.group_name(explanation.group);
         if self.explanations.received.insert((explanation.group, node), *explanation) != Some(*explanation)
             && let Some(fact) = to_fact(node, explanation, [sent_at, at], reports.facts(group), settings)
-            && reports.import(group, fact)
         {
-            self.mark_outdated(group);
+            reports.import(group, fact);
         }
     }
 
@@ -99,34 +98,21 @@ impl TransitionHistory {
             let has_ended_here = transition.to.as_deref() == Some(me) && transition.outage.is_some();
             has_ended_here || transition.from == me && transition.is_explained()
         });
-        let lines = own.take(REPORTED_MAX).map(|transition| {
-            let why = truncate(&transition.why, CAUSE_TEXT_MAX);
+        let lines = own.take(REPORTED_MAX).map(|mut transition| {
+            transition.why = truncate(&transition.why, CAUSE_TEXT_MAX);
             // The topic already identifies the group.
-            serde_json::to_string(&GroupTransition {
-                group: String::new(),
-                why,
-                accuracy: None,
-                ..transition
-            })
+            serde_json::to_string(&GroupTransition { group: String::new(), accuracy: None, ..transition })
         });
         lines.flatten().collect()
     }
 
     /// Records the [`Self::legacy_lines`] of a peer. Skips those that cannot be parsed, or are not about it.
-    pub fn receive_legacy_lines(
-        &mut self,
-        node: &str,
-        group: &str,
-        text: &str,
-        at: Instant,
-        reports: &mut Reports,
-    ) {
+    pub fn receive_legacy_lines(node: &str, group: &str, text: &str, at: Instant, reports: &mut Reports) {
         let transitions = text.lines().filter_map(|line| serde_json::from_str::<GroupTransition>(line).ok());
         for transition in transitions.filter(|found| found.from == node || found.to.as_deref() == Some(node))
         {
             reports.import(group, transition.to_fact(wall_time(at)));
         }
-        self.mark_outdated(group);
     }
 }
 

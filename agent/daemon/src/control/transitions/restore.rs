@@ -73,10 +73,7 @@ impl TransitionHistory {
             }
             let published = group.transitions.iter().map(|(transition, _)| transition.clone()).collect();
             let publisher = Publisher::new(published, counts_from);
-            history.groups.insert(
-                name.clone(),
-                GroupHistory { publisher, is_outdated: true, ..GroupHistory::default() },
-            );
+            history.groups.insert(name.clone(), GroupHistory { publisher, ..GroupHistory::default() });
         }
         let me = settings.node_name(settings.me);
         for (id, group) in settings.listed_groups() {

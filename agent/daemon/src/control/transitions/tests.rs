@@ -16,7 +16,7 @@ use agent_api::transitions::GroupTransition;
 use agent_common::{Cause, Explanation, GroupId, Name, NodeId, NodeSet};
 use agent_config::addresses::monitored_interfaces;
 use agent_config::settings::Settings;
-use agent_core::reports::{Accuracy, Fact, FactKind, Reached, Reports, Update};
+use agent_core::reports::{Accuracy, Fact, FactKind, Reached, Reports};
 use agent_core::{
     Change, GroupState, GroupView, Instant, LeaseReason, NodeView, PeerState, Snapshot, Transition,
 };
@@ -101,6 +101,11 @@ impl Node {
             self.log.push(Event::at(at, kind.clone()).to_json().into());
             self.events.push(kind);
         }
+    }
+
+    fn find_alpha_up(&mut self) {
+        let Self { history, reports, settings, snapshot, interfaces, services, .. } = self;
+        history.record_host_up(id(ALPHA), reports, NodeContext { settings, interfaces, snapshot, services });
     }
 
     fn last(&self) -> GroupTransition {
@@ -221,23 +226,26 @@ impl Cluster {
         let peers: NodeSet = nodes.iter().filter(|node| **node != from).map(|node| id(*node)).collect();
         self.nodes[from].reports.publish(Default::default());
         let Some(datagram) = self.nodes[from].reports.poll(peers) else { return };
-        for Node { reports, history, .. } in
-            self.nodes.iter_mut().filter(|node| peers.contains(node.settings.me))
-        {
-            if let Some(Update::Facts { group }) = reports.receive(id(from), &datagram) {
-                history.mark_outdated(&group);
-            }
+        for Node { reports, .. } in self.nodes.iter_mut().filter(|node| peers.contains(node.settings.me)) {
+            reports.receive(id(from), &datagram);
         }
     }
 
     fn run_command(&mut self, node: usize, line: &str) {
-        self.nodes[node].history.record_request(&Request::parse(line, "").unwrap(), "maria", self.now);
+        self.nodes[node].history.evidence.record_request(
+            &Request::parse(line, "").unwrap(),
+            "maria",
+            self.now,
+        );
     }
 
     /// Starts a drill of alpha on `node`, as the user maria.
     fn drill(&mut self, node: usize) {
         self.run_command(node, DRILL);
-        assert_eq!(self.nodes[node].history.start_drill("alpha", self.now, ms(3000)), "maria");
+        assert_eq!(
+            self.nodes[node].history.evidence.start_drill("alpha", self.now..self.now.after(ms(3000))),
+            "maria"
+        );
     }
 
     fn fail_service(&mut self, node: usize) {
@@ -296,8 +304,7 @@ fn a_stalled_holder_corrects_cause_and_downtime_when_it_returns() {
         let mut cluster = Cluster::new();
         cluster.lose_alpha(PEERS);
         if is_host_up {
-            let Node { history, reports, settings, .. } = &mut cluster.nodes[BETA];
-            history.record_host_up(id(ALPHA), reports, settings);
+            cluster.nodes[BETA].find_alpha_up();
         }
         cluster.take_over(PEERS, BETA, 30);
         assert_eq!(cluster.events(GAMMA), ["silent", &first.replace(" or less", "")]);
@@ -515,8 +522,8 @@ fn a_holder_of_release_0_4_explains_its_own_failover() {
         outage: None,
         ..cluster.nodes[BETA].last()
     });
-    let Node { history, reports, .. } = &mut cluster.nodes[GAMMA];
-    history.receive_legacy_lines(
+    let reports = &mut cluster.nodes[GAMMA].reports;
+    TransitionHistory::receive_legacy_lines(
         "alpha",
         "web",
         &format!("{{}}\nlater\n{}", line.unwrap()),

@@ -120,8 +120,7 @@ fn a_new_agent_ends_the_service_before_the_lease_has_run_out() {
     cluster.restart(ALPHA, Some(BOOT));
     cluster.wait(PEERS, 360);
     cluster.lose_alpha(PEERS);
-    let Node { history, reports, settings, .. } = &mut cluster.nodes[BETA];
-    history.record_host_up(id(ALPHA), reports, settings);
+    cluster.nodes[BETA].find_alpha_up();
     cluster.take_over(PEERS, BETA, 30);
     cluster.set_holder(&[ALPHA], Some(BETA));
     assert_eq!(cluster.history(ALL), ["alpha > beta, crashed, 390 ms or less"]);
