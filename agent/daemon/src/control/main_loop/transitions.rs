@@ -85,10 +85,8 @@ impl MainLoop {
     /// Records the result of a route probe. No answer counts only from a node that has had one before.
     pub(super) fn record_route(&mut self, group: GroupId, lease: LeaseId, reached: Reached) {
         let AgentInfo { settings, transitions, reports, probe_results, .. } = &mut self.context.agent;
-        if reached.is_answered {
-            probe_results.record_route(group);
-        }
-        if probe_results.has_reached(group) {
+        probe_results.reached.extend(reached.is_answered.then_some(group));
+        if probe_results.reached.contains(&group) {
             let facts = vec![Fact { lease, kind: FactKind::Reached(reached) }];
             transitions.add(group, facts, &mut reports.exchange, settings);
         }

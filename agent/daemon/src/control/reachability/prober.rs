@@ -118,17 +118,10 @@ pub(super) fn probe_all(targets: &[ProbeTarget], settings: &Settings) -> io::Res
     let mut results = Vec::new();
     for (device, probed) in networks.values() {
         let addresses: Vec<IpAddr> = probed.iter().map(|target| target.address).collect();
-        // Without a carrier, every address would appear to be down. The interface may also lack a source
-        // address.
-        let Some(answers) = device
-            .is_running
-            .then(|| {
-                who_has(&addresses, device, |target| arp_sender(target, &device.name, &machine, settings))
-            })
-            .and_then(Result::ok)
-        else {
-            continue;
-        };
+        // Fails if the interface lacks a source address.
+        let answers =
+            who_has(&addresses, device, |target| arp_sender(target, &device.name, &machine, settings));
+        let Ok(answers) = answers else { continue };
         for target in probed {
             results.extend(target.evaluate(&answers, &own, device, &machine, settings));
         }
@@ -160,7 +153,8 @@ impl ProbeTarget {
             }
             TargetKind::Routed { .. } => return None,
         };
-        found.ok().flatten().filter(|found| found.has_ethernet && found.mac.is_some())
+        // Without a carrier, every address would appear to be down.
+        found.ok().flatten().filter(|found| found.is_running && found.has_ethernet && found.mac.is_some())
     }
 
     fn evaluate(
@@ -251,14 +245,10 @@ fn proxies(
         arp_sender(target, &device.name, machine, settings).or(held.filter(|_| !device.has_address(target)))
     });
     let answers = answers.ok()?;
-    let macs = answers.values().flatten().copied();
-    Some(
-        macs.filter(|mac| {
-            count_answers(&answers, &free, mac) == free.len()
-                || count_answers(&answers, &node_addresses, mac) > 1
-        })
-        .collect(),
-    )
+    let macs = answers.values().flatten().copied().filter(|mac| {
+        count_answers(&answers, &free, mac) == free.len() || count_answers(&answers, &node_addresses, mac) > 1
+    });
+    Some(macs.collect())
 }
 
 /// Counts the `addresses` for which `mac` has answered.

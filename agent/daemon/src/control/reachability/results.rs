@@ -43,10 +43,7 @@ impl ProbeKind {
 
     /// Returns whether a failure counts only after the probe has succeeded at least once.
     const fn needs_prior_success(self) -> bool {
-        match self {
-            Self::Unique(..) => false,
-            Self::Answered(..) | Self::Open(..) => true,
-        }
+        !matches!(self, Self::Unique(..))
     }
 }
 
@@ -78,8 +75,8 @@ pub enum ProbeFailure {
 #[derive(Debug, Default)]
 pub struct ProbeResults {
     records: BTreeMap<ProbeKind, Record>,
-    /// The groups whose routed virtual IPs have answered after a move.
-    routed: BTreeSet<GroupId>,
+    /// The groups of which this node has ever reached a virtual IP on another node.
+    pub reached: BTreeSet<GroupId>,
 }
 
 #[derive(Debug, Default)]
@@ -117,19 +114,9 @@ impl ProbeResults {
             } else {
                 record.failures = 0;
                 record.has_succeeded = true;
+                self.reached.extend(kind.needs_prior_success().then_some(kind.group()));
             }
         }
-    }
-
-    pub fn record_route(&mut self, group: GroupId) {
-        self.routed.insert(group);
-    }
-
-    /// Returns whether this node has ever reached a virtual IP of the group on another node.
-    pub fn has_reached(&self, group: GroupId) -> bool {
-        let mut records =
-            self.records.iter().filter(|(kind, _)| kind.group() == group && kind.needs_prior_success());
-        self.routed.contains(&group) || records.any(|(_, record)| record.has_succeeded)
     }
 
     /// Returns the confirmed failures of the group with this id and name. Addresses with the same failure
@@ -137,15 +124,10 @@ impl ProbeResults {
     pub fn problems(&self, id: GroupId, group: &str, me: &str) -> Vec<Problem> {
         let mut by_fault: BTreeMap<(&ProbeFailure, bool), Vec<String>> = BTreeMap::new();
         for (kind, record) in self.records.iter().filter(|(kind, _)| kind.group() == id) {
-            if let Some(fault) = record
-                .last_failure
-                .as_ref()
-                .filter(|_| record.failures >= FAILURE_THRESHOLD && record.is_failing(*kind))
-            {
-                by_fault
-                    .entry((fault, record.has_succeeded || !kind.needs_prior_success()))
-                    .or_default()
-                    .push(kind.address());
+            let is_confirmed = record.failures >= FAILURE_THRESHOLD && record.is_failing(*kind);
+            if let Some(fault) = record.last_failure.as_ref().filter(|_| is_confirmed) {
+                let is_proven = record.has_succeeded || !kind.needs_prior_success();
+                by_fault.entry((fault, is_proven)).or_default().push(kind.address());
             }
         }
         let problems = by_fault.into_iter().map(|((fault, is_proven), addresses)| {
@@ -168,6 +150,7 @@ impl ProbeResults {
     /// Forgets that the group's closed ports were ever open to this node, because real clients still get
     /// through.
     pub fn forget_closed_ports(&mut self, group: GroupId) {
+        self.reached.remove(&group);
         self.records.retain(
             |kind, record| !matches!(kind, ProbeKind::Open(id, _) if *id == group && record.failures > 0),
         );

@@ -88,10 +88,8 @@ impl Schedule {
         let probe_targets = targets::select(snapshot, settings);
         let holders = holders(snapshot);
         self.spawn(settings, move |settings| {
-            Ok(Some(ProbeEvent::Finished(Round {
-                results: prober::probe_all(&probe_targets, settings)?,
-                holders,
-            })))
+            let results = prober::probe_all(&probe_targets, settings)?;
+            Ok(Some(ProbeEvent::Finished(Round { results, holders })))
         });
     }
 

@@ -57,17 +57,14 @@ fn group_targets(
     let is_eligible = group.prefer.contains(&settings.me);
     addresses
         .map(|(_, address)| {
+            let holder = settings.node_name(holder).to_owned();
             let kind = if is_mine {
                 TargetKind::Own { interface: address.interface.clone() }
             } else if address.routed && ports.is_empty() {
-                TargetKind::Routed { holder: settings.node_name(holder).to_owned() }
+                TargetKind::Routed { holder }
             } else {
                 let interface = (is_on_link(address) && is_eligible).then(|| address.interface.clone());
-                TargetKind::Served {
-                    holder: settings.node_name(holder).to_owned(),
-                    ports: ports.clone(),
-                    interface,
-                }
+                TargetKind::Served { holder, ports: ports.clone(), interface }
             };
             ProbeTarget { group: id, address: address.address, owner: group.name.clone(), kind }
         })
