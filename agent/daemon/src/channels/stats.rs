@@ -37,6 +37,8 @@ pub struct Stats {
     pub ungated_index: AtomicU32,
     /// The time since which clients have opened a connection to each port that the group's checks name.
     pub clients_connected_ns: PerGroup,
+    /// The last time that a client was seen on one of those ports, or on any if the checks name none.
+    pub client_seen_ns: PerGroup,
     /// The errno with which the group's probe port cannot be opened, or 0.
     pub probe_port_errors: PerGroup,
     pub announce_failed: AtomicU64,

@@ -80,6 +80,9 @@ impl Group {
 
     /// Records that a client on another machine has connected to this port.
     fn record_client(&mut self, port: u16, now: Instant, stats: &Stats) {
+        if self.connected_at.is_empty() || self.connected_at.contains_key(&port) {
+            stats.client_seen_ns.get(self.id).store(now.0, Ordering::Relaxed);
+        }
         let Some(at) = self.connected_at.get_mut(&port) else { return };
         *at = now;
         let oldest = self.connected_at.values().min().map_or(0, |at| at.0);
