@@ -1,6 +1,7 @@
 //! Defines whether the clients of a group are served. `status`, `--check`, `top`, the web page, the metrics and
 //! the notifications all ask [`Status::serves`], which reads the answer from the group's problems.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use agent_common::Progress;
@@ -94,6 +95,16 @@ impl Status {
     pub fn serves(&self, group: &GroupStatus) -> Served {
         let at_best = if group.is_running() { Served::Yes } else { Served::Unknown };
         self.problem_details.iter().filter_map(|problem| problem.effect_on(group)).fold(at_best, Served::max)
+    }
+
+    /// Returns the nodes that report a failed probe of a group on its current holder.
+    pub fn failed_probers(&self, group: &GroupStatus) -> BTreeSet<&String> {
+        let failed = self.problem_details.iter().filter(|problem| {
+            let is_on_holder =
+                problem.subject.group.as_ref() == Some(&group.name) && problem.subject.node == group.holder;
+            is_on_holder && (problem.is(Code::VipUnreachable) || problem.is(Code::PortUnreachable))
+        });
+        failed.flat_map(|problem| &problem.reporters).collect()
     }
 
     /// Returns the problem of a group that no holder runs. `is_isolated` is set if this node can use none of its

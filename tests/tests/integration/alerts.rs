@@ -4,16 +4,19 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::{Read as _, Write as _};
-use std::net::TcpStream;
+use std::net::{Ipv4Addr, TcpStream};
 use std::process::{Child, Stdio};
 use std::time::Duration;
 
 use agent_tests::lab::artifacts::find_artifact;
 use agent_tests::lab::config::METRICS;
+use agent_tests::lab::connections::{Service, connect_from, round_trip};
 use agent_tests::lab::executor::ExecutorGuard;
-use agent_tests::lab::{Cluster, Port, Spec, TIMEOUT, clock, scenario};
+use agent_tests::lab::{Cluster, Code, Nodes as _, Port, Spec, TIMEOUT, clock, scenario};
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
+
+use crate::probes::{ADDRESS, CHECK, DROP, wait_probed};
 
 const RULES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../configs/alerts.yaml");
 /// The address of Prometheus, inside the client's namespace.
@@ -180,6 +183,72 @@ fn maintenance_is_not_urgent_and_counts_as_served_but_unchecked() -> Result<()> 
         wait_firing(cluster, &["warning maintenance"])?;
         let series = query(cluster, "xbeat_group_served == 1 and xbeat_group_unchecked == 1")?;
         ensure!(series.len() == cluster.spec().nodes, "{series:?}");
+        expect_only_urgent(cluster, &[])
+    })
+}
+
+/// Runs `body` with the holder of a monitored service whose port the other nodes have reached, and with a client's
+/// connection to it.
+fn probed(spec: Spec, body: impl FnOnce(&Cluster, usize, TcpStream) -> Result<()>) -> Result<()> {
+    scenario(Spec { group: CHECK.to_owned(), time_scale: 2, ..spec }, |cluster| {
+        let _services = [0, 1].map(|node| Service::start(cluster.host(node)?, Ipv4Addr::UNSPECIFIED.into()));
+        let mut executors = Vec::new();
+        for node in 0..cluster.spec().nodes {
+            executors.push(ExecutorGuard::for_agent(cluster.agent(node)?)?);
+            cluster.edit_config(node, |text| text.replace(METRICS, "0.0.0.0:9694"))?;
+        }
+        let holder = cluster.start()?;
+        let _prometheus = Prometheus::start(cluster)?;
+        wait_probed(cluster, holder)?;
+        let mut connection = connect_from(cluster.host(cluster.spec().nodes)?, 0, ADDRESS, TIMEOUT)?;
+        round_trip(&mut connection)?;
+        body(cluster, holder, connection)
+    })
+}
+
+fn block_everyone(cluster: &Cluster, holder: usize, _connection: TcpStream) -> Result<()> {
+    cluster.host(holder)?.nft(DROP)?;
+    wait_firing(cluster, &["page XbeatGroupNotServed", "critical group_not_served"])?;
+    for node in 0..cluster.spec().nodes {
+        cluster.wait_problem(node, Code::GroupUnreachable)?;
+        let text = cluster.agent(node)?.cli(&["status"])?;
+        ensure!(text.contains("NOT SERVED") && text.contains("Check the firewall"), "{text}");
+    }
+    cluster.host(holder)?.nft("delete table inet lab")?;
+    clock::wait_every(POLL_INTERVAL, "the outage to end", TIMEOUT, || {
+        Ok((query(cluster, "xbeat_group_served == 1")?.len() == cluster.spec().nodes).then_some(()))
+    })
+}
+
+#[test]
+fn a_firewall_on_the_holder_is_urgent_on_both_routes() -> Result<()> {
+    probed(Spec::with_witness(), block_everyone)
+}
+
+#[test]
+fn a_firewall_on_the_holder_of_a_pair_is_urgent_on_both_routes() -> Result<()> {
+    probed(Spec::default(), block_everyone)
+}
+
+#[test]
+fn a_firewall_that_drops_only_probes_is_not_urgent_while_an_old_connection_works() -> Result<()> {
+    probed(Spec::with_witness(), |cluster, holder, mut connection| {
+        let client = connection.local_addr()?.ip();
+        cluster.host(holder)?.nft(&DROP.replace("tcp dport", &format!("ip saddr != {client} tcp dport")))?;
+        clock::wait_every(POLL_INTERVAL, "the warning", TIMEOUT, || {
+            round_trip(&mut connection)?;
+            Ok(alerts(cluster, r#"ALERTS{alertstate="firing"}"#)?.take("warning port_unreachable"))
+        })?;
+        expect_only_urgent(cluster, &[])
+    })
+}
+
+#[test]
+fn one_failing_prober_is_not_urgent_although_the_client_is_idle() -> Result<()> {
+    probed(Spec::with_witness(), |cluster, holder, _connection| {
+        let witness = Port { host: WITNESS, bridge: 0 }.ipv4();
+        cluster.host(holder)?.nft(&DROP.replace("tcp dport", &format!("ip saddr {witness} tcp dport")))?;
+        wait_firing(cluster, &["warning port_unreachable"])?;
         expect_only_urgent(cluster, &[])
     })
 }

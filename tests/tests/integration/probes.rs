@@ -9,10 +9,11 @@ use agent_tests::lab::executor::ExecutorGuard;
 use agent_tests::lab::{Cluster, LinkSpec, Port, Spec, TIMEOUT, clock, scenario};
 use anyhow::{Context as _, Result, ensure};
 
-const ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 77, 0, 100));
+pub(crate) const ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 77, 0, 100));
 /// A check of the port that [`Service`] listens on.
-const CHECK: &str = "[[group.check]]\ntype = \"tcp\"\naddress = \"127.0.0.1:7080\"\nscope = \"every-node\"\n";
-const DROP: &str = "\
+pub(crate) const CHECK: &str =
+    "[[group.check]]\ntype = \"tcp\"\naddress = \"127.0.0.1:7080\"\nscope = \"every-node\"\n";
+pub(crate) const DROP: &str = "\
 add table inet lab
 add chain inet lab input { type filter hook input priority 0; }
 add rule inet lab input iifname eth0 tcp dport 7080 drop";
@@ -38,7 +39,7 @@ fn wait_reported(cluster: &Cluster, wanted: &str, is_reported: bool) -> Result<(
 }
 
 /// Waits until each other node has probed the port of the service on `holder`.
-fn wait_probed(cluster: &Cluster, holder: usize) -> Result<()> {
+pub(crate) fn wait_probed(cluster: &Cluster, holder: usize) -> Result<()> {
     let host = cluster.host(holder)?;
     host.nft("add table ip probes; add chain ip probes input { type filter hook input priority 0; }")?;
     for node in (0..cluster.spec().nodes).filter(|node| *node != holder) {

@@ -908,7 +908,8 @@ problems! {
     /// get none.
     VipUnreachable = "vip_unreachable" { addresses: Vec<String> } =>
         warning("{node} serves {group}, but {reporters} can no longer reach {addresses}.")
-        .remedy("Check the network and the routes of {node}, or switch over: $(xbeat standby {group}) on {node}.").shared().notifies();
+        .remedy("Check the network and the routes of {node}, or switch over: $(xbeat standby {group}) on {node}.").shared().notifies()
+        .explains(&[&[Code::GroupUnreachable]]);
 
     /// The node has never received an ARP or NDP reply for the virtual IP on the interface where it would
     /// serve it. It remains eligible to take over.
@@ -923,13 +924,20 @@ problems! {
     /// Other nodes used to be able to connect to a port that a health check names, and now cannot.
     PortUnreachable = "port_unreachable" { addresses: Vec<String> } =>
         warning("{node} serves {group}, but {reporters} can no longer connect to {addresses}.")
-        .remedy("Check the firewall of {node}, or switch over: $(xbeat standby {group}) on {node}.").shared().notifies();
+        .remedy("Check the firewall of {node}, or switch over: $(xbeat standby {group}) on {node}.").shared().notifies()
+        .explains(&[&[Code::GroupUnreachable]]);
 
     /// A node of release 0.3.0 reports the result of its probe as text.
     ProbeFailed = "probe_failed" { text: Sentence } =>
         warning("As seen from {reporters}, {text}.").notifies();
 
     // The state of a group. These are shown only while their cause is unknown.
+
+    /// The probes of all other nodes fail, and the holder has seen no TCP client for 30 s. It accompanies
+    /// `vip_unreachable` or `port_unreachable`.
+    GroupUnreachable = "group_unreachable" {} =>
+        critical("Neither clients nor the other nodes reach {group} on {node}.")
+        .effect("No client gets through.").shared().notifies().costs(Service);
 
     /// The holder cannot run the group, and no other node can take over.
     GroupFailed = "group_failed" {} =>

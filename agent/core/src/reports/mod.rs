@@ -61,6 +61,39 @@ pub struct Readiness {
     pub blocker: Option<String>,
     pub warnings: Vec<String>,
     pub probe_failures: Vec<String>,
+    /// Set if a node reports a failed probe of the group, and no probe of the reporting node reaches it.
+    pub is_unreached: bool,
+}
+
+impl Readiness {
+    pub fn new(group: &str) -> Self {
+        Self {
+            group: group.into(),
+            ..Self::default()
+        }
+    }
+
+    pub const fn has_text(&self) -> bool {
+        self.blocker.is_some() || !self.warnings.is_empty() || !self.probe_failures.is_empty()
+    }
+}
+
+impl NodeReport {
+    pub fn set_unreached(&mut self, group: &str) {
+        match self.readiness.iter_mut().find(|known| known.group == group) {
+            Some(known) => known.is_unreached = true,
+            None => self.readiness.push(Readiness {
+                is_unreached: true,
+                ..Readiness::new(group)
+            }),
+        }
+    }
+
+    pub fn is_unreached(&self, group: &str) -> bool {
+        self.readiness
+            .iter()
+            .any(|known| known.group == group && known.is_unreached)
+    }
 }
 
 /// An item of the exchange, encoded with postcard. A reader skips unknown variants and trailing bytes.

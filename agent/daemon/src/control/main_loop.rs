@@ -431,7 +431,8 @@ impl MainLoop {
         self.repeat_report();
         self.publish_transitions(clock::now());
         self.detect_file_changes();
-        self.report_problems();
+        let status = self.report_problems();
+        self.update_suspicions(&status);
         if self.leaving {
             info!(
                 "still leaving: a service or virtual IP has not stopped yet, or a peer has not acknowledged the shutdown"

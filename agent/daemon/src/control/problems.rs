@@ -61,6 +61,7 @@ fn is_stale(problem: &Problem, status: &Status) -> bool {
     let is_about_holder = matches!(
         problem.code(),
         Code::CheckPending
+            | Code::GroupUnreachable
             | Code::ServiceStoppedExternally
             | Code::VipNotAnnounced
             | Code::ProbePortUnanswered

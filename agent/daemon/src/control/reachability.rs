@@ -8,6 +8,7 @@
 //! echo       pings routed virtual IPs
 //! routes     measures when a routed virtual IP reaches its new holder
 //! results    reports the probes that fail several times in a row
+//! suspicion  decides on the holder whether they mean an outage
 //! ```
 
 mod echo;
@@ -15,4 +16,5 @@ mod prober;
 pub mod results;
 mod routes;
 pub(super) mod schedule;
+pub mod suspicion;
 mod targets;

@@ -53,18 +53,22 @@ impl MainLoop {
         let needs_legacy = self.needs_legacy();
         let problems = self.outbox.throttle.lines(&own, &status.node, clock::now());
         let AgentInfo { settings, reports, probe_results, .. } = &mut self.context.agent;
-        reports.exchange.publish(peer_reports::build(problems, &groups));
+        let mut report = peer_reports::build(problems, &groups);
         if needs_legacy {
             reports.texts.send(Topic::Problems, problems);
             for ((id, _), (_, lines)) in settings.listed_groups().zip(&groups) {
                 reports.texts.send(Topic::Group(id), lines);
             }
         }
-        for (id, group) in settings.listed_groups() {
+        for ((id, _), group) in settings.listed_groups().zip(&status.groups) {
+            if !status.failed_probers(group).is_empty() && probe_results.is_unreached(id) {
+                report.set_unreached(&group.name);
+            }
             if status.has_problem(Code::PortsAdmitOnlyClients, Some(&group.name)) {
                 probe_results.forget_closed_ports(id);
             }
         }
+        reports.exchange.publish(report);
         self.send_reports();
         status
     }

@@ -95,7 +95,7 @@ pub(in crate::control) fn readiness(
     group: &str,
     peer: &str,
 ) -> Option<PeerReportStatus> {
-    let found = report.readiness.iter().find(|readiness| readiness.group == group)?;
+    let found = report.readiness.iter().find(|readiness| readiness.group == group && readiness.has_text())?;
     let sanitized = |lines: &[String]| lines.iter().map(|line| sanitize(line)).collect();
     Some(PeerReportStatus {
         node: peer.to_owned(),
@@ -175,8 +175,8 @@ pub(in crate::control) fn parse_readiness(
 ) -> Option<Readiness> {
     let blocker = lines.next().filter(|line| !line.is_empty());
     let warnings = lines.by_ref().take_while(|line| !line.is_empty()).collect();
-    let readiness = Readiness { group: String::new(), blocker, warnings, probe_failures: lines.collect() };
-    (readiness != Readiness::default()).then(|| Readiness { group: group.to_owned(), ..readiness })
+    let probe_failures = lines.collect();
+    Some(Readiness { blocker, warnings, probe_failures, ..Readiness::new(group) }).filter(Readiness::has_text)
 }
 
 /// Converts the legacy report of a peer that sends no codes into problems.
@@ -266,8 +266,8 @@ mod tests {
         let report = build(&["x".repeat(capacity(Topic::Problems))], &groups);
         let lengths =
             report.readiness.iter().map(|found| found.group.len() + found.blocker.as_ref().unwrap().len());
-        // Each entry has five bytes of lengths and tags.
-        let length = capacity(Topic::Problems) + lengths.map(|length| length + 5).sum::<usize>();
+        // Each entry has six bytes of lengths and flags.
+        let length = capacity(Topic::Problems) + lengths.map(|length| length + 6).sum::<usize>();
         assert!(report.readiness.len() == 64 && length + 100 < agent_core::reports::REPORT_MAX, "{length}");
     }
 

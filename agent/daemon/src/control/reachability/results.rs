@@ -77,6 +77,8 @@ pub struct ProbeResults {
     records: BTreeMap<ProbeKind, Record>,
     /// The groups of which this node has ever reached a virtual IP on another node.
     pub reached: BTreeSet<GroupId>,
+    /// The results of the last round, if there was one.
+    last_round: Option<Vec<ProbeResult>>,
 }
 
 #[derive(Debug, Default)]
@@ -102,6 +104,7 @@ impl ProbeResults {
         // A link-local address has a result for each of its interfaces. A failure on any of them counts.
         results.sort_by_key(|result| (result.kind, result.failure.is_none()));
         results.dedup_by_key(|result| result.kind);
+        self.last_round = Some(results.clone());
         let seen: BTreeSet<ProbeKind> = results.iter().map(|result| result.kind).collect();
         // A probe that was skipped belongs to a group that is, or just was, in transition.
         let others = self.records.iter_mut().filter(|(kind, _)| !seen.contains(kind));
@@ -117,6 +120,18 @@ impl ProbeResults {
                 self.reached.extend(kind.needs_prior_success().then_some(kind.group()));
             }
         }
+    }
+
+    /// Returns whether the last round reached no port of the group, or no address if it probed no port.
+    pub fn is_unreached(&self, group: GroupId) -> bool {
+        let results = self
+            .last_round
+            .iter()
+            .flatten()
+            .filter(|result| result.kind.group() == group && result.kind.needs_prior_success());
+        let deepest = results
+            .max_by_key(|result| (matches!(result.kind, ProbeKind::Open(..)), result.failure.is_none()));
+        deepest.map_or(self.last_round.is_some(), |result| result.failure.is_some())
     }
 
     /// Returns the confirmed failures of the group with this id and name. Addresses with the same failure
@@ -189,6 +204,30 @@ mod tests {
 
     fn probe(probe_results: &mut ProbeResults, kind: ProbeKind, fails: bool) {
         probe_results.record(vec![ProbeResult { kind, failure: fails.then(closed) }]);
+    }
+
+    #[test]
+    fn a_group_is_unreached_unless_one_of_its_deepest_probes_succeeds() {
+        let vip = std::net::IpAddr::from([10, 0, 0, 100]);
+        let [http, https] = [80, 443].map(|port| ProbeKind::Open(WEB, (vip, port).into()));
+        let arp = ProbeKind::Answered(WEB, vip);
+        let mut results = ProbeResults::default();
+        assert!(!results.is_unreached(WEB), "this node has not tried yet");
+        for (round, is_unreached) in [
+            (vec![], true),
+            (vec![(arp, false)], false),
+            (vec![(arp, true)], true),
+            (vec![(arp, false), (http, true)], true),
+            (vec![(arp, false), (http, false), (https, true)], false),
+        ] {
+            results.record(
+                round
+                    .iter()
+                    .map(|&(kind, fails)| ProbeResult { kind, failure: fails.then(closed) })
+                    .collect(),
+            );
+            assert_eq!(results.is_unreached(WEB), is_unreached, "{round:?}");
+        }
     }
 
     #[test]

@@ -42,7 +42,7 @@ impl StatusInputs<'_> {
         let mut status = self.base_status();
         let mut observed = self.local_problems(&status);
         let reported = self.peer_problems(&status);
-        observed.extend(self.refuted_probes(&reported));
+        observed.extend(self.judge_probes(&reported));
         let own = problems::fill_in(&mut status, observed, reported);
         (status, own)
     }
@@ -75,19 +75,35 @@ impl StatusInputs<'_> {
         found
     }
 
-    /// Returns a problem for each group whose ports the peers report as closed, although clients have just
-    /// connected to all of them.
-    fn refuted_probes(&self, reported: &[Problem]) -> Vec<Problem> {
-        let AgentInfo { settings, stats, .. } = self.agent;
-        let groups = settings.listed_groups().filter(|(id, group)| {
-            let connected = Instant(stats.clients_connected_ns.get(*id).load(Ordering::Relaxed));
+    /// Compares the failed probes that peers report with what this node sees of its clients.
+    fn judge_probes(&self, reported: &[Problem]) -> Vec<Problem> {
+        let AgentInfo { settings, stats, suspicions, .. } = self.agent;
+        let problems = settings.listed_groups().filter_map(|(id, group)| {
+            let [on_all_ports, on_any] = [&stats.clients_connected_ns, &stats.client_seen_ns]
+                .map(|times| Instant(times.get(id).load(Ordering::Relaxed)));
             let mut closed = reported.iter().filter(|problem| problem.code() == Code::PortUnreachable);
-            connected != Instant::ZERO
-                && self.now.since(connected) < confirmation_time()
-                && closed.any(|problem| problem.subject.group.as_ref() == Some(&group.name))
+            let is_refuted = on_all_ports > self.now.before(confirmation_time())
+                && closed.any(|problem| problem.subject.group.as_ref() == Some(&group.name));
+            let details = if is_refuted {
+                Details::PortsAdmitOnlyClients {}
+            } else {
+                let suspicion = suspicions.get(&id).filter(|_| self.is_unreached(id))?;
+                suspicion.is_outage(on_any, self.now).then_some(Details::GroupUnreachable {})?
+            };
+            Some(details.on(settings.node_name(settings.me)).in_group(&group.name))
         });
-        let me = settings.node_name(settings.me);
-        groups.map(|(_, group)| Details::PortsAdmitOnlyClients {}.on(me).in_group(&group.name)).collect()
+        problems.collect()
+    }
+
+    /// Returns whether this node holds a group, and all reachable peers report that they do not reach it.
+    pub(in crate::control) fn is_unreached(&self, group: GroupId) -> bool {
+        let settings = &self.agent.settings;
+        let is_mine =
+            self.snapshot.groups.get(group.index()).is_some_and(|view| view.holder == Some(settings.me));
+        let mut reports = self.reachable_peers().map(|peer| self.peer_report(peer));
+        is_mine
+            && reports
+                .all(|report| report.is_some_and(|report| report.is_unreached(settings.group_name(group))))
     }
 
     /// Returns the problems that reachable peers report.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use agent_api::notifications::DeliveryStatus;
 use agent_api::problem::Details;
-use agent_common::NodeId;
+use agent_common::{GroupId, NodeId};
 use agent_config::addresses::monitored_interfaces;
 use agent_config::settings::Settings;
 use agent_core::config::{GateKind, Policy};
@@ -23,6 +23,7 @@ use crate::control::events::maintenance::MaintenanceOrigin;
 use crate::control::heartbeat_gaps::GapTracker;
 use crate::control::problems::peer_reports::FIRST_RELEASE_WITH_CODES;
 use crate::control::reachability::results::ProbeResults;
+use crate::control::reachability::suspicion::Suspicion;
 use crate::control::reports::{CarriedReports, PeerReports};
 use crate::control::status::releases::Releases;
 use crate::control::transitions::TransitionHistory;
@@ -49,6 +50,7 @@ pub struct AgentInfo {
     /// For each virtual IP, why the last attempt or precheck to add it failed.
     pub address_failures: BTreeMap<AddressRef, Failure>,
     pub probe_results: ProbeResults,
+    pub suspicions: BTreeMap<GroupId, Suspicion>,
     pub gaps: GapTracker,
     pub clients: Arc<ClientsView>,
     pub bgp: SharedBgpView,
@@ -86,6 +88,7 @@ impl AgentInfo {
             maintenance: MaintenanceOrigin::default(),
             address_failures: BTreeMap::new(),
             probe_results: ProbeResults::default(),
+            suspicions: BTreeMap::new(),
             gaps: GapTracker::default(),
             clients: Arc::default(),
             bgp: Arc::default(),
