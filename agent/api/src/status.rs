@@ -518,9 +518,9 @@ pub struct PingStatus {
     /// Time added to this node's deadtime because this group breaks ties and replies slowly.
     #[serde(default)]
     pub deadtime_longer_ms: u64,
-    /// Whether the group is the tie-break of a two-node cluster.
+    /// Whether the group is the tie-break of a two-node cluster, and does not reply.
     #[serde(skip)]
-    pub breaks_tie: bool,
+    pub is_silent_tie_break: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

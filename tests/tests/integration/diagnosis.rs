@@ -169,12 +169,16 @@ fn a_new_network_causes_no_restart_loop() -> Result<()> {
 
 #[test]
 fn a_lone_node_of_a_pair_names_its_silent_gateway() -> Result<()> {
-    let gateway = PingSpec { bridge: 0, ipv6: false, deadtime: Duration::from_millis(800) };
+    let gateway = PingSpec { bridge: 0, ipv6: false, deadtime: Duration::from_secs(8) };
     scenario(Spec { policy: Policy::TwoNodePing, pings: vec![gateway], ..Spec::default() }, |cluster| {
         cluster.start_on(ALPHA)?;
         cluster.agent_mut(BETA)?.stop(TIMEOUT)?;
         let gateway = Port { host: cluster.spec().router(), bridge: 0 };
         cluster.network().cut(gateway)?;
+        let first = cluster.wait_status(ALPHA, "the outage", |status| {
+            status.groups.first()?.holder.is_none().then_some(status)
+        })?;
+        ensure!(first.problem_details[0].is(Code::TieBreakUnreachable), "{:?}", first.problems);
         cluster.wait_status(ALPHA, "the gateway as the cause of the outage", |status| {
             let is_named = status.problems.first()?.contains(&gateway.ipv4().to_string());
             let is_cause = status.problem_details.first()?.is(Code::TieBreakUnreachable);

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 
 use agent_api::problem::{Details, Problem};
-use agent_api::states::{PingState, Word::Known};
+use agent_api::states::Word::Known;
 use agent_api::status::{NodeStatus, Status};
 use agent_api::time::span;
 use agent_core::Reason;
@@ -42,7 +42,7 @@ pub(super) fn detect(status: &Status) -> Vec<Problem> {
 
 /// The problem has no subject, since it explains effects on either node.
 fn tie_break_unreachable(status: &Status) -> Option<Problem> {
-    let ping = status.pings.iter().find(|ping| ping.breaks_tie && ping.state == Known(PingState::Dead))?;
+    let ping = status.pings.iter().find(|ping| ping.is_silent_tie_break)?;
     let details = Details::TieBreakUnreachable {
         targets: ping.targets.iter().map(|target| target.address.clone()).collect(),
         ping: ping.name.clone(),

@@ -8,7 +8,7 @@ use std::time::Duration;
 use agent_api::event::wall_time;
 use agent_api::notifications::DeliveryStatus;
 use agent_api::problem::{Code, Details, Problem};
-use agent_api::states::{ClientState, InterfaceState, LineState, Word::Known};
+use agent_api::states::{ClientState, InterfaceState, LineState, PingState, Word::Known};
 use agent_api::status::{
     GateDrops, GroupStatus, InterfaceStatus, LineStatus, LinkStatus, NodeStatus, PeerReportStatus,
     PingStatus, ProcessStatus, Realtime, RefusedStatus, SplitBrainStatus, Status, TargetStatus,
@@ -448,13 +448,18 @@ impl StatusInputs<'_> {
         let policy = self.policy();
         let breaks_tie = settings.tie_break_ping == Some(index) && policy == Policy::TwoNode(TieBreak::Ping);
         let extension = self.view(settings.me).deadtime.saturating_sub(settings.timing.deadtime);
+        let last_reply = view.last_reply.map(|at| self.now.since(at));
+        // The lease of a lone node ends long before the ping group counts as dead.
+        let is_stranded = self.reachable_peers().next().is_none()
+            && self.snapshot.groups.iter().all(|group| group.lease.is_none());
+        let is_missed = is_stranded && last_reply > Some(settings.timing.deadtime / 2);
         Some(PingStatus {
             name: ping.name.clone(),
             state: Known(view.state),
-            last_reply: view.last_reply.map(|at| self.now.since(at)),
+            last_reply,
             targets: targets.collect(),
             deadtime_longer_ms: if breaks_tie { saturating_u64(extension.as_millis()) } else { 0 },
-            breaks_tie,
+            is_silent_tie_break: breaks_tie && (view.state == PingState::Dead || is_missed),
         })
     }
 }
