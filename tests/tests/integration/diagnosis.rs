@@ -226,3 +226,37 @@ fn a_pulled_cable_is_neither_an_outage_nor_a_split_brain() -> Result<()> {
     }
     Ok(())
 }
+
+#[test]
+fn no_node_advises_a_reload_that_is_refused_or_loads_a_foreign_key() -> Result<()> {
+    scenario(Spec::with_witness(), |cluster| {
+        cluster.start_on(ALPHA)?;
+        let alpha = cluster.agent(ALPHA)?;
+        cluster.edit_config(ALPHA, |text| text.replace("10.77.0.100", "10.77.0.101"))?;
+        expect_only_advice(cluster, Code::ReloadRefused, "`xbeat standby web` first")?;
+        ensure!(alpha.cli(&["reload"]).is_err());
+        alpha.cli(&["standby", "web"])?;
+        cluster.wait_status(BETA, "the advice to reload", |status| {
+            status.problems.concat().contains("Run `xbeat reload` on alpha").then_some(())
+        })?;
+        let directory = cluster.scratch().root().join("foreign");
+        std::fs::create_dir(&directory)?;
+        alpha.write_keys(&agent_tests::lab::agent::new_keys(&directory)?)?;
+        expect_only_advice(cluster, Code::KeysIncompatible, "`xbeat rotate-key`")
+    })
+}
+
+fn expect_only_advice(cluster: &Cluster, code: Code, advice: &str) -> Result<()> {
+    ensure!(cluster.status(ALPHA)?.has_problem(code, None), "{:?}", cluster.status(ALPHA)?.problems);
+    cluster.wait_problem(BETA, code)?;
+    for node in [ALPHA, BETA] {
+        let status = cluster.status(node)?;
+        let text = status.problems.concat();
+        ensure!(text.contains(advice) && !text.contains("`xbeat reload`"), "{text}");
+        ensure!(
+            status.has_problem(Code::FileNotReloaded, None),
+            "alerts on the released code must still fire"
+        );
+    }
+    Ok(())
+}

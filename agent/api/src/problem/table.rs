@@ -384,7 +384,20 @@ problems! {
     /// affected. With an invalid BGP password, a new agent starts, but without that session.
     FileInvalid = "file_invalid" { file: String, error: String } =>
         warning("{file} is invalid on {node}, so the agent would fail to restart: {error}.")
-        .remedy("Run $(xbeat check) on {node}.").shared().notifies_locally("file {file}");
+        .remedy("Run $(xbeat check) on {node}.").shared().notifies_locally("file {file}")
+        .explains(&[&[Code::FileNotReloaded]]);
+
+    /// The edited configuration is valid, but the running agent cannot apply it. The reason includes the remedy.
+    ReloadRefused = "reload_refused" { reason: Sentence } =>
+        warning("The configuration was changed on {node}, but a reload would be refused: {reason}.")
+        .shared().explains(&[&[Code::FileNotReloaded]]);
+
+    /// The edited key file signs with a key that the agent has not loaded, or lacks the one that it signs with.
+    /// Peers with the loaded keys would lose this node, and in a pair both nodes would serve.
+    KeysIncompatible = "keys_incompatible" { file: String } =>
+        warning("{file} on {node} does not fit the keys in use: a reload or restart would cut {node} off.")
+        .remedy("Copy the file back from another node. To replace the key, run $(xbeat rotate-key).")
+        .shared().explains(&[&[Code::FileNotReloaded]]);
 
     /// A change that is not reloaded yet needs new BGP sessions, and the holder would have no other.
     BgpResetPending = "bgp_reset_pending" { routers: Vec<String> } =>

@@ -50,6 +50,7 @@ use crate::control::events::formatter::{EventFormatter, Severity, is_about_recep
 use crate::control::events::history::History;
 use crate::control::events::maintenance::MaintenanceOrigin;
 use crate::control::heartbeat_gaps::file::HistogramFile;
+use crate::control::main_loop::file_changes::Edits;
 use crate::control::main_loop::peer_reports::Outbox;
 use crate::control::main_loop::restart::{PrecheckResult, Requester, RestartPhase};
 use crate::control::main_loop::watermarks::WatermarkState;
@@ -115,13 +116,14 @@ pub(super) struct MainLoop {
     maintenance_sent: bool,
     /// Set if the last event for hooks was dropped.
     hook_event_dropped: bool,
-    /// A reference to the keys that the realtime thread uses, so that they are deallocated on this thread.
+    /// The keys in use. The realtime thread shares those of a reload, which are thus deallocated on this thread.
     rt_keys: Option<Arc<Keyring>>,
     outbox: Outbox,
     probes: Schedule,
     /// The state of the key file when it was last loaded.
     key_file: WatchedFile,
     bgp_passwords: Vec<WatchedFile>,
+    edits: Edits,
     histogram_file: HistogramFile,
     /// The time up to which the agent's uptime has been added to the gap histograms.
     uptime_recorded_until: Instant,
@@ -161,7 +163,8 @@ impl MainLoop {
             admission: Admission::new(stats, settings.timing.keepalive, settings.addresses()),
             maintenance_sent: false,
             hook_event_dropped: false,
-            rt_keys: None,
+            rt_keys: keys::load(&settings.key_file).ok().map(Arc::new),
+            edits: Edits::default(),
             outbox: Outbox::default(),
             probes: Schedule::new(),
             key_file: WatchedFile::new(&settings.key_file),

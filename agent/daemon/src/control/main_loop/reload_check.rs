@@ -3,14 +3,14 @@
 use agent_common::{GroupId, GroupSet};
 use agent_config::ports;
 use agent_config::settings::Settings;
-use agent_core::Snapshot;
 use agent_core::config::PairMode;
+use agent_core::{GroupState, GroupView, Snapshot};
 use agent_kernel::net::probe_socket::ProbeSocket;
 
 use crate::channels::executor::ExecutorView;
 use crate::control::main_loop::node_changes;
 use crate::control::main_loop::removed_services::ServiceChanges;
-use crate::control::status::inputs::AgentInfo;
+use crate::control::status::inputs::StatusInputs;
 use crate::handover::config_changes;
 use crate::handover::config_snapshot::ConfigSnapshot;
 
@@ -30,11 +30,15 @@ impl From<String> for ReloadError {
 }
 
 /// Returns a probe port that the `new` settings add, and that another process uses.
-pub(super) fn conflicting_probe_port(running: &Settings, new: &Settings) -> Option<u16> {
+fn conflicting_probe_port(running: &Settings, new: &Settings) -> Option<u16> {
     let known: Vec<u16> = ports::own_probe_ports(running).map(|(_, port)| port).collect();
     ports::own_probe_ports(new)
         .map(|(_, port)| port)
         .find(|port| !known.contains(port) && ProbeSocket::is_in_use(*port))
+}
+
+pub(super) fn is_served_locally(group: &GroupView) -> bool {
+    group.state != GroupState::Stopped || group.lease.is_some()
 }
 
 /// The running configuration and the one in the file.
@@ -50,10 +54,8 @@ pub(super) struct ReloadCheck<'a> {
 impl<'a> ReloadCheck<'a> {
     /// Prepares the check. `new` must use the same group ids as the running configuration.
     pub(super) fn new(
-        agent: &'a AgentInfo,
+        StatusInputs { agent, snapshot, services, .. }: StatusInputs<'a>,
         new: &'a Settings,
-        snapshot: &'a Snapshot,
-        services: &'a ExecutorView,
     ) -> Self {
         let new_config = ConfigSnapshot::from_settings(new);
         let is_pair = snapshot.voters.membership.pair == PairMode::Yes;
@@ -66,9 +68,14 @@ impl<'a> ReloadCheck<'a> {
         Self { settings: &agent.settings, new, old_config, new_config, snapshot, services }
     }
 
-    /// Checks the reload while this node serves `served`. On success, returns messages on what happens to
-    /// removed services.
-    pub(super) fn run(&self, served: GroupSet) -> Result<Vec<String>, ReloadError> {
+    /// Checks the reload. On success, returns messages on what happens to removed services.
+    pub(super) fn run(&self) -> Result<Vec<String>, ReloadError> {
+        if let Some(port) = conflicting_probe_port(self.settings, self.new) {
+            let remedy = format!("choose another, or stop the program that `ss -tanp sport = {port}` shows");
+            return Err(format!("probe port {port} is in use: {remedy}").into());
+        }
+        let served = GroupId::all().zip(&self.snapshot.groups).filter(|(_, group)| is_served_locally(group));
+        let served: GroupSet = served.map(|(id, _)| id).collect();
         let ServiceChanges { refused, notes } = self.effects(served);
         if refused.is_empty() {
             return Ok(notes);

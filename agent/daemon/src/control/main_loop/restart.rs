@@ -17,18 +17,17 @@ use std::sync::Arc;
 
 use agent_api::event::EventKind;
 use agent_api::request::{Replacement, Response};
-use agent_common::GroupId;
 use agent_config::reader::RenderStyle;
 use agent_config::settings::Settings;
 use agent_core::config::GateKind;
-use agent_core::{CommandReply, GroupState, GroupView, Refusal};
+use agent_core::{CommandReply, Refusal};
 use agent_kernel::xdp::pins;
 use tracing::warn;
 
 use crate::bgp;
 use crate::channels::commands::{Command, PauseReason};
 use crate::control::events::formatter::Severity;
-use crate::control::main_loop::reload_check::{ReloadCheck, ReloadError, conflicting_probe_port};
+use crate::control::main_loop::reload_check::{ReloadCheck, ReloadError, is_served_locally};
 use crate::control::main_loop::{MainLoop, QUEUE_FULL};
 use crate::control::socket::pending::Client;
 use crate::handover::config_changes;
@@ -143,20 +142,12 @@ impl MainLoop {
         if self.restart_phase.is_some() {
             return Err("a restart is already in progress".to_owned().into());
         }
-        let agent = &self.context.agent;
+        let inputs = self.status_inputs();
+        let agent = inputs.agent;
         let read = agent.process.invocation.settings();
         let (mut new, _) = read.map_err(|errors| errors.render(RenderStyle::Plain).trim_end().to_owned())?;
         groups::assign_ids(&mut new, &ConfigSnapshot::from_settings(&agent.settings).groups);
-        if let Some(port) = conflicting_probe_port(&agent.settings, &new) {
-            let text = format!(
-                "probe port {port} is in use: choose another, or stop the program that `ss -tanp sport = {port}` shows"
-            );
-            return Err(text.into());
-        }
-        let snapshot = self.context.queues.snapshots.read();
-        let comparison = ReloadCheck::new(agent, &new, snapshot, self.context.queues.services.read());
-        let served = GroupId::all().zip(&snapshot.groups).filter(|(_, group)| is_served_locally(group));
-        let mut notes = comparison.run(served.map(|(id, _)| id).collect())?;
+        let mut notes = ReloadCheck::new(inputs, &new).run()?;
         let view = agent.bgp.load();
         let routers = bgp::changed_sessions(&agent.settings, &view, &new);
         if view.announces_only_to(&routers) {
@@ -281,8 +272,4 @@ impl MainLoop {
         self.publish_now(EventKind::config("configuration", "refused", Some(reasons)), Severity::Warning);
         requester.answer(Response::Refused { error, standby });
     }
-}
-
-fn is_served_locally(group: &GroupView) -> bool {
-    group.state != GroupState::Stopped || group.lease.is_some()
 }

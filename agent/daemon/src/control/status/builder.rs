@@ -53,6 +53,7 @@ impl StatusInputs<'_> {
         let me = &status.node;
         let mut found = Vec::from_iter(maintenance.problem(me).filter(|_| status.maintenance));
         found.extend(settings.links.iter().filter_map(|link| self.send_problem(link)));
+        found.extend(self.agent.reload_blockers.iter().map(|details| details.clone().on(me)));
         found.extend(bgp::problems(self));
         found.extend(
             settings.known_nodes().filter_map(|(id, node)| Some(self.missing_report(id)?.on(&node.name))),

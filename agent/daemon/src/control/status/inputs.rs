@@ -51,6 +51,8 @@ pub struct AgentInfo {
     pub address_failures: BTreeMap<AddressRef, Failure>,
     pub probe_results: ProbeResults,
     pub suspicions: BTreeMap<GroupId, Suspicion>,
+    /// Why the edited files should not be reloaded.
+    pub reload_blockers: Vec<Details>,
     pub gaps: GapTracker,
     pub clients: Arc<ClientsView>,
     pub bgp: SharedBgpView,
@@ -89,6 +91,7 @@ impl AgentInfo {
             address_failures: BTreeMap::new(),
             probe_results: ProbeResults::default(),
             suspicions: BTreeMap::new(),
+            reload_blockers: Vec::new(),
             gaps: GapTracker::default(),
             clients: Arc::default(),
             bgp: Arc::default(),
