@@ -4,12 +4,17 @@
 #![expect(clippy::unwrap_used, reason = "a test ends where something is missing")]
 
 use std::fs::{self, File, Permissions};
+use std::io::{BufRead as _, BufReader, Write as _};
 use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::net::UnixListener;
 use std::path::PathBuf;
 use std::process::{Command, Output, Stdio};
 use std::thread;
 use std::time::Duration;
 
+use agent_api::problem::Details;
+use agent_api::problem_status::ProblemStatus;
+use agent_api::request::Response;
 use agent_api::status::{ModifiedFile, Status};
 use agent_kernel::clock;
 use nix::fcntl::{Flock, FlockArg};
@@ -208,6 +213,27 @@ fn all_nodes_get_the_configuration() {
     cluster.write_status("beta", vec![ModifiedFile::default()]);
     assert_eq!(cluster.output("push --yes").1, 0);
     assert_eq!(cluster.read("beta/taken"), new("beta"));
+}
+
+#[test]
+fn no_peer_reloads_a_file_that_this_nodes_agent_would_refuse() {
+    let cluster = Cluster::new();
+    let refusal = Details::ReloadRefused { reason: "web is served here".into() }.on("alpha");
+    let problem_details = vec![ProblemStatus::new(&refusal, None)];
+    let status =
+        Box::new(Status { node: "alpha".to_owned(), quorum: true, problem_details, ..Status::default() });
+    let answer = serde_json::to_string(&Response::Status { status }).unwrap();
+    let socket = cluster.path("agent.sock");
+    let agent = UnixListener::bind(&socket).unwrap();
+    thread::spawn(move || {
+        for mut client in agent.incoming().flatten() {
+            BufReader::new(&client).lines().next();
+            let _ = writeln!(client, "{answer}");
+        }
+    });
+    let (printed, code) = cluster.output(&format!("push --yes --socket {}", socket.display()));
+    assert_eq!(cluster.read("beta/taken"), "", "{printed}");
+    assert!(code == 1 && printed.contains("web is served here.\nnothing was changed"), "{printed}");
 }
 
 #[test]

@@ -18,6 +18,7 @@ use std::collections::BTreeSet;
 use std::io::{self, IsTerminal as _};
 use std::path::{Path, PathBuf};
 
+use agent_api::problem::Code;
 use agent_api::sentence::Sentence;
 use agent_api::status::Status;
 use agent_config::encoding;
@@ -286,7 +287,16 @@ fn prepare(
 fn check_transition(source: &mut Source, others: &mut [Machine]) -> Result<(), Failure> {
     let mut machines: Vec<&mut Machine> = std::iter::once(&mut source.here).chain(others).collect();
     cluster::check_transition(&mut machines)
+        .and_then(|()| check_own_reload(&mut source.here))
         .map_err(|Failure { exit, text }| Failure::new(exit, text + "\nnothing was changed"))
+}
+
+/// Fails if this node's agent would refuse its edited file. It loads it last, after all the others.
+fn check_own_reload(here: &mut Machine) -> Result<(), Failure> {
+    let mut problems = here.status()?.into_iter().flat_map(|status| status.problem_details);
+    let refusal = problems
+        .find(|problem| problem.is(Code::ReloadRefused) && problem.subject.node.as_ref() == Some(&here.name));
+    refusal.map_or(Ok(()), |problem| Err(Failure::new(Exit::Failed, problem.message)))
 }
 
 /// Applies the new files on one node after the other.
