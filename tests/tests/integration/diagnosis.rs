@@ -260,3 +260,21 @@ fn expect_only_advice(cluster: &Cluster, code: Code, advice: &str) -> Result<()>
     }
     Ok(())
 }
+
+#[test]
+fn the_check_raises_no_alarm_while_the_agent_restarts() -> Result<()> {
+    scenario(Spec { initdead: Duration::from_secs(6), ..Spec::with_witness() }, |cluster| {
+        cluster.start_on(ALPHA)?;
+        for node in [ALPHA, BETA, ALPHA, GAMMA] {
+            let agent = cluster.agent(node)?;
+            clock::wait_for("a healthy node", TIMEOUT, || Ok(agent.cli(&["status", "--check"]).ok()))?;
+            let before = cluster.status(node)?.process.restarts;
+            agent.signal(nix::sys::signal::Signal::SIGUSR2)?;
+            clock::wait_until("the new process", || {
+                let has_restarted = cluster.status(node).is_ok_and(|status| status.process.restarts > before);
+                agent.cli(&["status", "--check"]).map(|_| has_restarted)
+            })?;
+        }
+        Ok(())
+    })
+}

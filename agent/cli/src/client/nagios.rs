@@ -3,14 +3,24 @@
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::thread::park_timeout;
+use std::time::Duration;
 
 use agent_api::problem::{Code, Severity};
 use agent_api::problem_status::ProblemStatus;
 use agent_api::status::{GroupStatus, Status};
 use agent_api::verdict::Served;
+use agent_core::Instant;
+use agent_kernel::clock;
 
 use crate::client::Agent;
 use crate::print::{self, Exit, Failure};
+
+/// Time for which the peers' reports are waited for. Nagios plugins get 10 s by convention.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(7);
+/// Time in which a request is repeated. Between two processes of an agent, nothing shows that it restarts.
+const RESTART_TIMEOUT: Duration = Duration::from_secs(3);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A plugin state, whose value is the exit code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,7 +44,7 @@ impl Verdict {
 }
 
 pub(crate) fn check(config: &Path, socket: Option<PathBuf>) -> ExitCode {
-    let status = Agent::connect(config, socket).and_then(|mut agent| agent.status());
+    let status = settled_status(move || Agent::connect(config, socket.clone())?.status());
     let (verdict, line) = match status {
         Ok(status) => evaluate_status(&status),
         Err(failure) => evaluate_failure(&failure),
@@ -42,6 +52,35 @@ pub(crate) fn check(config: &Path, socket: Option<PathBuf>) -> ExitCode {
     // The exit code is valid even if the output cannot be written.
     let _ = print::out(&format!("XBEAT {}: {line}\n", verdict.word()));
     (verdict as u8).into()
+}
+
+/// Polls the status until a restart of this agent or of a peer is over, so that it raises no alarm.
+fn settled_status(mut fetch: impl FnMut() -> Result<Box<Status>, Failure>) -> Result<Box<Status>, Failure> {
+    let start = clock::now();
+    loop {
+        let result = fetch();
+        let timeout = match &result {
+            Ok(status) if awaits_report(status) => REPORT_TIMEOUT,
+            Ok(status) if has_just_started(status) && !status.problems.is_empty() => RESTART_TIMEOUT,
+            Err(failure) if matches!(failure.exit, Exit::Failed | Exit::NotRunning) => RESTART_TIMEOUT,
+            Ok(_) | Err(_) => Duration::ZERO,
+        };
+        if clock::now().since(start) >= timeout {
+            return result;
+        }
+        park_timeout(POLL_INTERVAL);
+    }
+}
+
+fn has_just_started(status: &Status) -> bool {
+    clock::now().since(Instant(status.process.started_ns)) < RESTART_TIMEOUT
+}
+
+/// Returns whether a peer's report is pending. During an upgrade, that of another release may never come.
+fn awaits_report(status: &Status) -> bool {
+    let pending = status.problem_details.iter().filter(|problem| problem.is(Code::ReportPending));
+    let mut peers = pending.filter_map(|problem| status.find_node(problem.subject.node.as_ref()?));
+    peers.any(|peer| peer.version.as_ref().is_none_or(|version| *version == status.version))
 }
 
 fn evaluate_status(status: &Status) -> (Verdict, String) {
@@ -64,7 +103,8 @@ fn evaluate_status(status: &Status) -> (Verdict, String) {
     } else if !unchecked.is_empty() {
         (Verdict::Warning, format!("not checked: {}; {}", unchecked.join(", "), summarize(problems)))
     } else if problems.is_empty() && status.has_problem(Code::ReportPending, None) {
-        (Verdict::Ok, format!("{}; waiting for the other nodes' reports", describe_holders(&status.groups)))
+        let verdict = if awaits_report(status) { Verdict::Unknown } else { Verdict::Ok };
+        (verdict, format!("{}; waiting for the other nodes' reports", describe_holders(&status.groups)))
     } else if problems.is_empty() {
         (Verdict::Ok, describe_holders(&status.groups))
     } else {
@@ -110,6 +150,7 @@ fn on_one_line(text: &str) -> String {
 mod tests {
     use agent_api::problem::Details;
     use agent_api::states::Word::Known;
+    use agent_api::status::NodeStatus;
     use agent_common::Progress;
 
     use super::*;
@@ -174,6 +215,35 @@ mod tests {
             status.derive_problem_details();
             assert_eq!(evaluate_status(&status), (verdict, line.to_owned()));
         }
+    }
+
+    fn pending(peer_version: &str) -> Status {
+        let beta = NodeStatus {
+            name: "beta".to_owned(),
+            version: Some(peer_version.to_owned()),
+            ..NodeStatus::default()
+        };
+        Status {
+            version: "0.5.0".to_owned(),
+            nodes: vec![beta],
+            problem_details: vec![ProblemStatus::new(&Details::ReportPending {}.on("beta"), None)],
+            ..status(Some("alpha"), Progress::Serving, &[])
+        }
+    }
+
+    #[test]
+    fn a_pending_report_is_unknown_except_during_an_upgrade() {
+        assert_eq!(evaluate_status(&pending("0.5.0")).0, Verdict::Unknown);
+        assert_eq!(evaluate_status(&pending("0.4.0")).0, Verdict::Ok);
+    }
+
+    #[test]
+    fn a_restart_and_a_pending_report_are_waited_for() {
+        let mut answers =
+            [Err(Failure::new(Exit::Failed, "closed")), Ok(pending("0.5.0")), Ok(Status::default())]
+                .into_iter();
+        let settled = settled_status(|| answers.next().unwrap().map(Box::new));
+        assert_eq!(settled.ok(), Some(Box::default()));
     }
 
     #[test]
