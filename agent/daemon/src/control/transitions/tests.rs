@@ -327,6 +327,16 @@ fn a_stalled_holder_corrects_cause_and_downtime_when_it_returns() {
 }
 
 #[test]
+fn a_host_that_is_up_does_not_shorten_the_bound_if_heartbeats_were_lost() {
+    let mut cluster = Cluster::new();
+    cluster.nodes[BETA].snapshot.nodes[ALPHA].links[0].loss_ppm = 300_000;
+    cluster.lose_alpha(PEERS);
+    cluster.nodes[BETA].find_alpha_up();
+    cluster.take_over(PEERS, BETA, 30);
+    assert_eq!(cluster.history(PEERS), ["alpha > beta, silent, 430 ms or less"]);
+}
+
+#[test]
 fn a_failover_by_a_check_counts_from_its_last_success() {
     let mut cluster = Cluster::new();
     cluster.fail_service(ALPHA);
