@@ -63,6 +63,8 @@ struct Record {
     publish_at: Option<Instant>,
     /// The downtime that is not listed yet, when it became known, and when it is due.
     unsettled: Option<(Downtime, Instant, Instant)>,
+    /// The downtime that replaces the listed one at that time, unless further facts change it first.
+    correction: Option<(Downtime, Instant)>,
     counted_downtime: Duration,
 }
 
@@ -97,7 +99,12 @@ impl Publisher {
             let awaits_probe =
                 is_probed && !entry.is_interruption() && entry.downtime.is_some_and(is_lower_bound);
             let downtime_due = if entry.is_settled && !awaits_probe { now } else { settled_at };
-            record.set_downtime(entry.downtime, now, downtime_due, &mut self.totals);
+            // No fact improves on a measurement, and the figure of a running probe only grows.
+            let is_final =
+                entry.is_settled && entry.downtime.is_some_and(|found| found.accuracy == Accuracy::Measured);
+            let correction_due = if is_final || awaits_probe { now } else { settled_at };
+            record.set_downtime(entry.downtime, now, [downtime_due, correction_due]);
+            record.correct(now, &mut self.totals);
             record.schedule(now, settled_at);
             self.records.push(record);
         }
@@ -123,8 +130,9 @@ impl Publisher {
     }
 
     pub fn next_due(&self) -> Option<Instant> {
-        let times =
-            self.records.iter().map(|record| [record.publish_at, record.unsettled.map(|(.., due)| due)]);
+        let times = self.records.iter().map(|record| {
+            [record.publish_at, record.unsettled.map(|(.., due)| due), record.correction.map(|(_, due)| due)]
+        });
         times.flatten().flatten().min()
     }
 
@@ -136,6 +144,9 @@ impl Publisher {
         let listed_from = self.list().get(HISTORY_MAX - 1).map_or(Timestamp::MIN, |oldest| oldest.at);
         let mut events = Vec::new();
         for record in &mut self.records {
+            if record.correct(until, &mut self.totals) {
+                record.schedule(now, now);
+            }
             if let Some((downtime, known_at, _)) = record.unsettled.take_if(|(.., due)| *due <= until) {
                 record.show(downtime);
                 if let Some(published) = &mut record.published {
@@ -189,6 +200,7 @@ impl Record {
             published: None,
             publish_at: None,
             unsettled: None,
+            correction: None,
             counted_downtime: Duration::ZERO,
         }
     }
@@ -217,13 +229,17 @@ impl Record {
         self.transition.explain(&entry.why, is_pair);
     }
 
-    fn set_downtime(&mut self, downtime: Option<Downtime>, now: Instant, due: Instant, totals: &mut Totals) {
+    fn set_downtime(
+        &mut self,
+        downtime: Option<Downtime>,
+        now: Instant,
+        [due, correction_due]: [Instant; 2],
+    ) {
         match downtime {
             Some(downtime) if self.transition.outage.is_some() => {
-                self.show(downtime);
-                if self.is_live && totals.outages > 0 {
-                    self.count_downtime(totals);
-                }
+                let unchanged = self.correction.filter(|(known, _)| *known == downtime);
+                self.correction =
+                    Some((downtime, unchanged.map_or(correction_due, |(_, due)| due.min(correction_due))));
             }
             Some(downtime) => {
                 let (known_at, due_before) =
@@ -232,6 +248,17 @@ impl Record {
             }
             None => self.unsettled = None,
         }
+    }
+
+    /// Applies a correction that is due by `until`. Returns whether it has changed the downtime.
+    fn correct(&mut self, until: Instant, totals: &mut Totals) -> bool {
+        let Some((downtime, _)) = self.correction.take_if(|(_, due)| *due <= until) else { return false };
+        let before = self.transition.clone();
+        self.show(downtime);
+        if self.is_live && totals.outages > 0 {
+            self.count_downtime(totals);
+        }
+        self.transition != before
     }
 
     fn show(&mut self, downtime: Downtime) {

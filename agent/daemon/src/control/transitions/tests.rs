@@ -336,6 +336,25 @@ fn a_host_that_is_up_does_not_shorten_the_bound_if_heartbeats_were_lost() {
     assert_eq!(cluster.history(PEERS), ["alpha > beta, silent, 430 ms or less"]);
 }
 
+/// Under loss, each peer has received another last heartbeat, and their facts arrive one by one.
+#[test]
+fn a_listed_bound_is_corrected_once_when_the_facts_have_settled() {
+    let mut cluster = Cluster::new();
+    cluster.set_peer_state(&[GAMMA], ALPHA, [PeerState::Late, PeerState::Dead], DEADTIME_MS);
+    cluster.stop_serving(&[GAMMA], DEADTIME_MS - 20, false);
+    cluster.lose_alpha(&[BETA]);
+    cluster.take_over(&[BETA], BETA, 30);
+    let mut shown = vec![cluster.nodes[BETA].last().outage];
+    cluster.set_holder(&[GAMMA], Some(BETA));
+    for millis in [300, 300, SETTLED_MS] {
+        cluster.wait(PEERS, millis);
+        shown.push(cluster.nodes[BETA].last().outage);
+        cluster.nodes[GAMMA].find_alpha_up();
+    }
+    shown.dedup();
+    assert_eq!(shown, [Some(ms(430)), Some(ms(60))]);
+}
+
 #[test]
 fn a_failover_by_a_check_counts_from_its_last_success() {
     let mut cluster = Cluster::new();
