@@ -169,12 +169,16 @@ fn a_new_network_causes_no_restart_loop() -> Result<()> {
 
 #[test]
 fn a_lone_node_of_a_pair_names_its_silent_gateway() -> Result<()> {
-    let gateway = PingSpec { bridge: 0, ipv6: false, deadtime: Duration::from_millis(800) };
+    let gateway = PingSpec { bridge: 0, ipv6: false, deadtime: Duration::from_secs(8) };
     scenario(Spec { policy: Policy::TwoNodePing, pings: vec![gateway], ..Spec::default() }, |cluster| {
         cluster.start_on(ALPHA)?;
         cluster.agent_mut(BETA)?.stop(TIMEOUT)?;
         let gateway = Port { host: cluster.spec().router(), bridge: 0 };
         cluster.network().cut(gateway)?;
+        let first = cluster.wait_status(ALPHA, "the outage", |status| {
+            status.groups.first()?.holder.is_none().then_some(status)
+        })?;
+        ensure!(first.problem_details[0].is(Code::TieBreakUnreachable), "{:?}", first.problems);
         cluster.wait_status(ALPHA, "the gateway as the cause of the outage", |status| {
             let is_named = status.problems.first()?.contains(&gateway.ipv4().to_string());
             let is_cause = status.problem_details.first()?.is(Code::TieBreakUnreachable);
@@ -221,4 +225,56 @@ fn a_pulled_cable_is_neither_an_outage_nor_a_split_brain() -> Result<()> {
         })?;
     }
     Ok(())
+}
+
+#[test]
+fn no_node_advises_a_reload_that_is_refused_or_loads_a_foreign_key() -> Result<()> {
+    scenario(Spec::with_witness(), |cluster| {
+        cluster.start_on(ALPHA)?;
+        let alpha = cluster.agent(ALPHA)?;
+        cluster.edit_config(ALPHA, |text| text.replace("10.77.0.100", "10.77.0.101"))?;
+        expect_only_advice(cluster, Code::ReloadRefused, "`xbeat standby web` first")?;
+        ensure!(alpha.cli(&["reload"]).is_err());
+        alpha.cli(&["standby", "web"])?;
+        cluster.wait_status(BETA, "the advice to reload", |status| {
+            status.problems.concat().contains("Run `xbeat reload` on alpha").then_some(())
+        })?;
+        let directory = cluster.scratch().root().join("foreign");
+        std::fs::create_dir(&directory)?;
+        alpha.write_keys(&agent_tests::lab::agent::new_keys(&directory)?)?;
+        expect_only_advice(cluster, Code::KeysIncompatible, "`xbeat rotate-key`")
+    })
+}
+
+fn expect_only_advice(cluster: &Cluster, code: Code, advice: &str) -> Result<()> {
+    ensure!(cluster.status(ALPHA)?.has_problem(code, None), "{:?}", cluster.status(ALPHA)?.problems);
+    cluster.wait_problem(BETA, code)?;
+    for node in [ALPHA, BETA] {
+        let status = cluster.status(node)?;
+        let text = status.problems.concat();
+        ensure!(text.contains(advice) && !text.contains("`xbeat reload`"), "{text}");
+        ensure!(
+            status.has_problem(Code::FileNotReloaded, None),
+            "alerts on the released code must still fire"
+        );
+    }
+    Ok(())
+}
+
+#[test]
+fn the_check_raises_no_alarm_while_the_agent_restarts() -> Result<()> {
+    scenario(Spec { initdead: Duration::from_secs(6), ..Spec::with_witness() }, |cluster| {
+        cluster.start_on(ALPHA)?;
+        for node in [ALPHA, BETA, ALPHA, GAMMA] {
+            let agent = cluster.agent(node)?;
+            clock::wait_for("a healthy node", TIMEOUT, || Ok(agent.cli(&["status", "--check"]).ok()))?;
+            let before = cluster.status(node)?.process.restarts;
+            agent.signal(nix::sys::signal::Signal::SIGUSR2)?;
+            clock::wait_until("the new process", || {
+                let has_restarted = cluster.status(node).is_ok_and(|status| status.process.restarts > before);
+                agent.cli(&["status", "--check"]).map(|_| has_restarted)
+            })?;
+        }
+        Ok(())
+    })
 }

@@ -384,7 +384,20 @@ problems! {
     /// affected. With an invalid BGP password, a new agent starts, but without that session.
     FileInvalid = "file_invalid" { file: String, error: String } =>
         warning("{file} is invalid on {node}, so the agent would fail to restart: {error}.")
-        .remedy("Run $(xbeat check) on {node}.").shared().notifies_locally("file {file}");
+        .remedy("Run $(xbeat check) on {node}.").shared().notifies_locally("file {file}")
+        .explains(&[&[Code::FileNotReloaded]]);
+
+    /// The edited configuration is valid, but the running agent cannot apply it. The reason includes the remedy.
+    ReloadRefused = "reload_refused" { reason: Sentence } =>
+        warning("The configuration was changed on {node}, but a reload would be refused: {reason}.")
+        .shared().explains(&[&[Code::FileNotReloaded]]);
+
+    /// The edited key file signs with a key that the agent has not loaded, or lacks the one that it signs with.
+    /// Peers with the loaded keys would lose this node, and in a pair both nodes would serve.
+    KeysIncompatible = "keys_incompatible" { file: String } =>
+        warning("{file} on {node} does not fit the keys in use: a reload or restart would cut {node} off.")
+        .remedy("Copy the file back from another node. To replace the key, run $(xbeat rotate-key).")
+        .shared().explains(&[&[Code::FileNotReloaded]]);
 
     /// A change that is not reloaded yet needs new BGP sessions, and the holder would have no other.
     BgpResetPending = "bgp_reset_pending" { routers: Vec<String> } =>
@@ -908,7 +921,8 @@ problems! {
     /// get none.
     VipUnreachable = "vip_unreachable" { addresses: Vec<String> } =>
         warning("{node} serves {group}, but {reporters} can no longer reach {addresses}.")
-        .remedy("Check the network and the routes of {node}, or switch over: $(xbeat standby {group}) on {node}.").shared().notifies();
+        .remedy("Check the network and the routes of {node}, or switch over: $(xbeat standby {group}) on {node}.").shared().notifies()
+        .explains(&[&[Code::GroupUnreachable]]);
 
     /// The node has never received an ARP or NDP reply for the virtual IP on the interface where it would
     /// serve it. It remains eligible to take over.
@@ -923,13 +937,20 @@ problems! {
     /// Other nodes used to be able to connect to a port that a health check names, and now cannot.
     PortUnreachable = "port_unreachable" { addresses: Vec<String> } =>
         warning("{node} serves {group}, but {reporters} can no longer connect to {addresses}.")
-        .remedy("Check the firewall of {node}, or switch over: $(xbeat standby {group}) on {node}.").shared().notifies();
+        .remedy("Check the firewall of {node}, or switch over: $(xbeat standby {group}) on {node}.").shared().notifies()
+        .explains(&[&[Code::GroupUnreachable]]);
 
     /// A node of release 0.3.0 reports the result of its probe as text.
     ProbeFailed = "probe_failed" { text: Sentence } =>
         warning("As seen from {reporters}, {text}.").notifies();
 
     // The state of a group. These are shown only while their cause is unknown.
+
+    /// The probes of all other nodes fail, and the holder has seen no TCP client for 30 s. It accompanies
+    /// `vip_unreachable` or `port_unreachable`.
+    GroupUnreachable = "group_unreachable" {} =>
+        critical("Neither clients nor the other nodes reach {group} on {node}.")
+        .effect("No client gets through.").shared().notifies().costs(Service);
 
     /// The holder cannot run the group, and no other node can take over.
     GroupFailed = "group_failed" {} =>

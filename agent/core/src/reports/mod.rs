@@ -3,7 +3,7 @@
 //!
 //! A node reports its problems and its readiness in a [`NodeReport`], of which the newest version counts. It
 //! reports its periods of service as [`Fact`]s, which every node also passes on, so that they outlive their
-//! author.
+//! author. The watermarks of its databases are an item of their own, since they change every second.
 //!
 //! | module | contents |
 //! |---|---|
@@ -36,6 +36,11 @@ pub use fact::{
 pub use history::{Entry, EntryKind, cause_of, entries};
 pub use recorder::{Environment, Fault, Lapse, Recorder, attribution, interruption};
 
+use crate::replication::Watermark;
+
+/// The newest watermark that a node knows, by group.
+pub type GroupWatermarks = BTreeMap<String, Watermark>;
+
 /// Maximum size of an encoded report. A larger one is not sent.
 pub const REPORT_MAX: usize = exchange::ITEM_MAX;
 
@@ -56,6 +61,39 @@ pub struct Readiness {
     pub blocker: Option<String>,
     pub warnings: Vec<String>,
     pub probe_failures: Vec<String>,
+    /// Set if a node reports a failed probe of the group, and no probe of the reporting node reaches it.
+    pub is_unreached: bool,
+}
+
+impl Readiness {
+    pub fn new(group: &str) -> Self {
+        Self {
+            group: group.into(),
+            ..Self::default()
+        }
+    }
+
+    pub const fn has_text(&self) -> bool {
+        self.blocker.is_some() || !self.warnings.is_empty() || !self.probe_failures.is_empty()
+    }
+}
+
+impl NodeReport {
+    pub fn set_unreached(&mut self, group: &str) {
+        match self.readiness.iter_mut().find(|known| known.group == group) {
+            Some(known) => known.is_unreached = true,
+            None => self.readiness.push(Readiness {
+                is_unreached: true,
+                ..Readiness::new(group)
+            }),
+        }
+    }
+
+    pub fn is_unreached(&self, group: &str) -> bool {
+        self.readiness
+            .iter()
+            .any(|known| known.group == group && known.is_unreached)
+    }
 }
 
 /// An item of the exchange, encoded with postcard. A reader skips unknown variants and trailing bytes.
@@ -71,13 +109,11 @@ enum Item {
         group: String,
         fact: Fact,
     },
-}
-
-/// What a datagram has changed.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Update {
-    Report,
-    Facts { group: String },
+    /// The sender makes it an item of its own, so a peer learns that it has no newer ones.
+    Watermarks {
+        sender: u8,
+        newest: GroupWatermarks,
+    },
 }
 
 /// One node's own report, those of its peers, and the facts about each group.
@@ -88,6 +124,10 @@ pub struct Reports {
     version: u64,
     peers: BTreeMap<NodeId, NodeReport>,
     facts: BTreeMap<String, Facts>,
+    revisions: BTreeMap<String, u64>,
+    watermarks: GroupWatermarks,
+    /// The peers whose watermarks have arrived since their report was last discarded.
+    watermarks_from: NodeSet,
 }
 
 impl Reports {
@@ -98,6 +138,9 @@ impl Reports {
             exchange: Exchange::new(me, session),
             own: None,
             version: 0,
+            revisions: BTreeMap::new(),
+            watermarks: BTreeMap::new(),
+            watermarks_from: NodeSet::EMPTY,
             peers: BTreeMap::new(),
             facts: groups
                 .into_iter()
@@ -123,6 +166,26 @@ impl Reports {
         }
     }
 
+    /// Sets this node's watermarks, which are sent if they have changed. Returns `false` if new ones exceed
+    /// [`REPORT_MAX`].
+    pub fn publish_watermarks(&mut self, newest: GroupWatermarks) -> bool {
+        if self.watermarks == newest {
+            return true;
+        }
+        self.watermarks.clone_from(&newest);
+        let sender = self.exchange.me().raw();
+        let Some(bytes) = encode(&Item::Watermarks { sender, newest }) else {
+            return false;
+        };
+        self.exchange.add(bytes, Origin::Watermarks, NodeSet::EMPTY);
+        true
+    }
+
+    /// Returns whether the watermarks of `peer` have arrived since it was last dead.
+    pub const fn has_watermarks(&self, peer: NodeId) -> bool {
+        self.watermarks_from.contains(peer)
+    }
+
     /// Sends this node's report once more if one of `nodes` has not acknowledged it. Call it periodically, for
     /// the peers whose heartbeats do not arrive here.
     pub fn repeat(&mut self, nodes: NodeSet) {
@@ -139,7 +202,10 @@ impl Reports {
         self.exchange.forget_report(peer);
         match report {
             Some(report) => self.peers.insert(peer, report),
-            None => self.peers.remove(&peer),
+            None => {
+                self.watermarks_from.remove(peer);
+                self.peers.remove(&peer)
+            }
         };
     }
 
@@ -150,6 +216,11 @@ impl Reports {
 
     pub fn facts(&self, group: &str) -> &Facts {
         self.facts.get(group).unwrap_or(Facts::NONE)
+    }
+
+    /// Returns a number that rises whenever the facts about a group change.
+    pub fn revision(&self, group: &str) -> u64 {
+        self.revisions.get(group).copied().unwrap_or(0)
     }
 
     /// Adds what this node has just observed. Returns whether the facts have changed.
@@ -170,6 +241,7 @@ impl Reports {
         let Some(displaced) = self.facts.entry(group.into()).or_default().insert(&fact) else {
             return false;
         };
+        *self.revisions.entry(group.into()).or_default() += 1;
         if let Some(bytes) = encode(&Item::Fact {
             group: group.into(),
             fact,
@@ -197,17 +269,23 @@ impl Reports {
         self.exchange.poll(peers, lacks)
     }
 
-    pub fn receive(&mut self, peer: NodeId, datagram: &Datagram) -> Option<Update> {
+    /// Handles a datagram. Returns the watermarks of the peer, if it completes them.
+    pub fn receive(&mut self, peer: NodeId, datagram: &Datagram) -> Option<GroupWatermarks> {
         let bytes = self.exchange.receive(peer, datagram)?;
         match postcard::from_bytes(&bytes).ok()? {
             Item::Report { report, .. } => {
                 self.peers.insert(peer, report);
-                Some(Update::Report)
+                None
+            }
+            Item::Watermarks { newest, .. } => {
+                self.watermarks_from.insert(peer);
+                Some(newest)
             }
             Item::Fact { group, fact } => {
-                let is_new = self.facts.contains_key(&group)
-                    && self.insert(&group, fact, Origin::Relayed, NodeSet::from_iter([peer]));
-                is_new.then_some(Update::Facts { group })
+                if self.facts.contains_key(&group) {
+                    self.insert(&group, fact, Origin::Relayed, NodeSet::from_iter([peer]));
+                }
+                None
             }
         }
     }

@@ -50,6 +50,7 @@ use crate::control::events::formatter::{EventFormatter, Severity, is_about_recep
 use crate::control::events::history::History;
 use crate::control::events::maintenance::MaintenanceOrigin;
 use crate::control::heartbeat_gaps::file::HistogramFile;
+use crate::control::main_loop::file_changes::Edits;
 use crate::control::main_loop::peer_reports::Outbox;
 use crate::control::main_loop::restart::{PrecheckResult, Requester, RestartPhase};
 use crate::control::main_loop::watermarks::WatermarkState;
@@ -115,13 +116,14 @@ pub(super) struct MainLoop {
     maintenance_sent: bool,
     /// Set if the last event for hooks was dropped.
     hook_event_dropped: bool,
-    /// A reference to the keys that the realtime thread uses, so that they are deallocated on this thread.
+    /// The keys in use. The realtime thread shares those of a reload, which are thus deallocated on this thread.
     rt_keys: Option<Arc<Keyring>>,
     outbox: Outbox,
     probes: Schedule,
     /// The state of the key file when it was last loaded.
     key_file: WatchedFile,
     bgp_passwords: Vec<WatchedFile>,
+    edits: Edits,
     histogram_file: HistogramFile,
     /// The time up to which the agent's uptime has been added to the gap histograms.
     uptime_recorded_until: Instant,
@@ -161,25 +163,21 @@ impl MainLoop {
             admission: Admission::new(stats, settings.timing.keepalive, settings.addresses()),
             maintenance_sent: false,
             hook_event_dropped: false,
-            rt_keys: None,
+            rt_keys: keys::load(&settings.key_file).ok().map(Arc::new),
+            edits: Edits::default(),
             outbox: Outbox::default(),
             probes: Schedule::new(),
             key_file: WatchedFile::new(&settings.key_file),
             bgp_passwords: file_changes::watch_bgp_passwords(settings),
             histogram_file,
             uptime_recorded_until: clock::now(),
-            watermarks: WatermarkState::new(&context.agent, persistent_state.maintenance.number),
+            watermarks: WatermarkState::new(settings, persistent_state.maintenance.number),
             context,
         })
     }
 
-    /// Runs until the realtime thread has exited. `_queries` keeps the channel open while no server holds a
-    /// sender. Returns the peers' reports, for the next process.
-    pub(super) async fn run(
-        &mut self,
-        mut query_receiver: mpsc::Receiver<Query>,
-        _queries: mpsc::Sender<Query>,
-    ) -> io::Result<CarriedReports> {
+    /// Runs until the realtime thread has exited. Returns the peers' reports, for the next process.
+    pub(super) async fn run(&mut self, mut queries: mpsc::Receiver<Query>) -> io::Result<CarriedReports> {
         let state = match &self.context.agent.process.start_mode {
             StartMode::Fresh { .. } => "started",
             StartMode::Resumed { .. } => "resumed",
@@ -214,9 +212,9 @@ impl MainLoop {
                     SignalAction::Restart => self.restart(Requester::Signal),
                 },
                 Some(result) = self.precheck_results.recv() => self.handle_precheck_result(result),
-                Some(query) = query_receiver.recv() => match query {
+                Some(query) = queries.recv() => match query {
                     Query::Request(request, user, client) => {
-                        self.context.agent.transitions.record_request(&request, &user, clock::now());
+                        self.context.agent.transitions.evidence.record_request(&request, &user, clock::now());
                         self.context.agent.maintenance.record_request(&request, &user, clock::now());
                         self.handle_request(request, client);
                     }
@@ -239,7 +237,7 @@ impl MainLoop {
         self.publish_transitions(Instant::NEVER);
         self.update_histograms();
         self.histogram_file.close(&self.context.agent.gaps.histograms, clock::now());
-        self.watermarks.close(&self.context.agent.settings);
+        self.watermarks.file.close(self.watermarks.groups.clone(), clock::now());
         self.publish_now(EventKind::agent("ended"), Severity::Info);
         Ok(self.context.agent.reports.to_carried(&self.context.agent.settings))
     }
@@ -274,13 +272,6 @@ impl MainLoop {
     }
 
     fn apply_thread_event(&mut self, message: &ThreadEvent) {
-        if let ThreadEvent::Transition(Transition {
-            change: Change::Peer { peer, to: PeerState::Dead, .. },
-            ..
-        }) = message
-        {
-            self.watermarks.mark_dead(*peer);
-        }
         match message {
             ThreadEvent::PeerIdentified { at, node, name, release } => {
                 let AgentInfo { settings, releases, reports, .. } = &mut self.context.agent;
@@ -315,7 +306,11 @@ impl MainLoop {
             }
             ThreadEvent::Answer { ticket, answer, .. } => self.handle_command_result(*ticket, *answer),
             ThreadEvent::PeerReport { at, node, fragment } => self.receive_fragment(*node, fragment, *at),
-            ThreadEvent::Datagram { at, node, datagram } => self.receive_datagram(*node, datagram, *at),
+            ThreadEvent::Datagram { at, node, datagram } => {
+                let reports = &mut self.context.agent.reports;
+                reports.confirm(*node, *at);
+                self.watermarks.merge(&reports.exchange.receive(*node, datagram).unwrap_or_default());
+            }
             ThreadEvent::DatagramSent { .. } => self.outbox.has_datagram = false,
             ThreadEvent::Transition(_)
             | ThreadEvent::Address { .. }
@@ -334,7 +329,7 @@ impl MainLoop {
     }
 
     fn handle_probe_event(&mut self, event: ProbeEvent) {
-        let AgentInfo { settings, transitions, reports, probe_results, .. } = &mut self.context.agent;
+        let AgentInfo { settings, probe_results, .. } = &mut self.context.agent;
         let snapshot = self.context.queues.snapshots.read();
         match event {
             ProbeEvent::Due => self.probes.start_round(snapshot, settings),
@@ -343,18 +338,11 @@ impl MainLoop {
                 self.report_problems();
             }
             ProbeEvent::HostUp(node) => {
-                // If acknowledgements were lost, the lease ended earlier than its last heartbeat suggests.
-                let mut links = snapshot.nodes.get(node.index()).into_iter().flat_map(|view| &view.links);
-                if links.all(|link| link.loss_ppm == 0) {
-                    transitions.record_host_up(node, &mut reports.exchange, settings);
-                }
-                self.publish_transitions(clock::now());
+                self.with_history(|history, reports, context| history.record_host_up(node, reports, context))
             }
-            ProbeEvent::Route { group, lease, reached } => {
-                self.record_route(group, lease, reached);
-                self.publish_transitions(clock::now());
-            }
+            ProbeEvent::Route { group, lease, reached } => self.record_route(group, lease, reached),
         }
+        self.publish_transitions(clock::now());
     }
 
     fn handle_command_result(&mut self, ticket: u32, answer: CommandReply) {
@@ -386,7 +374,10 @@ impl MainLoop {
             Severity::Info => info!(event = kind, group, node, "{}", event.to_text()),
         }
         self.history.add(event);
-        self.notify_hooks(event);
+        // A failing hook would be run for its own failure event, and fail again.
+        if !matches!(event.kind, EventKind::Hook { .. }) {
+            self.notify_hooks(kind.unwrap_or_default().to_owned(), json);
+        }
     }
 
     fn is_duplicated(&mut self) -> bool {
@@ -443,7 +434,8 @@ impl MainLoop {
         self.repeat_report();
         self.publish_transitions(clock::now());
         self.detect_file_changes();
-        self.report_problems();
+        let status = self.report_problems();
+        self.update_suspicions(&status);
         if self.leaving {
             info!(
                 "still leaving: a service or virtual IP has not stopped yet, or a peer has not acknowledged the shutdown"
@@ -460,19 +452,10 @@ impl MainLoop {
     /// Reloads the key file, and publishes the result. The old keys stay in use unless the new ones are valid
     /// and the kernel accepts them.
     fn reload_keys(&mut self) -> Response {
-        match self.install_keys().map_err(|error| error.to_string()) {
-            Ok(()) => {
-                self.publish_now(EventKind::config("keys", "reloaded", None), Severity::Info);
-                Response::Done
-            }
-            Err(error) => {
-                self.publish_now(
-                    EventKind::config("keys", "refused", Some(error.clone())),
-                    Severity::Warning,
-                );
-                Response::refused(error)
-            }
-        }
+        let error = self.install_keys().err().map(|error| error.to_string());
+        let to = if error.is_some() { "refused" } else { "reloaded" };
+        self.publish_now(EventKind::config("keys", to, error.clone()), Severity::warning_if(error.is_some()));
+        error.map_or(Response::Done, Response::refused)
     }
 
     /// Loads the key file, and passes the keys to the kernel and the other threads.
@@ -551,12 +534,9 @@ impl MainLoop {
             Request::Tune { days } => client.answer(self.tune(days)),
             Request::Clients { group } => client.answer(self.list_clients(&group)),
             Request::Events { follow, lines } => {
-                let future = if follow { self.history.follow() } else { None };
-                if follow && future.is_none() {
-                    return client.refuse("too many clients are already following the events");
-                }
+                let live = follow.then(|| self.history.follow());
                 let past = self.history.past(lines);
-                client.reply(Reply { answer: Response::Events, past, live: future });
+                client.reply(Reply { answer: Response::Events, past, live });
             }
         }
     }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use agent_api::problem::Details;
 use agent_common::{NodeId, NodeSet, Release, Topic};
 use agent_config::settings::Settings;
 use agent_core::reports::{NodeReport, Reports};
@@ -21,20 +22,10 @@ const REPORT_KEEPALIVES: u32 = 600;
 /// The peers' reports by node name, as one process passes them to the next.
 pub type CarriedReports = BTreeMap<String, NodeReport>;
 
-/// What this node has of a reachable peer's report.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ReportState {
-    Known,
-    Pending,
-    Overdue,
-    /// The peer runs an earlier release, which sends its report only when that changes.
-    Unavailable,
-}
-
 #[derive(Debug)]
 pub struct PeerReports {
     pub exchange: Reports,
-    /// The texts of earlier releases, and the watermarks.
+    /// The texts of earlier releases.
     pub texts: PeerTexts,
     /// The nodes that are not known to send datagrams.
     unconfirmed: NodeSet,
@@ -101,7 +92,7 @@ impl PeerReports {
     pub(super) fn confirm(&mut self, node: NodeId, at: Instant) {
         self.unconfirmed.remove(node);
         self.old.remove(node);
-        self.texts.forget_legacy(node);
+        self.texts.forget(node);
         self.expected_since.entry(node).or_insert(at);
     }
 
@@ -139,21 +130,28 @@ impl PeerReports {
         self.exchange.set_report(node, Some(report));
     }
 
+    /// Returns since when the watermarks of a peer have been expected, if they have not arrived.
+    pub(super) fn lacks_watermarks_since(&self, node: NodeId) -> Option<Instant> {
+        let is_missing = self.may_exchange(node) && !self.exchange.has_watermarks(node);
+        self.expected_since.get(&node).copied().filter(|_| is_missing)
+    }
+
     pub(super) fn is_arriving(&self, node: NodeId) -> bool {
         self.exchange.is_arriving(node)
             || self.is_legacy(node) && self.texts.is_arriving(node, Topic::Problems)
     }
 
-    pub(super) fn state(&self, node: NodeId, now: Instant, settings: &Settings) -> ReportState {
+    /// Returns the problem of a peer whose report is unknown.
+    pub(super) fn missing(&self, node: NodeId, now: Instant, settings: &Settings) -> Option<Details> {
         let shared = settings.links.iter().filter(|link| link.reaches(node));
         let interval = shared.map(|link| link.keepalive).max().unwrap_or_default();
         let timeout = REPORT_TIMEOUT + REPORT_KEEPALIVES * interval;
         let is_due = self.expected_since.get(&node).is_some_and(|since| now.since(*since) < timeout);
         match (self.exchange.report(node), is_due, self.is_legacy(node)) {
-            (Some(_), ..) => ReportState::Known,
-            (None, true, _) => ReportState::Pending,
-            (None, false, false) => ReportState::Overdue,
-            (None, false, true) => ReportState::Unavailable,
+            (Some(_), ..) => None,
+            (None, true, _) => Some(Details::ReportPending {}),
+            (None, false, false) => Some(Details::ReportMissing {}),
+            (None, false, true) => Some(Details::ReportUnavailable {}),
         }
     }
 }

@@ -2,18 +2,18 @@
 
 use std::time::Duration;
 
-use agent_api::problem::{Code, Problem};
-use agent_api::states::Word::Known;
+use agent_api::problem::Code;
 use agent_api::status::Status;
-use agent_common::{Datagram, NodeId, NodeSet, ReportFragment, Topic};
+use agent_common::{NodeId, NodeSet, ReportFragment, Topic};
 use agent_core::Instant;
-use agent_core::reports::Update;
 use agent_kernel::clock;
 
 use crate::channels::commands::{COMMANDS, Command};
+use crate::control::fragments::PeerTexts;
 use crate::control::main_loop::MainLoop;
 use crate::control::problems::peer_reports::{self, Throttle};
 use crate::control::status::inputs::AgentInfo;
+use crate::control::transitions::TransitionHistory;
 
 const REPORT_DELAY: Duration = Duration::from_millis(100);
 
@@ -47,30 +47,28 @@ impl MainLoop {
                 }
                 None => has_old_peer && index == 0 && problem.entry().is_shared,
             });
-            let extra: Vec<&Problem> = extra.collect();
-            groups.push((
-                group.name.as_str(),
-                peer_reports::readiness_lines(group, &status.node, warnings, &extra),
-            ));
+            let lines = peer_reports::readiness_lines(group, &status.node, warnings, &Vec::from_iter(extra));
+            groups.push((group.name.as_str(), lines));
         }
         let needs_legacy = self.needs_legacy();
         let problems = self.outbox.throttle.lines(&own, &status.node, clock::now());
         let AgentInfo { settings, reports, probe_results, .. } = &mut self.context.agent;
-        reports.exchange.publish(peer_reports::build(problems, &groups));
+        let mut report = peer_reports::build(problems, &groups);
         if needs_legacy {
             reports.texts.send(Topic::Problems, problems);
             for ((id, _), (_, lines)) in settings.listed_groups().zip(&groups) {
                 reports.texts.send(Topic::Group(id), lines);
             }
         }
-        for problem in
-            status.problem_details.iter().filter(|problem| problem.code == Known(Code::PortsAdmitOnlyClients))
-        {
-            let groups = settings
-                .listed_groups()
-                .filter(|(_, group)| problem.subject.group.as_ref() == Some(&group.name));
-            groups.for_each(|(id, _)| probe_results.forget_closed_ports(id));
+        for ((id, _), group) in settings.listed_groups().zip(&status.groups) {
+            if !status.failed_probers(group).is_empty() && probe_results.is_unreached(id) {
+                report.set_unreached(&group.name);
+            }
+            if status.has_problem(Code::PortsAdmitOnlyClients, Some(&group.name)) {
+                probe_results.forget_closed_ports(id);
+            }
         }
+        reports.exchange.publish(report);
         self.send_reports();
         status
     }
@@ -85,11 +83,8 @@ impl MainLoop {
     pub(super) fn send_reports(&mut self) {
         if !self.outbox.has_datagram {
             let inputs = self.status_inputs();
-            let peers = inputs.agent.settings.known_nodes().map(|(node, _)| node).filter(|node| {
-                let is_connected = inputs.is_reachable(*node) && !inputs.view(*node).considers_us_dead;
-                *node != inputs.agent.settings.me && is_connected && inputs.agent.reports.may_exchange(*node)
-            });
-            let peers: NodeSet = peers.collect();
+            let peers = inputs.reachable_peers().filter(|node| inputs.is_connected(*node));
+            let peers: NodeSet = peers.filter(|node| inputs.agent.reports.may_exchange(*node)).collect();
             let datagram = self.context.agent.reports.exchange.poll(peers);
             let commands = &mut self.context.queues.commands;
             self.outbox.has_datagram =
@@ -102,7 +97,7 @@ impl MainLoop {
         } else if self.outbox.has_legacy && self.context.queues.commands.send(Command::ForgetLegacy).is_ok() {
             self.outbox.has_legacy = false;
             let AgentInfo { reports, transitions, .. } = &mut self.context.agent;
-            reports.texts.stop_legacy();
+            reports.texts = PeerTexts::default();
             transitions.explanations.own.values_mut().for_each(|(_, is_sent)| *is_sent = false);
         }
         self.flush_fragments();
@@ -137,27 +132,17 @@ impl MainLoop {
         }
     }
 
-    pub(super) fn receive_datagram(&mut self, node: NodeId, datagram: &Datagram, at: Instant) {
-        let AgentInfo { transitions, reports, .. } = &mut self.context.agent;
-        reports.confirm(node, at);
-        if let Some(Update::Facts { group }) = reports.exchange.receive(node, datagram) {
-            transitions.mark_outdated(&group);
-        }
-    }
-
     pub(super) fn receive_fragment(&mut self, node: NodeId, fragment: &ReportFragment, at: Instant) {
-        let AgentInfo { settings, transitions, reports, .. } = &mut self.context.agent;
-        // A newer peer sends the other texts only for the old ones.
-        if !matches!(fragment.topic, Topic::Watermark(_)) && !reports.is_legacy(node) {
+        let AgentInfo { settings, reports, .. } = &mut self.context.agent;
+        // A newer peer sends texts only for the old ones.
+        if !reports.is_legacy(node) {
             return;
         }
         let Some((text, has_changed)) = reports.texts.receive(node, fragment) else { return };
         match fragment.topic {
-            // An unchanged text counts too: it shows that a returning peer has no newer one.
-            Topic::Watermark(group) => self.watermarks.receive(node, group, text, settings),
             Topic::Outages(group) if has_changed => {
                 let [node, group] = [settings.node_name(node), settings.group_name(group)];
-                transitions.receive_legacy_lines(node, group, text, at, &mut reports.exchange);
+                TransitionHistory::receive_legacy_lines(node, group, text, at, &mut reports.exchange);
             }
             Topic::Outages(_) => {}
             Topic::Problems | Topic::Group(_) => reports.apply_texts(node, settings),
@@ -166,7 +151,7 @@ impl MainLoop {
 
     /// Queues unsent fragments for the realtime thread. Half of the queue stays free for commands; the
     /// remaining fragments are sent shortly afterwards.
-    pub(super) fn flush_fragments(&mut self) {
+    fn flush_fragments(&mut self) {
         let unsent = self.context.agent.reports.texts.unsent();
         let commands = &mut self.context.queues.commands;
         while commands.free_slots() > COMMANDS / 2

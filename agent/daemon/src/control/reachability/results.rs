@@ -43,10 +43,7 @@ impl ProbeKind {
 
     /// Returns whether a failure counts only after the probe has succeeded at least once.
     const fn needs_prior_success(self) -> bool {
-        match self {
-            Self::Unique(..) => false,
-            Self::Answered(..) | Self::Open(..) => true,
-        }
+        !matches!(self, Self::Unique(..))
     }
 }
 
@@ -78,8 +75,10 @@ pub enum ProbeFailure {
 #[derive(Debug, Default)]
 pub struct ProbeResults {
     records: BTreeMap<ProbeKind, Record>,
-    /// The groups whose routed virtual IPs have answered after a move.
-    routed: BTreeSet<GroupId>,
+    /// The groups of which this node has ever reached a virtual IP on another node.
+    pub reached: BTreeSet<GroupId>,
+    /// The results of the last round, if there was one.
+    last_round: Option<Vec<ProbeResult>>,
 }
 
 #[derive(Debug, Default)]
@@ -105,6 +104,7 @@ impl ProbeResults {
         // A link-local address has a result for each of its interfaces. A failure on any of them counts.
         results.sort_by_key(|result| (result.kind, result.failure.is_none()));
         results.dedup_by_key(|result| result.kind);
+        self.last_round = Some(results.clone());
         let seen: BTreeSet<ProbeKind> = results.iter().map(|result| result.kind).collect();
         // A probe that was skipped belongs to a group that is, or just was, in transition.
         let others = self.records.iter_mut().filter(|(kind, _)| !seen.contains(kind));
@@ -117,19 +117,21 @@ impl ProbeResults {
             } else {
                 record.failures = 0;
                 record.has_succeeded = true;
+                self.reached.extend(kind.needs_prior_success().then_some(kind.group()));
             }
         }
     }
 
-    pub fn record_route(&mut self, group: GroupId) {
-        self.routed.insert(group);
-    }
-
-    /// Returns whether this node has ever reached a virtual IP of the group on another node.
-    pub fn has_reached(&self, group: GroupId) -> bool {
-        let mut records =
-            self.records.iter().filter(|(kind, _)| kind.group() == group && kind.needs_prior_success());
-        self.routed.contains(&group) || records.any(|(_, record)| record.has_succeeded)
+    /// Returns whether the last round reached no port of the group, or no address if it probed no port.
+    pub fn is_unreached(&self, group: GroupId) -> bool {
+        let results = self
+            .last_round
+            .iter()
+            .flatten()
+            .filter(|result| result.kind.group() == group && result.kind.needs_prior_success());
+        let deepest = results
+            .max_by_key(|result| (matches!(result.kind, ProbeKind::Open(..)), result.failure.is_none()));
+        deepest.map_or(self.last_round.is_some(), |result| result.failure.is_some())
     }
 
     /// Returns the confirmed failures of the group with this id and name. Addresses with the same failure
@@ -137,15 +139,10 @@ impl ProbeResults {
     pub fn problems(&self, id: GroupId, group: &str, me: &str) -> Vec<Problem> {
         let mut by_fault: BTreeMap<(&ProbeFailure, bool), Vec<String>> = BTreeMap::new();
         for (kind, record) in self.records.iter().filter(|(kind, _)| kind.group() == id) {
-            if let Some(fault) = record
-                .last_failure
-                .as_ref()
-                .filter(|_| record.failures >= FAILURE_THRESHOLD && record.is_failing(*kind))
-            {
-                by_fault
-                    .entry((fault, record.has_succeeded || !kind.needs_prior_success()))
-                    .or_default()
-                    .push(kind.address());
+            let is_confirmed = record.failures >= FAILURE_THRESHOLD && record.is_failing(*kind);
+            if let Some(fault) = record.last_failure.as_ref().filter(|_| is_confirmed) {
+                let is_proven = record.has_succeeded || !kind.needs_prior_success();
+                by_fault.entry((fault, is_proven)).or_default().push(kind.address());
             }
         }
         let problems = by_fault.into_iter().map(|((fault, is_proven), addresses)| {
@@ -168,6 +165,7 @@ impl ProbeResults {
     /// Forgets that the group's closed ports were ever open to this node, because real clients still get
     /// through.
     pub fn forget_closed_ports(&mut self, group: GroupId) {
+        self.reached.remove(&group);
         self.records.retain(
             |kind, record| !matches!(kind, ProbeKind::Open(id, _) if *id == group && record.failures > 0),
         );
@@ -206,6 +204,30 @@ mod tests {
 
     fn probe(probe_results: &mut ProbeResults, kind: ProbeKind, fails: bool) {
         probe_results.record(vec![ProbeResult { kind, failure: fails.then(closed) }]);
+    }
+
+    #[test]
+    fn a_group_is_unreached_unless_one_of_its_deepest_probes_succeeds() {
+        let vip = std::net::IpAddr::from([10, 0, 0, 100]);
+        let [http, https] = [80, 443].map(|port| ProbeKind::Open(WEB, (vip, port).into()));
+        let arp = ProbeKind::Answered(WEB, vip);
+        let mut results = ProbeResults::default();
+        assert!(!results.is_unreached(WEB), "this node has not tried yet");
+        for (round, is_unreached) in [
+            (vec![], true),
+            (vec![(arp, false)], false),
+            (vec![(arp, true)], true),
+            (vec![(arp, false), (http, true)], true),
+            (vec![(arp, false), (http, false), (https, true)], false),
+        ] {
+            results.record(
+                round
+                    .iter()
+                    .map(|&(kind, fails)| ProbeResult { kind, failure: fails.then(closed) })
+                    .collect(),
+            );
+            assert_eq!(results.is_unreached(WEB), is_unreached, "{round:?}");
+        }
     }
 
     #[test]

@@ -1,27 +1,23 @@
 //! Saves the watermarks of all groups to `watermarks.json`.
 
 use std::collections::BTreeMap;
-use std::io::ErrorKind;
 use std::path::Path;
 use std::time::Duration;
 
-use agent_config::files;
 use agent_core::Instant;
 use agent_core::replication::Watermarks;
 use tracing::warn;
 
-use crate::control::background_file::{BackgroundFile, FLUSH_TIMEOUT};
+use crate::control::background_file::{BackgroundFile, FLUSH_TIMEOUT, read};
 
 const FILE_NAME: &str = "watermarks.json";
-/// Read limit in bytes.
-const FILE_MAX: u64 = 1024 * 1024;
 /// Delay before a write that had to wait for another, or has failed, is tried again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The watermarks by group name.
-pub(in crate::control) type Groups = BTreeMap<String, Watermarks>;
+pub(super) type Groups = BTreeMap<String, Watermarks>;
 
-pub(in crate::control) struct WatermarkFile {
+pub(super) struct WatermarkFile {
     file: BackgroundFile,
     /// The contents of the last write, and its time.
     saved: (Groups, Instant),
@@ -29,14 +25,9 @@ pub(in crate::control) struct WatermarkFile {
 
 impl WatermarkFile {
     /// Loads the watermarks of the previous agent. The peers replace those that cannot be read.
-    pub(in crate::control) fn open(state_dir: &Path) -> (Self, Groups) {
+    pub(super) fn open(state_dir: &Path) -> (Self, Groups) {
         let path = state_dir.join(FILE_NAME);
-        let groups = match files::read(&path, FILE_MAX) {
-            Ok(text) => serde_json::from_slice(&text).map_err(|error| error.to_string()),
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(Groups::new()),
-            Err(error) => Err(files::error_text(&error)),
-        };
-        let groups = groups.unwrap_or_else(|why| {
+        let groups = read(&path).unwrap_or_else(|why| {
             warn!("cannot read {}, and will use the watermarks of the other nodes: {why}", path.display());
             Groups::new()
         });
@@ -47,7 +38,7 @@ impl WatermarkFile {
 
     /// Starts a write if one is due, and returns when to call again. A watermark that has only advanced is
     /// written at most once per `interval`.
-    pub(in crate::control) fn save(&mut self, groups: Groups, interval: Duration, now: Instant) -> Instant {
+    pub(super) fn save(&mut self, groups: Groups, interval: Duration, now: Instant) -> Instant {
         let is_idle = self.file.wait(Duration::ZERO);
         let (saved, saved_at) = &self.saved;
         if groups == *saved && !self.file.has_failed() {
@@ -72,7 +63,7 @@ impl WatermarkFile {
     }
 
     /// Saves at shutdown.
-    pub(in crate::control) fn close(&mut self, groups: Groups, now: Instant) {
+    pub(super) fn close(&mut self, groups: Groups, now: Instant) {
         self.file.wait(FLUSH_TIMEOUT);
         self.save(groups, Duration::ZERO, now);
         self.file.wait(FLUSH_TIMEOUT);
