@@ -45,6 +45,9 @@ pub(super) struct ImportArgs {
     /// Write xbeat.toml and keys.toml to this directory instead of printing; never overwrites
     #[arg(long, short, value_name = "DIR")]
     out: Option<PathBuf>,
+    /// Also fail on warnings: differences in behavior that can cost service
+    #[arg(long)]
+    strict: bool,
 }
 
 fn parse_node_file(text: &str) -> Result<(String, PathBuf), &'static str> {
@@ -58,6 +61,7 @@ pub(super) fn import(args: &ImportArgs) -> Result<Exit, Failure> {
     let name = file.as_ref().map_or_else(|| "xbeat.toml".to_owned(), |file| file.display().to_string());
     diagnostics.sort_by_key(|diagnostic| diagnostic.severity);
     let mut errors = diagnostics.iter().filter(|diagnostic| diagnostic.severity == Severity::Error).count();
+    let warnings = diagnostics.iter().filter(|diagnostic| diagnostic.severity == Severity::Warning).count();
     let mut report: String = diagnostics.iter().map(|diagnostic| format!("{diagnostic}\n")).collect();
     for line in unfinished(&name, &text, &first_node) {
         errors += 1;
@@ -71,15 +75,21 @@ pub(super) fn import(args: &ImportArgs) -> Result<Exit, Failure> {
                 &format!("Wrote {name} and {}; copy both to /etc/xbeat on every node\n", keys.display());
         }
     }
-    report += &match errors {
-        0 => "The configuration is complete. Run `xbeat check` on every node\n".to_owned(),
-        1 => "1 error above needs your attention; then run `xbeat check` on every node\n".to_owned(),
-        errors => {
-            format!("{errors} errors above need your attention; then run `xbeat check` on every node\n")
-        }
-    };
-    print::err(&report);
-    Ok(if errors == 0 { Exit::Done } else { Exit::Failed })
+    print::err(&format!("{report}{} `xbeat check` on every node\n", verdict(errors, warnings)));
+    let has_failed = errors > 0 || args.strict && warnings > 0;
+    Ok(if has_failed { Exit::Failed } else { Exit::Done })
+}
+
+/// Returns the start of the last line.
+fn verdict(errors: usize, warnings: usize) -> String {
+    let counts = [(errors, "error"), (warnings, "warning")].into_iter().filter(|(count, _)| *count > 0);
+    let counts = counts.map(|(count, noun)| format!("{count} {noun}{}", if count == 1 { "" } else { "s" }));
+    let counts = Vec::from_iter(counts).join(" and ");
+    match errors + warnings {
+        0 => "The configuration is complete. Run".to_owned(),
+        1 => format!("{counts} above needs your attention; then run"),
+        _ => format!("{counts} above need your attention; then run"),
+    }
 }
 
 /// Returns a line for each placeholder that must be filled in, and for each other error in the configuration.
@@ -117,6 +127,7 @@ fn convert(args: &ImportArgs) -> Result<Converted, Failure> {
     for (name, file) in &args.also {
         // Discard the diagnostics, which would repeat those of the first file.
         let other = Cluster::from_ha_cf(&read(file)?, &mut Diagnostics::new(file))?;
+        main.compare(name, &other, &mut diagnostics);
         others.push((name.clone(), other));
     }
     let given = args.node.as_ref().map(|node| node.to_lowercase());
@@ -133,6 +144,8 @@ fn convert(args: &ImportArgs) -> Result<Converted, Failure> {
     let lines = if args.haresources.is_some() || resources.exists() {
         Line::read_all(&read(&resources)?, &mut resource_diagnostics)
     } else {
+        resource_diagnostics
+            .warning(0, "it does not exist, so nothing is served: give its path after that of ha.cf");
         Vec::new()
     };
     let here = this_node(&main).filter(|here| given.as_ref().is_none_or(|given| given == here));

@@ -8,6 +8,7 @@ use agent_config::import::keepalived::{self, Conf, Include};
 use agent_config::import::{Diagnostics, FILL_IN, Machine};
 use agent_config::machine::interfaces;
 use agent_services::util::program;
+use nix::unistd::User;
 
 use super::machine::host_name;
 use super::{Converted, ImportArgs, read, resolver, track_scripts};
@@ -53,19 +54,25 @@ pub(super) fn convert(
     let named = named.into_iter().filter_map(|(peer, name)| Some((name?, vec![peer.parse().ok()?])));
     let mut known = Machine { names: named.collect(), ..Machine::default() };
     let is_here = is_here(&node, &main);
-    track_scripts::check(&mut main, args.node.as_deref().unwrap_or("its node"), is_here, &mut diagnostics);
     if is_here {
+        let has_user = matches!(User::from_name(keepalived::DEFAULT_USER), Ok(Some(_)));
+        for conf in std::iter::once(&mut main).chain(others.iter_mut().map(|(_, conf)| conf)) {
+            let mut found = Diagnostics::new(&args.file);
+            conf.set_default_user(has_user, &mut found);
+            diagnostics.take_new(found);
+        }
         known.node = Some(node.clone());
         known.interfaces = interfaces;
     } else if args.node.is_none() {
         // The file was copied from elsewhere.
         node = format!("{FILL_IN}the host name of the node that {} is from", args.file.display());
     }
+    track_scripts::check(&mut main, args.node.as_deref().unwrap_or("its node"), is_here, &mut diagnostics);
     let text = keepalived::toml(&node, &main, &others, &mut known, &mut diagnostics)?;
     Ok(Converted { text, first_node: node, diagnostics: diagnostics.into_list() })
 }
 
-/// Reads a file as another node would. Only errors that this node's file does not have are reported.
+/// Reads a file as another node would. Only diagnostics that this node's file does not have are reported.
 fn read_other(
     name: &str,
     file: &Path,
@@ -76,7 +83,7 @@ fn read_other(
 ) -> Result<Conf, Failure> {
     let mut other_diagnostics = Diagnostics::new(file);
     let mut conf = Conf::read(file, text, name, include, &mut other_diagnostics)?;
-    diagnostics.take_new_errors(other_diagnostics);
+    diagnostics.take_new(other_diagnostics);
     let is_here = is_here(name, &conf);
     track_scripts::check(&mut conf, name, is_here, diagnostics);
     Ok(conf)

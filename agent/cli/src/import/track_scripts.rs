@@ -22,7 +22,7 @@ pub(super) fn check(conf: &mut Conf, node: &str, is_here: bool, diagnostics: &mu
 
 /// Returns why keepalived would not run a script on this machine.
 fn why_not_runnable(script: &TrackScript) -> Option<String> {
-    let TrackScript { program, user, has_script_security: is_guarded, .. } = script;
+    let TrackScript { program, user, has_script_security: is_guarded } = script;
     // Such a check only opens a file.
     if program.starts_with('<') {
         return None;

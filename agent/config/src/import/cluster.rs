@@ -20,7 +20,6 @@ pub struct Cluster {
     pub deadtime: Duration,
     pub warntime: Option<Duration>,
     pub initdead: Option<Duration>,
-    pub reachtime: Option<Duration>,
     pub deadping: Option<Duration>,
     pub media: Vec<Medium>,
     /// Ping groups, as name and hosts. A `ping` directive is a group of one host.
@@ -32,6 +31,11 @@ pub struct Cluster {
     pub auto_failback: Option<bool>,
     pub watchdog: Option<String>,
     pub syslog_facility: Option<String>,
+    pub log_file: Option<String>,
+    /// The users and `%groups` who may read the status.
+    pub readers: Vec<String>,
+    /// The realtime priority.
+    pub priority: Option<u8>,
     pub autojoin: String,
     pub realtime: bool,
     pub generation_time: bool,
@@ -96,7 +100,6 @@ impl Default for Cluster {
             deadtime: DEADTIME,
             warntime: None,
             initdead: None,
-            reachtime: None,
             deadping: None,
             media: Vec::new(),
             pings: Vec::new(),
@@ -105,6 +108,9 @@ impl Default for Cluster {
             auto_failback: None,
             watchdog: None,
             syslog_facility: None,
+            log_file: None,
+            readers: Vec::new(),
+            priority: None,
             autojoin: "none".to_owned(),
             realtime: true,
             generation_time: false,

@@ -13,8 +13,7 @@ pub(super) enum Advice {
 /// Returns the advice for a directive, or `None` if heartbeat has no such directive.
 pub(super) fn advice(directive: &str) -> Option<Advice> {
     Some(match directive {
-        "logfile"
-        | "debugfile"
+        "debugfile"
         | "debug"
         | "use_logd"
         | "conn_logd_time"
@@ -36,8 +35,7 @@ pub(super) fn advice(directive: &str) -> Option<Advice> {
         | "normalpoll"
         | "coredumps"
         | "coreroot"
-        | "use_apphbd"
-        | "rtprio" => Advice::NotNeeded,
+        | "use_apphbd" => Advice::NotNeeded,
         "env" => Advice::Instead("set the variable in the programs and scripts that read it"),
         "quorum_server" => Advice::Instead("list a third [[node]] with witness = true"),
         "hbaping" => Advice::Instead("add a [[ping]] with the address of a router"),

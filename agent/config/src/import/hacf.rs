@@ -1,6 +1,7 @@
 //! Parses ha.cf by heartbeat's rules: `#` starts a comment anywhere, and blanks or commas separate values.
 
 use std::net::IpAddr;
+use std::ops::RangeInclusive;
 
 use crate::import::cluster::Device;
 use crate::import::cluster::{Cluster, Medium};
@@ -24,17 +25,16 @@ const WHOLE_LINE: [&str; 12] = [
     "rds",
 ];
 
+/// The only log directory to which xbeat's unit may write.
+const LOG_DIRECTORY: &str = "/var/log/xbeat/";
+/// The realtime priorities above that of threaded interrupts.
+const PRIORITIES: RangeInclusive<u8> = 51..=99;
+
 impl Cluster {
     /// Parses the text of ha.cf, and reports what is not converted.
     pub fn from_ha_cf(text: &str, diagnostics: &mut Diagnostics) -> Result<Self, ImportError> {
         let mut config = Self::default();
-        for (line, number) in text.lines().zip(1..) {
-            let line = line.split(['#', '\r']).next().unwrap_or_default().trim();
-            let Some((directive, rest)) =
-                line.split_once(char::is_whitespace).or((!line.is_empty()).then_some((line, "")))
-            else {
-                continue;
-            };
+        for (directive, rest, number) in directives(text) {
             if WHOLE_LINE.contains(&directive) {
                 config.apply_line(directive, rest, number, diagnostics);
                 continue;
@@ -54,8 +54,29 @@ impl Cluster {
         if config.nodes.is_empty() {
             return Err(ImportError::NoNode(diagnostics.file.clone()));
         }
+        config.set_log_file(text, diagnostics);
+        config.report_idle_pings(text, diagnostics);
         config.finish(diagnostics);
         Ok(config)
+    }
+
+    /// Reports the settings in which another node's file differs, since only its addresses are imported.
+    pub fn compare(&self, node: &str, other: &Self, diagnostics: &mut Diagnostics) {
+        for (directive, is_equal) in [
+            ("deadtime", self.deadtime == other.deadtime),
+            ("auto_failback", self.auto_failback == other.auto_failback),
+            ("ping", self.pings == other.pings),
+            ("respawn", self.programs == other.programs),
+            ("watchdog", self.watchdog == other.watchdog),
+            ("stonith", self.fences.len() == other.fences.len()),
+        ] {
+            if !is_equal {
+                diagnostics.warning(
+                    0,
+                    format!("{node} has another `{directive}`: xbeat.toml has that of this file"),
+                );
+            }
+        }
     }
 
     /// Returns the host names that must be resolved for the conversion.
@@ -107,7 +128,24 @@ impl Cluster {
             "watchdog" => self.watchdog = Some(value.to_owned()),
             "logfacility" => {
                 self.syslog_facility = Some(value.to_lowercase())
-                    .filter(|facility| FACILITIES.iter().any(|(name, _)| name == facility))
+                    .filter(|facility| FACILITIES.iter().any(|(name, _)| name == facility));
+                if self.syslog_facility.is_none() && value != "none" {
+                    diagnostics.note(
+                        line,
+                        format!(
+                            "`logfacility {value}` was left out: xbeat has daemon, user and local0 to local7"
+                        ),
+                    );
+                }
+            }
+            "rtprio" => {
+                self.priority = value.parse().ok().filter(|priority| PRIORITIES.contains(priority));
+                if self.priority.is_none() {
+                    let text = format!(
+                        "`rtprio {value}` was left out: xbeat runs above the network's interrupt threads, which have 50"
+                    );
+                    diagnostics.note(line, text);
+                }
             }
             "autojoin" => match value.to_ascii_lowercase().as_str() {
                 word @ ("none" | "other" | "any") => word.clone_into(&mut self.autojoin),
@@ -118,7 +156,7 @@ impl Cluster {
                 None => report_invalid("realtime", value, "on or off", line, diagnostics),
             },
             "hbgenmethod" => self.generation_time = value == "time",
-            "crm" | "pacemaker" => {}
+            "crm" | "pacemaker" | "logfile" => {}
             _ => self.report_unconverted(directive, line, diagnostics),
         }
     }
@@ -156,11 +194,57 @@ impl Cluster {
                 report_invalid(directive, rest, "device, group, port, ttl and loop", line, diagnostics)
             }
             ("ping_group", _) => report_invalid(directive, rest, "a name and addresses", line, diagnostics),
+            // `cl_status` signs on as `anon`. The other clients are heartbeat's own daemons.
+            ("apiauth", ["cl_status" | "anon", lists @ ..]) => self.add_readers(lists),
             ("respawn" | "failfast", _) => {
                 self.programs.extend(program::read(directive, rest, line, diagnostics));
             }
             ("stonith" | "stonith_host", _) => self.fences.extend(Device::read(directive, rest, line)),
             (_, _) => self.report_unconverted(directive, line, diagnostics),
+        }
+    }
+
+    /// Adds the names in lists such as `uid=a,b` and `gid=c`.
+    fn add_readers(&mut self, lists: &[&str]) {
+        for (kind, names) in lists.iter().filter_map(|list| list.split_once('=')) {
+            let prefix = if kind == "gid" { "%" } else { "" };
+            self.readers.extend(
+                names.split(',').filter(|name| !name.is_empty()).map(|name| format!("{prefix}{name}")),
+            );
+        }
+        self.readers.sort_unstable();
+        self.readers.dedup();
+    }
+
+    fn set_log_file(&mut self, text: &str, diagnostics: &mut Diagnostics) {
+        let Some((_, path, line)) = directives(text).filter(|(directive, ..)| *directive == "logfile").last()
+        else {
+            return;
+        };
+        let uses_logd = directives(text)
+            .any(|(directive, value, _)| directive == "use_logd" && boolean(value) == Some(true));
+        if uses_logd || path == "/dev/null" {
+            self.unneeded.push("logfile".to_owned());
+        } else if self.syslog_facility.is_some() {
+            diagnostics.note(line, "`logfile` was left out: xbeat has one log, which goes to `logfacility`");
+        } else {
+            let file = format!("{LOG_DIRECTORY}{}", path.rsplit('/').next().unwrap_or(path));
+            diagnostics.note(line, format!("xbeat logs to {file}: rotate it with `copytruncate`"));
+            self.log_file = Some(file);
+        }
+    }
+
+    /// Reports ping nodes on which heartbeat did not act. ipfail exits with `auto_failback legacy`.
+    fn report_idle_pings(&self, text: &str, diagnostics: &mut Diagnostics) {
+        let mut programs =
+            directives(text).filter(|(directive, ..)| matches!(*directive, "respawn" | "failfast"));
+        if self.auto_failback.is_some() && programs.any(|(_, command, _)| command.contains("/ipfail")) {
+            return;
+        }
+        for (_, _, line) in directives(text).filter(|(directive, ..)| directive.starts_with("ping")) {
+            let text = "xbeat fails over when only the holder loses this target; heartbeat did not, without ipfail or with `auto_failback legacy`. \
+                        To keep that, delete its [[ping]]";
+            diagnostics.warning(line, text);
         }
     }
 
@@ -226,6 +310,15 @@ impl Cluster {
             diagnostics.note(0, format!("not needed any more: {}", self.unneeded.join(", ")));
         }
     }
+}
+
+/// Returns each directive with the rest of its line, and the line's number.
+fn directives(text: &str) -> impl Iterator<Item = (&str, &str, usize)> {
+    text.lines().zip(1..).filter_map(|(line, number)| {
+        let line = line.split(['#', '\r']).next()?.trim();
+        let (directive, rest) = line.split_once(char::is_whitespace).unwrap_or((line, ""));
+        (!line.is_empty()).then_some((directive, rest.trim_start(), number))
+    })
 }
 
 fn report_invalid(directive: &str, value: &str, expected: &str, line: usize, diagnostics: &mut Diagnostics) {

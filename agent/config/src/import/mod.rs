@@ -58,13 +58,15 @@ pub enum ImportError {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Severity {
-    /// For information only.
+    /// For information, or a harmless difference.
     Note,
+    /// The cluster behaves differently than before, or than its file suggests, in a way that can cost service.
+    Warning,
     /// A setting was lost, or must be corrected.
     Error,
 }
 
-/// A note or an error about an imported file.
+/// A message about an imported file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Diagnostic {
     pub severity: Severity,
@@ -78,6 +80,7 @@ impl std::fmt::Display for Diagnostic {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let severity = match self.severity {
             Severity::Note => "note",
+            Severity::Warning => "warning",
             Severity::Error => "error",
         };
         match self.line {
@@ -110,12 +113,20 @@ impl Diagnostics {
         self.add(Severity::Note, self.file.clone(), line, text.into());
     }
 
+    pub fn warning(&mut self, line: usize, text: impl Into<String>) {
+        self.add(Severity::Warning, self.file.clone(), line, text.into());
+    }
+
     fn error(&mut self, line: usize, text: impl Into<String>) {
         self.add(Severity::Error, self.file.clone(), line, text.into());
     }
 
     fn note_at(&mut self, location: &Location, text: impl Into<String>) {
         self.add(Severity::Note, location.file.to_string(), location.line, text.into());
+    }
+
+    fn warning_at(&mut self, location: &Location, text: impl Into<String>) {
+        self.add(Severity::Warning, location.file.to_string(), location.line, text.into());
     }
 
     fn error_at(&mut self, location: &Location, text: impl Into<String>) {
@@ -136,14 +147,10 @@ impl Diagnostics {
         }
     }
 
-    /// Adds the errors of another node's file that do not repeat one of this file.
-    pub fn take_new_errors(&mut self, theirs: Self) {
-        let is_new = |diagnostic: &Diagnostic| {
-            diagnostic.severity == Severity::Error
-                && self.list.iter().all(|ours| ours.text != diagnostic.text)
-        };
-        let new: Vec<Diagnostic> = theirs.list.into_iter().filter(is_new).collect();
-        self.list.extend(new);
+    /// Adds the diagnostics of another node's file that do not repeat one of this file.
+    pub fn take_new(&mut self, mut theirs: Self) {
+        theirs.list.retain(|diagnostic| self.list.iter().all(|ours| ours.text != diagnostic.text));
+        self.list.extend(theirs.list);
     }
 
     /// Returns the diagnostics, sorted by file and line.

@@ -48,7 +48,7 @@ pub(super) fn read(
 }
 
 /// Splits a command into a program and its arguments. A command that needs a shell is passed to `/bin/sh`.
-pub(super) fn command(text: &str) -> (PathBuf, Vec<String>) {
+fn command(text: &str) -> (PathBuf, Vec<String>) {
     let mut words = text.split_whitespace().map(str::to_owned);
     match words.next().filter(|program| program.starts_with('/') && !text.contains(SHELL)) {
         Some(program) => (PathBuf::from(program), words.collect()),

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
+use std::time::Duration;
 
 use thiserror::Error;
 
@@ -15,6 +16,7 @@ pub struct Group {
     /// The eligible nodes, most preferred first.
     pub prefer: Vec<String>,
     pub auto_failback: bool,
+    pub failback_delay: Duration,
     /// In start order.
     pub resources: Vec<Resource>,
     pub checks: Vec<CheckSettings>,
@@ -96,6 +98,7 @@ pub fn groups(
                     if resource.needs_script() && !machine.scripts.contains_key(&call.script) {
                         missing.push(format!("`{}`", call.script));
                     }
+                    report_differences(call, &resource, &resources, line.number, diagnostics);
                     resources.push(resource);
                 }
                 Err(why) => diagnostics.error(line.number, format!("`{call}` was not imported: {why}")),
@@ -109,6 +112,7 @@ pub fn groups(
             prefer: std::iter::once(&line.node).chain(others).cloned().collect(),
             // With `legacy`, each node takes its own groups back.
             auto_failback: main.auto_failback.unwrap_or(true),
+            failback_delay: Duration::ZERO,
             resources,
             checks: Vec::new(),
         });
@@ -132,6 +136,51 @@ pub fn groups(
     }
     leave_out_shared(&mut groups, diagnostics);
     groups
+}
+
+/// Reports where xbeat runs a resource differently. `earlier` are those before it in its group.
+fn report_differences(
+    call: &Call,
+    resource: &Resource,
+    earlier: &[Resource],
+    line: usize,
+    diagnostics: &mut Diagnostics,
+) {
+    match resource {
+        Resource::Service(ServiceKind::Heartbeat { .. } | ServiceKind::Lsb { .. }) => {
+            let text = format!(
+                "unlike heartbeat, xbeat polls `{} status`, and restarts or fails over unless it reports a running service: test that",
+                call.script
+            );
+            diagnostics.warning(line, text);
+        }
+        Resource::Service(_) => {
+            diagnostics.note(
+                line,
+                "unlike heartbeat, xbeat monitors services, and limits the time of a start or stop",
+            );
+        }
+        Resource::Address(Address { address, .. }) => {
+            if earlier.iter().any(|resource| matches!(resource, Resource::Service(_))) {
+                let text = format!(
+                    "{address} is added before the services start, but clients reach it only once they run"
+                );
+                diagnostics.note(line, text);
+            }
+            for option in call.arguments.iter().flat_map(|argument| argument.split('/').skip(2)) {
+                if option.contains(':') {
+                    diagnostics.note(line, dropped_label(option));
+                } else if option.parse::<Ipv4Addr>().is_ok() {
+                    diagnostics.note(line, format!("the broadcast address {option} was left out"));
+                }
+            }
+        }
+    }
+}
+
+/// Returns the note for an address label.
+pub(super) fn dropped_label(label: &str) -> String {
+    format!("the label {label} was left out: `ip address` shows the address, but `ifconfig` does not")
 }
 
 /// Converts `IPsrcaddr` to `source = true`. Returns whether a group has the address.

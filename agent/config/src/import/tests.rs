@@ -146,7 +146,7 @@ fn a_whole_cluster_is_converted_and_valid() {
     let pings: Vec<(&str, usize)> =
         settings.pings.iter().map(|ping| (ping.name.as_str(), ping.targets.len())).collect();
     assert_eq!(pings, [("192.168.1.254", 1), ("uplinks", 2)]);
-    assert_eq!(settings.pings[0].deadtime, Duration::from_secs(8));
+    assert_eq!(settings.pings[0].deadtime + settings.reachtime, Duration::from_secs(8));
     assert_eq!(settings.watchdog.as_deref(), Some(Path::new("/dev/watchdog")));
     let program = ProgramSettings {
         name: None,
@@ -161,10 +161,12 @@ fn a_whole_cluster_is_converted_and_valid() {
         "ha.cf: note: not needed any more: debugfile, apiauth, compression",
         "error: groups beta, beta-2 lack a fence",
         "a third [[node]] with witness = true prevents that",
+        "haresources:3: note: the label eth0:1 was left out",
+        "haresources:3: warning: unlike heartbeat, xbeat polls `mysql status`",
     ] {
         assert!(report.contains(words), "{words} is not in\n{report}");
     }
-    assert_eq!(report.lines().count(), 3, "{report}");
+    assert_eq!(report.lines().count(), 10, "{report}");
 }
 
 /// Calls in haresources, each with the equivalent resource.
@@ -478,5 +480,26 @@ proptest! {
                 prop_assert!(!errors.contains("correct the TOML"), "{errors}\n{text}");
             }
         }
+    }
+}
+
+#[test]
+fn directives_are_converted_only_where_they_mean_the_same() {
+    for (lines, expected) in [
+        ("rtprio 70", "scheduling = \"fifo\"\npriority = 70"),
+        ("rtprio 5", "ha.cf:1: note: `rtprio 5` was left out"),
+        ("logfile /var/log/ha-log", "file = \"/var/log/xbeat/ha-log\""),
+        ("logfile /var/log/ha-log\nlogfacility local0", "ha.cf:1: note: `logfile` was left out"),
+        ("logfile /var/log/ha-log\nuse_logd on", "not needed any more: use_logd, logfile"),
+        ("apiauth cl_status uid=a,b gid=c\napiauth ipfail uid=d", "readers = [\"%c\", \"a\", \"b\"]"),
+        (
+            "ping 192.168.1.254\nrespawn hacluster /usr/lib/heartbeat/ipfail",
+            "ha.cf:1: warning: xbeat fails over",
+        ),
+    ] {
+        let (text, report) =
+            converted(&format!("{lines}\nnode alpha beta\nbcast eth0"), "alpha 192.168.1.100", &alpha(), &[]);
+        checked(&text, "alpha");
+        assert!(text.contains(expected) || report.contains(expected), "{lines}\n{text}{report}");
     }
 }

@@ -5,12 +5,18 @@ use std::collections::BTreeMap;
 use crate::import::resources::Address;
 use crate::services::OcfAgent;
 
+/// Options that only order equal routes, or control keepalived's monitoring of them.
+pub(super) const UNNEEDED_ROUTE_OPTIONS: [&str; 4] = ["add", "prepend", "append", "no_track"];
+
 /// The options that follow an address.
 #[derive(Default)]
 pub(super) struct Options {
     pub(super) interface: Option<String>,
     /// Whether the address has a point-to-point peer.
     pub(super) has_peer: bool,
+    pub(super) label: Option<String>,
+    /// The other options that xbeat does not have.
+    pub(super) dropped: Vec<String>,
     /// The first option that keepalived does not know, and ignores.
     pub(super) unknown: Option<String>,
 }
@@ -24,9 +30,12 @@ impl Options {
             match option.as_str() {
                 "dev" => options.interface = Some(words.next()?.clone()),
                 "peer" => options.has_peer = words.next().is_some(),
-                // xbeat sets these for a virtual IP itself.
-                "brd" | "broadcast" | "label" | "scope" | "preferred_lft" => _ = words.next()?,
+                "label" => options.label = Some(words.next()?.clone()),
+                "brd" | "broadcast" | "scope" | "preferred_lft" => {
+                    options.dropped.push(format!("{option} {}", words.next()?))
+                }
                 "home" | "-nodad" | "mngtmpaddr" | "noprefixroute" | "autojoin" | "no_track" | "use_vmac" => {
+                    options.dropped.push(option.clone());
                 }
                 unknown => _ = options.unknown.get_or_insert_with(|| unknown.to_owned()),
             }
@@ -54,8 +63,8 @@ pub(super) fn route(words: &[String]) -> Result<OcfAgent, UnsupportedOption> {
                 scope = Some(words.next().ok_or_else(|| UnsupportedOption(word.clone()))?.as_str());
                 continue;
             }
-            // These only order routes that are otherwise equal.
-            "add" | "prepend" | "append" | "inet" | "inet6" | "no_track" => continue,
+            "inet" | "inet6" => continue,
+            option if UNNEEDED_ROUTE_OPTIONS.contains(&option) => continue,
             destination if destination == "default" || Address::read(destination).is_some() => {
                 parameters.insert("destination".to_owned(), destination.to_owned());
                 continue;

@@ -12,13 +12,14 @@ use agent_common::{NodeId, NodeSet};
 
 use super::keywords::BALANCER;
 use super::notify::{Notifier, Source};
-use super::{ADVERTS, Conf, Instance, SyncGroup};
+use super::ranking::{self, Candidate};
+use super::{Conf, Instance, SyncGroup, differences};
 use crate::import::cluster::{Cluster, Medium};
 use crate::import::resources::{Address, Group, Resource};
 use crate::import::{Diagnostics, FILL_IN, ImportError, Machine, Sources, write};
 use crate::services::{CheckSettings, OnNodes, ServiceKind};
 use crate::settings::DEFAULT_PORT;
-use crate::value::{NAME_MAX, is_name_char};
+use crate::value::{NAME_MAX, is_name_char, show_duration};
 
 /// The error for nodes that balance among themselves: the node without the virtual IP drops what the holder
 /// forwards to it.
@@ -28,6 +29,7 @@ const BALANCES_ITSELF: &str = "the nodes are real servers of their own virtual I
 /// Number of heartbeats per deadtime, so that some may be lost.
 const HEARTBEATS_PER_DEADTIME: u32 = 30;
 const KEEPALIVE_MIN: Duration = Duration::from_millis(10);
+const FAILBACK_DELAY_MAX: Duration = Duration::from_secs(3600);
 
 /// A node of the cluster, with its file if that was given.
 struct Member<'a> {
@@ -54,6 +56,11 @@ pub fn toml(
         group.checks.iter_mut().for_each(|check| check.nodes = check.nodes.normalized(all));
     }
     report_keywords(&members, diagnostics);
+    for conf in members.iter().filter_map(|member| member.conf) {
+        let mut found = Diagnostics::new(diagnostics.file.as_ref());
+        differences::report(conf, &mut found);
+        diagnostics.take_new(found);
+    }
     let hooks = notifier.hooks(with_file(&nodes, &members, &nodes));
     let mails: BTreeSet<&String> =
         members.iter().filter_map(|member| member.conf).flat_map(|conf| &conf.mails).collect();
@@ -69,13 +76,7 @@ pub fn toml(
         let text = format!(
             "`prefer` is a guess, since only the files of all nodes say who has the highest priority{same}: add --also NAME=FILE, or correct it"
         );
-        diagnostics.note(0, text);
-    }
-    if nodes.len() > 2 {
-        diagnostics.note(
-            0,
-            "a majority of the nodes must be up: with keepalived, a single remaining node kept serving",
-        );
+        diagnostics.warning(0, text);
     }
     let others: Vec<(String, Cluster)> = others
         .iter()
@@ -113,15 +114,22 @@ fn cluster(
 ) -> Cluster {
     let router = main.instances.first().map_or("", |first| first.router.as_str());
     let deadtime = main.instances.iter().map(Instance::deadtime).max().unwrap_or_default();
-    let confs = || members.iter().filter_map(|member| member.conf);
-    let delays = confs().flat_map(|conf| &conf.instances).map(Instance::preempt_delay);
+    for instance in main.instances.iter().filter(|instance| instance.deadtime() < deadtime) {
+        let text = format!(
+            "{} fails over after {} instead of {}, because all groups share one deadtime",
+            instance.name,
+            show_duration(deadtime),
+            show_duration(instance.deadtime())
+        );
+        diagnostics.warning_at(&instance.location, text);
+    }
+    let startup_delays = members.iter().filter_map(|member| member.conf?.startup_delay);
     Cluster {
         // The virtual router id is unique on the network.
         name: name(&format!("vrrp-{router}")),
         keepalive: (deadtime / HEARTBEATS_PER_DEADTIME).max(KEEPALIVE_MIN),
         deadtime,
-        reachtime: delays.max().filter(|delay| !delay.is_zero()),
-        initdead: confs().filter_map(|conf| conf.startup_delay).max().filter(|delay| *delay > deadtime),
+        initdead: startup_delays.max().filter(|delay| *delay > deadtime),
         ..to_heartbeat_model(main, nodes, machine, diagnostics)
     }
 }
@@ -200,7 +208,7 @@ fn members<'a>(
 
 /// Returns the nodes of an instance by priority. Among equals, the one with `state MASTER` comes first.
 fn prefer(instance: &Instance, members: &[Member<'_>]) -> Vec<String> {
-    let mut nodes: Vec<((u16, bool), &str)> =
+    let mut nodes: Vec<((i32, bool), &str)> =
         members.iter().filter_map(|member| Some((rank(instance, member)?, member.name.as_str()))).collect();
     nodes.sort_by_key(|(rank, _)| Reverse(*rank));
     nodes.into_iter().map(|(_, name)| name.to_owned()).collect()
@@ -208,23 +216,34 @@ fn prefer(instance: &Instance, members: &[Member<'_>]) -> Vec<String> {
 
 /// Returns a node's priority for an instance, and whether it starts as master. A node without a file is assumed to have the
 /// opposite role.
-fn rank(instance: &Instance, member: &Member<'_>) -> Option<(u16, bool)> {
+fn rank(instance: &Instance, member: &Member<'_>) -> Option<(i32, bool)> {
     match member.conf {
-        Some(conf) => conf.counterpart(instance).map(|same| (same.priority(), same.is_master)),
+        Some(conf) => {
+            conf.counterpart(instance).map(|same| (conf.effective_priority(same, 0), same.is_master))
+        }
         None if instance.is_master => Some((0, false)),
-        None => Some((u16::MAX, false)),
+        None => Some((i32::MAX, false)),
     }
 }
 
-/// Returns whether the instance fails back: one node has the highest priority, and no `nopreempt`.
-fn fails_back(instance: &Instance, members: &[Member<'_>]) -> bool {
-    let mut same: Vec<&Instance> =
-        members.iter().filter_map(|member| member.conf?.counterpart(instance)).collect();
-    same.sort_by_key(|same| Reverse(same.priority()));
-    match same.as_slice() {
-        [first, second, ..] if first.priority() == second.priority() => false,
-        [first, ..] => first.is_master || !first.nopreempt,
-        [] => true,
+/// Returns an instance's counterparts on the nodes with a file.
+fn candidates<'m>(instance: &Instance, members: &'m [Member<'m>]) -> Vec<Candidate<'m>> {
+    let candidates = members.iter().filter_map(|member| {
+        let conf = member.conf?;
+        Some(Candidate { node: &member.name, conf, instance: conf.counterpart(instance)? })
+    });
+    candidates.collect()
+}
+
+/// Returns the delay with which the instance fails back, if it does: one node has the highest priority, and no
+/// `nopreempt`.
+fn failback(instance: &Instance, members: &[Member<'_>]) -> Option<Duration> {
+    let mut candidates = candidates(instance, members);
+    candidates.sort_by_key(|candidate| Reverse(candidate.priority()));
+    match candidates.as_slice() {
+        [first, second, ..] if first.priority() == second.priority() => None,
+        [first, ..] => first.instance.nopreempt.is_none().then(|| first.failback_delay()),
+        [] => Some(Duration::ZERO),
     }
 }
 
@@ -260,6 +279,7 @@ fn groups(
         }));
         let routes = instance.routes.iter().cloned().map(ServiceKind::Ocf);
         group.resources.extend(routes.map(Resource::Service));
+        ranking::report(group, &candidates(instance, members), diagnostics);
         // Routes need the addresses.
         group.resources.sort_by_key(|resource| matches!(resource, Resource::Service(_)));
         for member in members {
@@ -287,7 +307,7 @@ fn split_large_groups(groups: Vec<Group>, diagnostics: &mut Diagnostics) -> Vec<
                 "{name} has more than {GROUP_ADDRESSES_MAX} addresses and services: the others are in {}, which may be on another node",
                 group.name
             );
-            diagnostics.note(0, text);
+            diagnostics.warning(0, text);
         }
         divided.push(group);
     }
@@ -320,10 +340,12 @@ fn group_of<'g>(
     let numbered = (2..).map(|number| format!("{wanted}-{number}"));
     let is_free = |name: &String| groups.iter().all(|group| group.name != *name);
     let name = std::iter::once(wanted.clone()).chain(numbered).find(is_free)?;
+    let failback = failback(instance, members);
     groups.push(Group {
         name,
         prefer,
-        auto_failback: fails_back(instance, members),
+        auto_failback: failback.is_some(),
+        failback_delay: failback.unwrap_or_default().min(FAILBACK_DELAY_MAX),
         resources: Vec::new(),
         checks: Vec::new(),
     });
@@ -333,17 +355,19 @@ fn group_of<'g>(
 /// Adds a node's checks and notify scripts for an instance.
 fn add_tracking(instance: &Instance, node: NodeId, conf: &Conf, group: &mut Group, notifier: &mut Notifier) {
     let Some(own) = conf.counterpart(instance) else { return };
-    let sync = conf.sync(own);
-    let is_in_group = |other: &&Instance| {
-        other.name == own.name || sync.is_some_and(|sync| sync.members.contains(&other.name))
-    };
-    let interfaces: Vec<&str> =
-        conf.instances.iter().filter(is_in_group).flat_map(Instance::interfaces_of_addresses).collect();
-    let instance_source = ("INSTANCE", &own.name, &own.tracking);
-    let sync_source = sync.map(|sync| ("GROUP", &sync.name, &sync.tracking));
-    for (kind, name, tracking) in std::iter::once(instance_source).chain(sync_source) {
-        notifier.add(node, &group.name, &Source { kind, name, priority: own.priority(), tracking });
-        tracking.checks(&interfaces).for_each(|check| add_check(group, node, check));
+    let priority = conf.effective_priority(own, 0);
+    notifier.add(
+        node,
+        &group.name,
+        &Source { kind: "INSTANCE", name: &own.name, priority, tracking: &own.tracking },
+    );
+    // The scripts of a sync group run once for all its members.
+    let is_first = conf.siblings(own).next().is_some_and(|first| first.name == own.name);
+    if let Some(SyncGroup { name, tracking, .. }) = conf.sync(own).filter(|_| is_first) {
+        notifier.add(node, &group.name, &Source { kind: "GROUP", name, priority: 0, tracking });
+    }
+    for tracker in conf.trackers(own) {
+        add_check(group, node, tracker.check());
     }
 }
 
@@ -390,9 +414,10 @@ fn servers(
                 continue;
             };
             add_check(group, node, check);
-            if let Some(location) = &server.notify {
-                let text = "`notify_down` is not run any more: the virtual IP fails over when the service does not respond";
-                diagnostics.note_at(location, text);
+            let text = "this became a TCP check, and the virtual IP fails over when it fails: the service must listen on 127.0.0.1 and the virtual IP";
+            diagnostics.warning_at(&server.location, text);
+            for script in &server.scripts {
+                diagnostics.warning_at(&script.location, format!("`{}` is not run any more", script.key()));
             }
         }
     }
@@ -418,10 +443,10 @@ fn compare(instance: &Instance, member: &Member<'_>, diagnostics: &mut Diagnosti
         );
         diagnostics.error_at(&same.location, text);
     }
-    if instance.advert != same.advert {
+    if instance.deadtime() != same.deadtime() {
         let text =
             format!("{other} has another advert_int for {name}: the deadtime is that of the first file");
-        diagnostics.note_at(&same.location, text);
+        diagnostics.warning_at(&same.location, text);
     }
     if instance.own_addresses() != same.own_addresses() {
         let theirs: Vec<String> =
@@ -431,6 +456,14 @@ fn compare(instance: &Instance, member: &Member<'_>, diagnostics: &mut Diagnosti
             &same.location,
             format!("{other} has other addresses for {name}: xbeat.toml has those of the first file{more}"),
         );
+    }
+    if instance.own_addresses() == same.own_addresses()
+        && !same.addresses.iter().all(|own| instance.addresses.contains(own))
+    {
+        let text = format!(
+            "{other} has another prefix or `dev` for an address of {name}: xbeat.toml has that of the first file"
+        );
+        diagnostics.warning_at(&same.location, text);
     }
     if instance.routes != same.routes {
         let text = format!("{other} has other routes for {name}: xbeat.toml has those of the first file");
@@ -484,30 +517,12 @@ fn to_heartbeat_model(
 }
 
 impl Instance {
-    /// Returns the time after which keepalived's backup took over.
-    fn deadtime(&self) -> Duration {
-        self.advert.saturating_mul(self.adverts.unwrap_or(ADVERTS))
-    }
-
-    /// Returns the effective `preempt_delay`. It applies only with `state BACKUP` and without `nopreempt`.
-    const fn preempt_delay(&self) -> Duration {
-        if self.is_master || self.nopreempt { Duration::ZERO } else { self.preempt_delay }
-    }
-
     fn own_addresses(&self) -> BTreeSet<IpAddr> {
         self.addresses.iter().map(|address| address.address).collect()
-    }
-
-    fn interfaces_of_addresses(&self) -> impl Iterator<Item = &str> {
-        self.addresses.iter().filter_map(|address| address.interface.as_deref().or(self.interface.as_deref()))
     }
 }
 
 impl Conf {
-    fn sync(&self, instance: &Instance) -> Option<&SyncGroup> {
-        self.syncs.iter().find(|sync| sync.members.contains(&instance.name))
-    }
-
     /// Returns this node's counterpart of another node's instance: the one with the same router id, or else
     /// with a common address.
     fn counterpart(&self, instance: &Instance) -> Option<&Instance> {

@@ -17,6 +17,10 @@ const LINES: &[(Block, &str, &str)] = &[
     (Block::Globals, "", "vrrp_startup_delay 30"),
     (Block::Globals, "", "vrrp_delay_after_boot 30"),
     (Block::Globals, "smtp_alert", "notification_email { root@example.org }"),
+    (Block::Globals, "", "vrrp_strict"),
+    (Block::Globals, "", "enable_script_security"),
+    (Block::SyncGroup, "", "global_tracking"),
+    (Block::SyncGroup, "", "sync_group_tracking_weight"),
     (Block::SyncGroup, "", "group { W }"),
     (Block::SyncGroup, "", "track_interface { eth7 }"),
     (Block::SyncGroup, "", "track_script { script }"),
@@ -47,6 +51,8 @@ const LINES: &[(Block, &str, &str)] = &[
     (Block::Instance, "", "notify_master /x"),
     (Block::Instance, "", "notify_backup /x"),
     (Block::Instance, "", "notify_fault /x"),
+    (Block::Instance, "", "strict_mode"),
+    (Block::Script, "rise 2", "init_fail"),
     (Block::Script, "", "script /x"),
     (Block::Script, "", "interval 7"),
     (Block::Script, "", "timeout 7"),
@@ -60,6 +66,9 @@ const LINES: &[(Block, &str, &str)] = &[
     (Block::Process, "", "weight 7"),
     (Block::Process, "", "quorum 7"),
     (Block::Process, "", "quorum_max 7"),
+    (Block::Process, "", "delay 7"),
+    (Block::Process, "", "fork_delay 7"),
+    (Block::Process, "", "terminate_delay 7"),
 ];
 
 /// Returns the keywords, each with the name of its block.
@@ -112,8 +121,9 @@ fn converted(block: Block, added: &str) -> String {
         "global_defs {{\n{}\n}}\n\
          vrrp_script script {{\nscript /script\n{}\n}}\n\
          vrrp_track_process process {{\n{}\nprocess httpd\n}}\n\
+         vrrp_script minor {{\nscript /minor\nweight 1\n}}\n\
          vrrp_sync_group S {{\ngroup {{\nV\n}}\n{}\n}}\n\
-         vrrp_instance V {{\nvirtual_router_id 51\nvirtual_ipaddress {{\n192.0.2.100\n}}\n{}\n}}\n\
+         vrrp_instance V {{\nvirtual_router_id 51\ntrack_script {{ minor }}\nvirtual_ipaddress {{\n192.0.2.100\n}}\n{}\n}}\n\
          vrrp_instance W {{\ninterface eth0\nvirtual_router_id 52\nvirtual_ipaddress {{\n192.0.2.102\n}}\n\
          track_script {{\nscript\n}}\ntrack_process {{\nprocess\n}}\nnotify /w\n}}\n",
         line(Block::Globals),
@@ -123,9 +133,10 @@ fn converted(block: Block, added: &str) -> String {
         line(Block::Instance),
     );
     let mut diagnostics = Diagnostics::new(Path::new("f"));
-    let conf = Conf::read(Path::new("f"), &text, "alpha", &|_, _| Vec::new(), &mut diagnostics).unwrap();
+    let mut conf = Conf::read(Path::new("f"), &text, "alpha", &|_, _| Vec::new(), &mut diagnostics).unwrap();
+    conf.set_default_user(false, &mut diagnostics);
     let text = toml("alpha", &conf, &[], &mut Machine::default(), &mut diagnostics).unwrap();
-    diagnostics.into_list().iter().fold(text, |text, diagnostic| format!("{text}{diagnostic}\n"))
+    diagnostics.into_list().iter().fold(text, |text, diagnostic| format!("{text}{}\n", diagnostic.text))
 }
 
 #[test]
@@ -142,6 +153,7 @@ fn each_converted_keyword_changes_the_output() {
                 assert!(!result.contains(&format!("`{line}`")), "{result}");
             }
             Handling::NotNeeded
+            | Handling::UsedBy(_)
             | Handling::Mail
             | Handling::Differs(_)
             | Handling::Instead(_)

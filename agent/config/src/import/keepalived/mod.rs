@@ -2,29 +2,35 @@
 //! instance or sync group becomes a group. Each node has its own file, with its own priorities.
 
 mod address;
+mod command;
 mod convert;
+mod differences;
+mod effective;
 mod keywords;
 mod notify;
+mod ranking;
 mod repeat;
 mod script_validation;
 mod scripts;
 mod statement;
+mod tracker;
 mod virtual_server;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::path::Path;
 use std::time::Duration;
 
+use self::command::User;
 pub use self::convert::toml;
 use self::keywords::{Block, Handling, Unknown};
-pub use self::script_validation::TrackScript;
-use self::scripts::{Tracker, Tracking, seconds};
+pub use self::script_validation::{DEFAULT_USER, TrackScript};
+use self::scripts::{Definition, Tracking};
 pub use self::statement::Include;
-use self::statement::{Statement, Statements};
+use self::statement::{Statement, Statements, seconds};
 use self::virtual_server::VirtualServer;
 use crate::encoding::is_conflict_marker;
-use crate::import::resources::Address;
+use crate::import::resources::{Address, dropped_label};
 use crate::import::{Diagnostics, ImportError, Location};
 use crate::services::OcfAgent;
 
@@ -42,7 +48,9 @@ const PRIORITY_OF_OWNER: u16 = 255;
 pub struct Conf {
     instances: Vec<Instance>,
     syncs: Vec<SyncGroup>,
-    scripts: Vec<TrackScript>,
+    has_script_security: bool,
+    /// The labels of the virtual IPs.
+    labels: BTreeSet<String>,
     servers: Vec<VirtualServer>,
     /// The delay before VRRP starts.
     startup_delay: Option<Duration>,
@@ -66,8 +74,11 @@ struct Instance {
     interface: Option<String>,
     priority: Option<u16>,
     is_master: bool,
-    nopreempt: bool,
-    preempt_delay: Duration,
+    is_strict: Option<bool>,
+    /// False with `dont_track_primary`.
+    tracks_primary: bool,
+    nopreempt: Option<Location>,
+    preempt_delay: Option<(Location, Duration)>,
     advert: Duration,
     adverts: Option<u32>,
     source: Option<IpAddr>,
@@ -82,14 +93,19 @@ struct Instance {
 struct SyncGroup {
     name: String,
     members: Vec<String>,
+    /// Whether its members' weighted scripts count.
+    tracks_weights: bool,
     tracking: Tracking,
 }
 
 /// The parser's state for a whole file.
 struct Reader<'r> {
-    checks: BTreeMap<String, Tracker>,
+    file: &'r [Statement],
+    include: &'r Include<'r>,
+    definitions: Vec<Definition>,
     /// The default user for scripts.
-    script_user: Option<String>,
+    script_user: Option<User>,
+    is_strict: bool,
     default_interface: Option<String>,
     adverts: u32,
     has_virtual_servers: bool,
@@ -114,13 +130,20 @@ impl Conf {
         include: &Include<'_>,
         diagnostics: &mut Diagnostics,
     ) -> Result<Self, ImportError> {
-        let Statements { list, open, conditions } = statement::statements(file, text, node, include)?;
+        let Statements { list, open, conditions, ambiguous } =
+            statement::statements(file, text, node, include)?;
         if let Some(location) = open {
             diagnostics.note_at(&location, "a `}` is missing at the end, which keepalived tolerates");
         }
+        for (location, reason) in ambiguous {
+            diagnostics.warning_at(&location, reason);
+        }
         let mut reader = Reader {
-            checks: scripts::checks(&list, include, diagnostics),
-            script_user: scripts::script_user(&list),
+            file: &list,
+            include,
+            definitions: Vec::new(),
+            script_user: None,
+            is_strict: false,
             default_interface: None,
             adverts: ADVERTS,
             has_virtual_servers: list.iter().any(|statement| statement.key() == "virtual_server"),
@@ -129,18 +152,23 @@ impl Conf {
                 .filter(|statement| statement.key() == "vrrp_instance")
                 .map(|statement| statement.value().to_owned())
                 .collect(),
-            conf: Self { conditions, scripts: script_validation::scripts(&list), ..Self::default() },
+            conf: Self { conditions, ..Self::default() },
             diagnostics,
         };
-        list.iter().for_each(|statement| reader.block(statement));
-        let Reader { default_interface, adverts, mut conf, checks, diagnostics, .. } = reader;
-        for name in checks.iter().filter(|(_, watch)| !watch.is_tracked()).map(|(name, _)| name) {
+        // keepalived's parent process has read the global settings before VRRP starts.
+        let (globals, others): (Vec<_>, Vec<_>) =
+            list.iter().partition(|statement| statement.key() == "global_defs");
+        globals.into_iter().chain(others).for_each(|statement| reader.block(statement));
+        let Reader { default_interface, adverts, is_strict, mut conf, definitions, diagnostics, .. } = reader;
+        for Definition { name, .. } in definitions.iter().filter(|definition| !definition.is_tracked) {
             diagnostics.note(0, format!("no instance tracks `{name}`, so keepalived does not run it"));
         }
         for instance in &mut conf.instances {
             instance.interface = instance.interface.take().or_else(|| default_interface.clone());
             instance.adverts.get_or_insert(adverts);
+            instance.is_strict.get_or_insert(is_strict);
         }
+        conf.apply_overrides(diagnostics);
         match &conf.smtp_alert {
             None if !conf.mails.is_empty() => {
                 conf.mails.clear();
@@ -185,9 +213,8 @@ impl Reader<'_> {
             "vrrp_instance" => self.instance(statement),
             "vrrp_sync_group" => self.sync(statement),
             "virtual_server" => self.conf.servers.push(VirtualServer::read(statement)),
-            // Read before the instances.
-            "vrrp_script" => self.check_keywords(Block::Script, &statement.block),
-            "vrrp_track_process" => self.check_keywords(Block::Process, &statement.block),
+            "vrrp_script" => self.tracker(Block::Script, statement),
+            "vrrp_track_process" => self.tracker(Block::Process, statement),
             _ => {}
         }
     }
@@ -208,9 +235,18 @@ impl Reader<'_> {
                 "vrrp_startup_delay" | "vrrp_delay_after_boot" => {
                     let delay = seconds(value);
                     self.conf.startup_delay = self.conf.startup_delay.max(delay);
+                    if delay.is_some_and(|delay| !delay.is_zero()) {
+                        let text = "xbeat waits this long for a silent peer and before a failback, but serves at once if its peer is up and does not serve";
+                        self.diagnostics.warning_at(&line.location, text);
+                    }
                     delay.is_some()
                 }
-                // Read before the scripts.
+                "vrrp_strict" => set(&mut self.is_strict, Some(true)),
+                "enable_script_security" => set(&mut self.conf.has_script_security, Some(true)),
+                "script_user" => {
+                    self.script_user = User::read(line.values(), &line.location, self.diagnostics);
+                    true
+                }
                 _ => true,
             };
             if !is_read {
@@ -219,11 +255,11 @@ impl Reader<'_> {
         }
     }
 
-    /// Reports the lines that are not converted.
-    fn check_keywords(&mut self, block: Block, lines: &[Statement]) {
-        for line in lines {
+    fn tracker(&mut self, block: Block, statement: &Statement) {
+        for line in &statement.block {
             self.is_converted(block, line);
         }
+        self.define(statement);
     }
 
     fn instance(&mut self, statement: &Statement) {
@@ -234,8 +270,10 @@ impl Reader<'_> {
             interface: None,
             priority: None,
             is_master: false,
-            nopreempt: false,
-            preempt_delay: Duration::ZERO,
+            is_strict: None,
+            tracks_primary: statement.find("dont_track_primary").is_none(),
+            nopreempt: None,
+            preempt_delay: None,
             advert: ADVERT,
             adverts: None,
             source: None,
@@ -253,10 +291,6 @@ impl Reader<'_> {
             if self.is_converted(Block::Instance, line) && !self.setting(&mut instance, line) {
                 self.report_invalid(line);
             }
-        }
-        if let Some(line) = statement.find("nopreempt").filter(|_| instance.is_master) {
-            let text = "`nopreempt` applies only with `state BACKUP`: this node fails back, as it did with keepalived";
-            self.diagnostics.note_at(&line.location, text);
         }
         if statement.block.iter().all(|line| line.key() != "virtual_router_id") {
             let text =
@@ -289,14 +323,18 @@ impl Reader<'_> {
                 set(&mut instance.router, id.map(|id| id.to_string()))
             }
             "state" => self.state(instance, line),
-            "preempt" => set(&mut instance.nopreempt, Some(false)),
-            "nopreempt" => set(&mut instance.nopreempt, Some(true)),
+            "preempt" => set(&mut instance.nopreempt, Some(None)),
+            "nopreempt" => set(&mut instance.nopreempt, Some(Some(line.location.clone()))),
+            "strict_mode" => set(&mut instance.is_strict, Some(Some(!is_off(line)))),
             "priority" => {
                 let priority =
                     value.parse().ok().filter(|priority| (1..=PRIORITY_OF_OWNER).contains(priority));
                 set(&mut instance.priority, priority.map(Some))
             }
-            "preempt_delay" => set(&mut instance.preempt_delay, seconds(value)),
+            "preempt_delay" => set(
+                &mut instance.preempt_delay,
+                seconds(value).map(|delay| Some((line.location.clone(), delay))),
+            ),
             "advert_int" => set(&mut instance.advert, seconds(value).filter(|advert| !advert.is_zero())),
             "down_timer_adverts" => set(&mut instance.adverts, value.parse().ok().map(Some)),
             "unicast_src_ip" | "mcast_src_ip" => set(&mut instance.source, host(value).map(Some)),
@@ -311,6 +349,10 @@ impl Reader<'_> {
             }
             "virtual_routes" => {
                 instance.routes.extend(line.block.iter().filter_map(|line| self.route(line)));
+                if !instance.routes.is_empty() {
+                    let text = "routes need `resource-agents`, and unlike with keepalived, a node that cannot add one does not serve";
+                    self.diagnostics.warning_at(&line.location, text);
+                }
                 true
             }
             _ => {
@@ -340,6 +382,7 @@ impl Reader<'_> {
         let mut sync = SyncGroup {
             name: statement.value().to_owned(),
             members: Vec::new(),
+            tracks_weights: false,
             tracking: Tracking::default(),
         };
         for line in &statement.block {
@@ -354,10 +397,10 @@ impl Reader<'_> {
             if !self.is_converted(Block::SyncGroup, line) {
                 continue;
             }
-            if line.key() == "group" {
-                sync.members.extend(line.block.iter().flat_map(|member| &member.words).cloned());
-            } else {
-                self.apply_tracking(&mut sync.tracking, line);
+            match line.key() {
+                "group" => sync.members.extend(line.block.iter().flat_map(|member| &member.words).cloned()),
+                "global_tracking" | "sync_group_tracking_weight" => sync.tracks_weights = true,
+                _ => self.apply_tracking(&mut sync.tracking, line),
             }
         }
         self.conf.syncs.push(sync);
@@ -370,6 +413,7 @@ impl Reader<'_> {
         if peer.is_none() || !is_one {
             self.report_invalid(line);
         }
+        self.conf.unneeded.extend(line.values().iter().filter(|word| word.ends_with("_ttl")).cloned());
         peer
     }
 
@@ -404,6 +448,17 @@ impl Reader<'_> {
             );
             self.diagnostics.error_at(&line.location, text);
         }
+        if let Some(label) = options.label {
+            self.diagnostics.note_at(&line.location, dropped_label(&label));
+            self.conf.labels.insert(label);
+        }
+        if !options.dropped.is_empty() {
+            let text = format!(
+                "`{}` was left out: xbeat sets the options of an address itself",
+                options.dropped.join(" ")
+            );
+            self.diagnostics.note_at(&line.location, text);
+        }
         address.interface = options.interface;
         Some(address)
     }
@@ -417,6 +472,9 @@ impl Reader<'_> {
             );
             self.diagnostics.error_at(&line.location, text);
         }
+        let unneeded =
+            line.words.iter().filter(|word| address::UNNEEDED_ROUTE_OPTIONS.contains(&word.as_str()));
+        self.conf.unneeded.extend(unneeded.cloned());
         route.ok()
     }
 
@@ -432,7 +490,7 @@ impl Reader<'_> {
     /// Returns whether a line is converted, and reports it if not.
     fn is_converted(&mut self, block: Block, line: &Statement) -> bool {
         let key = line.key();
-        let is_off = matches!(line.value(), "off" | "false" | "no");
+        let is_off = is_off(line);
         match keywords::handling(block, key) {
             Ok(Handling::Converted) => return true,
             Ok(Handling::Mail) if !is_off => {
@@ -445,8 +503,10 @@ impl Reader<'_> {
             Ok(Handling::Differs(how)) if !is_off => {
                 self.diagnostics.note_at(&line.location, format!("`{key}`: {how}"))
             }
+            Ok(Handling::UsedBy(user)) if self.file.iter().any(|block| block.find(user).is_some()) => {}
             Ok(
                 Handling::NotNeeded
+                | Handling::UsedBy(_)
                 | Handling::Mail
                 | Handling::Instead(_)
                 | Handling::Differs(_)
@@ -474,11 +534,8 @@ impl Reader<'_> {
     }
 }
 
-impl Instance {
-    /// Returns the effective priority. The node with the highest one serves.
-    fn priority(&self) -> u16 {
-        self.priority.unwrap_or(if self.is_master { PRIORITY_OF_OWNER } else { PRIORITY })
-    }
+fn is_off(line: &Statement) -> bool {
+    matches!(line.value(), "off" | "false" | "no")
 }
 
 /// Parses an address, and ignores a prefix length as keepalived does.

@@ -1,32 +1,43 @@
 //! Converts keepalived's notify scripts to `[[hook]]` sections. Each user gets one hook, which runs the
 //! scripts of all groups.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use agent_common::{NodeId, NodeSet};
 
-use super::scripts::{Notify, Tracking};
+use super::command::hidden_script;
+use super::scripts::{Notify, State, Tracking};
 use crate::services::{HookSettings, OnNodes};
+use crate::shell::shell_word;
+
+/// The changes of a node's role, as `FROM:TO`, each with the script and the argument of `notify` for it. The
+/// first match applies.
+const TRANSITIONS: [(&[&str], Option<State>, &str); 5] = [
+    (&["*:holder"], Some(State::Master), "MASTER"),
+    (&["*:standby", "*:lost"], Some(State::Backup), "BACKUP"),
+    (&["*:fault"], Some(State::Fault), "FAULT"),
+    // systemd kills a job of `notify_master` with keepalived. Here, only `notify_backup` can stop it.
+    (&["holder:stopped"], Some(State::Backup), "STOP"),
+    (&["*:stopped"], None, "STOP"),
+];
+
+/// The end of a hook. keepalived neither waits for a script nor kills it, but by default it stays a backup for 3 s,
+/// so that `notify_backup` rarely overlaps with `notify_master`.
+const END: &str = "\
+esac >/dev/null 2>&1 &
+# Scripts have no time limit, but the next ones wait at most 3 s for them.
+for _ in $(seq 60); do kill -0 $! 2>/dev/null || break; sleep 0.05; done";
+
+/// The commands of one hook, by group and index in [`TRANSITIONS`].
+type Commands = BTreeMap<(String, usize), Vec<String>>;
 
 /// Collects the scripts of all nodes.
 #[derive(Default)]
 pub(super) struct Notifier {
-    calls: Vec<Call>,
-}
-
-/// A command that a node runs when a group changes state.
-struct Call {
-    node: NodeId,
-    user: Option<String>,
-    /// The `case` pattern, `GROUP:STATE`, with the state as events name it.
-    case: String,
-    command: String,
-    /// The command's last argument. It has no meaning in xbeat, so nodes that differ only in it can share a
-    /// hook.
-    priority: Option<u16>,
+    by_user: BTreeMap<(Option<String>, NodeId), Commands>,
 }
 
 /// A keepalived instance or sync group, as notify scripts see it.
@@ -34,88 +45,57 @@ pub(super) struct Source<'s> {
     /// `INSTANCE` or `GROUP`.
     pub(super) kind: &'static str,
     pub(super) name: &'s str,
-    pub(super) priority: u16,
+    pub(super) priority: i32,
     pub(super) tracking: &'s Tracking,
 }
 
 impl Notifier {
     pub(super) fn add(&mut self, node: NodeId, group: &str, source: &Source<'_>) {
         let Source { kind, name, priority, tracking } = source;
-        for Notify { states, command, user, .. } in tracking.notify() {
-            for (theirs, ours) in *states {
-                // Only the generic `notify` script gets arguments.
-                let has_arguments = states.len() > 1;
-                let arguments =
-                    if has_arguments { format!(" {kind} {name} {theirs}") } else { String::new() };
-                let call = Call {
-                    node,
-                    user: user.clone(),
-                    case: format!("{group}:{ours}"),
-                    command: format!("{command}{arguments}"),
-                    priority: has_arguments.then_some(*priority),
+        for Notify { state, command } in &tracking.notify {
+            let commands = self.by_user.entry((command.user.name(), node)).or_default();
+            for (index, (_, script, argument)) in TRANSITIONS.iter().enumerate() {
+                let line = match state {
+                    None => {
+                        format!("{} {kind} {} {argument} {priority}", command.shell_line(), shell_word(name))
+                    }
+                    Some(_) if state == script => command.shell_line(),
+                    Some(_) => continue,
                 };
-                if !self.calls.iter().any(|known| known.node == node && known.is_equivalent(&call)) {
-                    self.calls.push(call);
-                }
+                commands.entry((group.to_owned(), index)).or_default().push(line);
             }
         }
     }
 
-    /// Builds the hooks. `all` are the nodes whose files were read.
-    pub(super) fn hooks(mut self, all: NodeSet) -> Vec<HookSettings> {
-        self.calls.sort_by(|one, other| one.case.cmp(&other.case));
-        let users: BTreeSet<&Option<String>> = self.calls.iter().map(|call| &call.user).collect();
-        let mut hooks = Vec::new();
-        for user in users {
-            // Nodes with the same commands share a hook.
-            let mut shared: Vec<(NodeSet, Vec<&Call>)> = Vec::new();
-            for node in all.iter() {
-                let calls: Vec<&Call> =
-                    self.calls.iter().filter(|call| call.node == node && call.user == *user).collect();
-                match shared.iter_mut().find(|(_, known)| are_equivalent(known, &calls)) {
-                    Some((nodes, _)) => nodes.insert(node),
-                    None if calls.is_empty() => {}
-                    None => shared.push((NodeSet::from_iter([node]), calls)),
-                }
+    /// Builds the hooks. `all` are the nodes whose files were read. Nodes with the same commands share a hook.
+    pub(super) fn hooks(self, all: NodeSet) -> Vec<HookSettings> {
+        let mut hooks: Vec<HookSettings> = Vec::new();
+        for ((user, node), commands) in self.by_user {
+            let arguments = hidden_script(&script(&commands));
+            match hooks.iter_mut().find(|hook| hook.user == user && hook.arguments == arguments) {
+                Some(hook) => hook.nodes = hook.nodes.with(node).normalized(all),
+                None => hooks.push(HookSettings {
+                    on: vec!["role".to_owned()],
+                    run: PathBuf::from("/bin/sh"),
+                    arguments,
+                    timeout: Duration::from_secs(30),
+                    user,
+                    nodes: OnNodes::Only(NodeSet::from_iter([node])).normalized(all),
+                }),
             }
-            hooks.extend(shared.iter().map(|(nodes, calls)| HookSettings {
-                on: vec!["group".to_owned()],
-                run: PathBuf::from("/bin/sh"),
-                arguments: vec!["-c".to_owned(), script(calls)],
-                timeout: Duration::from_secs(30),
-                user: user.clone(),
-                nodes: OnNodes::Only(*nodes).normalized(all),
-            }));
         }
         hooks
     }
 }
 
-impl Call {
-    fn is_equivalent(&self, other: &Self) -> bool {
-        (&self.user, &self.case, &self.command) == (&other.user, &other.case, &other.command)
-    }
-
-    fn command_line(&self) -> String {
-        match self.priority {
-            Some(priority) => format!("{} {priority}", self.command),
-            None => self.command.clone(),
-        }
-    }
-}
-
-fn are_equivalent(one: &[&Call], other: &[&Call]) -> bool {
-    one.len() == other.len() && one.iter().zip(other).all(|(one, other)| one.is_equivalent(other))
-}
-
-fn script(calls: &[&Call]) -> String {
-    let mut script =
-        "[ \"$XBEAT_FROM\" != \"$XBEAT_TO\" ] || exit 0\ncase $XBEAT_GROUP:$XBEAT_TO in\n".to_owned();
-    for calls in calls.chunk_by(|one, other| one.case == other.case) {
-        let commands: Vec<String> = calls.iter().map(|call| call.command_line()).collect();
-        let case = calls.first().map_or("", |call| &call.case);
+fn script(commands: &Commands) -> String {
+    let mut script = "case $XBEAT_GROUP:$XBEAT_FROM:$XBEAT_TO in\n".to_owned();
+    for ((group, index), lines) in commands {
+        let changes = TRANSITIONS.get(*index).into_iter().flat_map(|(changes, ..)| *changes);
+        let pattern = Vec::from_iter(changes.map(|change| format!("{group}:{change}"))).join(" | ");
+        let wait = if lines.len() > 1 { " & wait" } else { "" };
         // Writing to a String does not fail.
-        let _ = writeln!(script, "{case}) {} ;;", commands.join("; "));
+        let _ = writeln!(script, "{pattern}) {}{wait} ;;", lines.join(" & "));
     }
-    script + "esac"
+    script + END
 }

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::BLOCKS;
 use super::repeat::{self, Iterations};
@@ -67,6 +68,11 @@ impl Statement {
     }
 }
 
+/// Parses a number of seconds. Returns `None` if it is not a valid duration.
+pub(super) fn seconds(text: &str) -> Option<Duration> {
+    Duration::try_from_secs_f64(text.parse().ok()?).ok()
+}
+
 /// A parsed file, as it applies to one node.
 pub(super) struct Statements {
     pub(super) list: Vec<Statement>,
@@ -74,6 +80,8 @@ pub(super) struct Statements {
     pub(super) open: Option<Location>,
     /// The nodes that `@NAME` and `@^NAME` name.
     pub(super) conditions: BTreeSet<String>,
+    /// The lines that keepalived may read differently, each with the reason.
+    pub(super) ambiguous: Vec<(Location, &'static str)>,
 }
 
 /// Parses the file of `node`.
@@ -91,6 +99,7 @@ pub(super) fn statements(
         include,
         definitions: standard(node),
         conditions: BTreeSet::new(),
+        ambiguous: Vec::new(),
         lines: Vec::new(),
         length: 0,
     };
@@ -133,7 +142,12 @@ pub(super) fn statements(
         Some(Statement { location: Location { file, line }, .. }) => {
             Err(ImportError::OpenBlock { file: file.to_string(), line: *line })
         }
-        None => Ok(Statements { list: lines, open: last, conditions: reader.conditions }),
+        None => Ok(Statements {
+            list: lines,
+            open: last,
+            conditions: reader.conditions,
+            ambiguous: reader.ambiguous,
+        }),
     }
 }
 
@@ -163,6 +177,7 @@ struct Reader<'r> {
     /// defined.
     definitions: BTreeMap<String, Vec<String>>,
     conditions: BTreeSet<String>,
+    ambiguous: Vec<(Location, &'static str)>,
     lines: Vec<(Location, Vec<Token>)>,
     /// Total size of the expanded text so far.
     length: usize,
@@ -228,6 +243,7 @@ impl Reader<'_> {
             return Ok(None);
         }
         if !self.include(origin, line)? {
+            self.ambiguous.extend(ambiguity(line).map(|reason| (origin.location.clone(), reason)));
             self.lines.push((origin.location.clone(), tokens(line)));
         }
         Ok(None)
@@ -415,10 +431,27 @@ impl Quote {
     }
 }
 
+fn is_command(line: &str) -> bool {
+    ["script", "notify"].iter().any(|command| line.starts_with(command))
+}
+
+/// Returns why keepalived may not read a line as [`tokens`] does.
+fn ambiguity(line: &str) -> Option<&'static str> {
+    if is_command(line) {
+        return line.contains('\\').then_some(
+            "the meaning of a backslash depends on keepalived's version: check the command in xbeat.toml",
+        );
+    }
+    let (before, _) = line.split_once('{')?;
+    // The brace becomes part of the keyword, or of the name by which the script is tracked.
+    let is_looked_up = !before.contains([' ', '\t']) || before.starts_with("vrrp_script");
+    (is_looked_up && before.ends_with(is_name_char))
+        .then_some("without a blank before `{`, keepalived ignores this block, but it was imported: check that you want it")
+}
+
 /// Splits a line into tokens. Quotes preserve blanks, and each brace is a token.
 fn tokens(line: &str) -> Vec<Token> {
-    let is_command = ["script", "notify"].iter().any(|command| line.starts_with(command));
-    let mut quote = Quote { open: None, is_command };
+    let mut quote = Quote { open: None, is_command: is_command(line) };
     let mut tokens = Vec::new();
     let mut word = None::<String>;
     let mut characters = line.chars();

@@ -36,6 +36,7 @@ vrrp_sync_group GATEWAY {
         OUTSIDE
         INSIDE
     }
+    sync_group_tracking_weight
     notify_master "/etc/keepalived/conntrack.sh primary"
     notify_backup "/etc/keepalived/conntrack.sh backup"
     notify /etc/keepalived/log.sh
@@ -76,7 +77,7 @@ vrrp_instance INSIDE {
 }
 "#;
 
-const CONVERTED: &str = r#"# Converted by `xbeat import`; the same on every node.
+const CONVERTED: &str = r#"# Converted by `xbeat import`. Use the same file on every node.
 
 [cluster]
 name = "vrrp-51"
@@ -105,19 +106,25 @@ type = "bcast"
 interface = "eth1"
 
 [[hook]]
-on = ["group"]
+on = ["role"]
 run = ["/bin/sh", "-c", """
-[ "$XBEAT_FROM" != "$XBEAT_TO" ] || exit 0
-case $XBEAT_GROUP:$XBEAT_TO in
-GATEWAY:failed) /etc/keepalived/log.sh GROUP GATEWAY FAULT 150 ;;
-GATEWAY:serving) /etc/keepalived/conntrack.sh primary; /etc/keepalived/log.sh GROUP GATEWAY MASTER 150 ;;
-GATEWAY:stopped) /etc/keepalived/conntrack.sh backup; /etc/keepalived/log.sh GROUP GATEWAY BACKUP 150 ;;
-esac"""]
+exec /bin/sh <<'END' # hides these lines from pgrep
+case $XBEAT_GROUP:$XBEAT_FROM:$XBEAT_TO in
+GATEWAY:*:holder) /etc/keepalived/conntrack.sh primary & /etc/keepalived/log.sh GROUP GATEWAY MASTER 0 & wait ;;
+GATEWAY:*:standby | GATEWAY:*:lost) /etc/keepalived/conntrack.sh backup & /etc/keepalived/log.sh GROUP GATEWAY BACKUP 0 & wait ;;
+GATEWAY:*:fault) /etc/keepalived/log.sh GROUP GATEWAY FAULT 0 ;;
+GATEWAY:holder:stopped) /etc/keepalived/conntrack.sh backup & /etc/keepalived/log.sh GROUP GATEWAY STOP 0 & wait ;;
+GATEWAY:*:stopped) /etc/keepalived/log.sh GROUP GATEWAY STOP 0 ;;
+esac >/dev/null 2>&1 &
+# Scripts have no time limit, but the next ones wait at most 3 s for them.
+for _ in $(seq 60); do kill -0 $! 2>/dev/null || break; sleep 0.05; done
+END"""]
 
 [[group]]
 name = "GATEWAY"
 prefer = ["alpha", "beta"]
 auto_failback = true
+failback_delay = "3s"
 [[group.resource]]
 type = "ip"
 address = "192.0.2.100/24"
@@ -134,6 +141,8 @@ interface = "eth1"
 type = "process"
 name = "haproxy"
 interval = "2s"
+rise = 1
+fall = 1
 weight = 20
 [[group.check]]
 type = "exec"
@@ -141,12 +150,16 @@ run = ["/etc/keepalived/link.sh", "--wan"]
 name = "chk_link"
 interval = "1s"
 timeout = "5s"
+rise = 1
+fall = 1
 mode = "require"
 [[group.check]]
 type = "exec"
 run = ["/bin/grep", "-q", "1", "/sys/class/net/eth2/carrier"]
 name = "carrier of eth2"
 interval = "1s"
+rise = 1
+fall = 1
 weight = 5
 "#;
 
@@ -191,9 +204,7 @@ fn a_pair_is_converted_to_a_concise_configuration() {
     assert_eq!(text, CONVERTED, "{report}");
     assert!(!report.contains("error"), "{report}");
     assert!(
-        report.contains(
-            "not needed any more: authentication, enable_script_security, notification_email, router_id"
-        ),
+        report.contains("not needed any more: authentication, notification_email, router_id"),
         "{report}"
     );
     checked(&text);
@@ -346,8 +357,11 @@ fn track_scripts_become_equivalent_checks() {
         ("pidof /usr/sbin/nginx", "process nginx"),
         ("</dev/tcp/127.0.0.1/443", "tcp 127.0.0.1:443"),
         ("/etc/keepalived/check.sh a b", "/etc/keepalived/check.sh a b"),
-        ("curl -f http://127.0.0.1/", "/bin/sh -c curl -f http://127.0.0.1/"),
-        ("/usr/bin/ss -ltn | grep ':80 '", "/bin/sh -c /usr/bin/ss -ltn | grep ':80 '"),
+        ("curl -f http://127.0.0.1/", "/usr/bin/env curl -f http://127.0.0.1/"),
+        ("/usr/bin/ss -ltn | grep ':80 '", "/usr/bin/ss -ltn | grep :80 "),
+        ("/usr/bin/pgrep -f 'haproxy.cfg'", "/usr/bin/pgrep -f haproxy.cfg"),
+        ("pgrep -x 'a|b'", "/usr/bin/env pgrep -x a|b"),
+        ("</dev/tcp/localhost/443", "/bin/bash -c </dev/tcp/localhost/443"),
     ] {
         let text = format!("vrrp_script check {{\nscript \"{script}\"\n}}\n{PAIR}")
             .replace("interface", "track_script {\ncheck\n}\ninterface");
@@ -372,7 +386,7 @@ fn reversed_weights_and_process_quorums_are_preserved() {
         (
             "vrrp_script check { script \"/x | /y\" }",
             "check weight 5 reverse",
-            "prefer /bin/sh -c ! { /x | /y; }",
+            "prefer /bin/sh -c ! /x '|' /y",
         ),
         (&format!("{PROCESS}}}"), "check weight 5 reverse", "prefer /bin/sh -c ! pgrep -x backup"),
         (&format!("{PROCESS}quorum_max 0 }}"), "check", "require /bin/sh -c ! pgrep -x backup"),
@@ -382,7 +396,7 @@ fn reversed_weights_and_process_quorums_are_preserved() {
             "check",
             "require /bin/sh -c n=$(pgrep -c -x backup); [ $n -ge 2 ] && [ $n -le 3 ]",
         ),
-        (&format!("{PROCESS}full_command }}"), "check", "require /bin/sh -c pgrep -f '^backup$'"),
+        (&format!("{PROCESS}full_command }}"), "check", "require /bin/sh -c pgrep -f '^backup( |$)'"),
     ] {
         let track = if watched.starts_with("vrrp_script") { "track_script" } else { "track_process" };
         let text = PAIR.replace("interface", &format!("{track} {{\n{tracked}\n}}\ninterface"));
@@ -395,6 +409,8 @@ fn reversed_weights_and_process_quorums_are_preserved() {
                 probe.to_string()
             }
         };
+        let probe =
+            probe.replace("exec /bin/sh <<'END' # hides these lines from pgrep\n", "").replace("\nEND", "");
         let mode = format!("{:?}", check.mode).to_lowercase();
         assert_eq!(format!("{mode} {}", probe.trim_end()), expected, "{report}");
     }
@@ -483,7 +499,7 @@ fn values_are_interpreted_as_keepalived_does() {
         Case {
             alpha: "",
             beta: "priority 150\npreempt_delay 60",
-            text: &["reachtime = \"60s\"", "prefer = [\"beta\", \"alpha\"]"],
+            text: &["failback_delay = \"63s\"", "prefer = [\"beta\", \"alpha\"]"],
             report: &[],
         },
         Case {
@@ -676,15 +692,15 @@ fn quirks_of_keepalived_are_reported() {
         ),
         (
             format!("vrrp_script s {{\nscript /a\ninterval 30\n}}\n{}", instance("track_script {\ns\n}")),
-            "interval = \"30s\"",
-            "keepalived.conf:3: note: keepalived acts on the first failure",
+            "interval = \"30s\"\nrise = 1\nfall = 1",
+            "keepalived.conf:2: warning: /a runs as root",
         ),
         (
             instance("track_interface eth1"),
             "192.0.2.100",
             "keepalived.conf:2: error: `track_interface` needs a block: write `track_interface { eth1 }`",
         ),
-        (instance("state BACKUP"), "192.0.2.100", "note: `prefer` is a guess"),
+        (instance("state BACKUP"), "192.0.2.100", "warning: `prefer` is a guess"),
     ] {
         expect(&text, output, report);
     }
@@ -697,7 +713,7 @@ fn effective_settings_are_imported_and_the_rest_is_reported() {
     for (text, output, report) in [
         (
             instance("notify_master /a\nnotify_master /b"),
-            "serving) /a ;;",
+            "holder) /a ;;",
             "keepalived.conf:3: note: keepalived runs only the first `notify_master`",
         ),
         (
@@ -714,7 +730,7 @@ fn effective_settings_are_imported_and_the_rest_is_reported() {
         (
             PAIR.replace("192.0.2.100\n", &addresses),
             "name = \"VI_1-2\"",
-            "note: VI_1 has more than 64 addresses and services: the others are in VI_1-2",
+            "warning: VI_1 has more than 64 addresses and services: the others are in VI_1-2",
         ),
         (
             format!(
@@ -772,4 +788,61 @@ fn weights_keep_their_order_whatever_their_sign() {
         let checks = checked(&text).groups.remove(0).services.checks;
         assert_eq!(Vec::from_iter(checks.iter().map(|check| check.weight.0)), expected, "{text}");
     }
+}
+
+#[test]
+fn differences_are_named_at_their_line() {
+    let tracked = instance("track_script { s }");
+    let second = tracked.replace("VI_1", "VI_2").replace("id 51", "id 52").replace(".100", ".101");
+    for (script, rest, report) in [
+        ("\"/a 'b\"", tracked.clone(), ":2: warning: `script` was left out"),
+        (r#""/a b\.c""#, tracked.clone(), ":2: warning: the meaning of a backslash"),
+        ("/a\nuser mail adm", tracked.clone(), ":3: warning: scripts get the groups of mail"),
+        ("\"killall -0 a\"\nuser mail", tracked.clone(), ":2: warning: `s` finds the processes of all users"),
+        (
+            "\"ifconfig eth0:1\"",
+            tracked.replace(".100", ".100 label eth0:1"),
+            ":2: warning: ifconfig mentions eth0:1",
+        ),
+        (
+            "\"/a 192.0.2.100/24\"",
+            tracked.replace(".100", ".100/24"),
+            ":2: warning: /a mentions 192.0.2.100/24",
+        ),
+        ("\"pgrep -f a\"", format!("{tracked}{second}"), ":2: warning: each group runs `s` itself"),
+        ("/a", instance("track_script{ s }"), ":5: warning: without a blank before `{`"),
+        ("/a", instance("track_script { s t }"), ":5: warning: only `s` was imported"),
+        (
+            "/a",
+            second.clone() + &instance("advert_int 5"),
+            ":4: warning: VI_2 fails over after 15s instead of 3s",
+        ),
+        ("/a", PAIR.replace(".100", ".100 scope link"), ":8: note: `scope link` was left out"),
+    ] {
+        expect(&format!("vrrp_script s {{\nscript {script}\n}}\n{rest}"), "", report);
+    }
+}
+
+#[test]
+fn a_weight_must_exceed_the_distance_of_the_priorities() {
+    for (priority, weight, differs) in
+        [(110, -11, false), (110, 11, false), (110, -10, true), (100, 1, false), (254, 200, true)]
+    {
+        let [alpha, beta] = [priority, 100].map(|priority| {
+            instance(&format!("priority {priority}\ntrack_interface {{ eth1 weight {weight} }}"))
+        });
+        let (_, report) = converted(&alpha, &[("beta", &beta)], &mut Machine::default());
+        assert_eq!(
+            report.contains(":3: warning: if checks of weight"),
+            differs,
+            "{priority} {weight}: {report}"
+        );
+    }
+}
+
+#[test]
+fn a_tracked_file_is_not_called_unneeded() {
+    let text = format!("track_file f {{\nfile /f\n}}\n{}", instance("track_file { f }"));
+    let (_, report) = converted(&text, &[], &mut Machine::default());
+    assert_eq!(report.matches("track_file").count(), 1, "{report}");
 }

@@ -5,12 +5,12 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use super::Conf;
-use super::scripts::seconds;
-use super::statement::Statement;
+use super::statement::{Statement, seconds};
 use crate::import::{Location, Machine};
 use crate::services::{CheckMode, CheckSettings, OnNodes, Probe, Thresholds, Weight};
 
 const INTERVAL: Duration = Duration::from_secs(1);
+const SCRIPTS: [&str; 5] = ["notify_up", "notify_down", "quorum_up", "quorum_down", "MISC_CHECK"];
 
 #[derive(Clone, Debug)]
 pub(super) struct VirtualServer {
@@ -22,15 +22,16 @@ pub(super) struct VirtualServer {
     /// Whether the real servers reply directly from the virtual IP, without NAT.
     is_direct: bool,
     interval: Duration,
-    /// The location of `notify_down`.
-    pub(super) notify: Option<Location>,
+    /// The lines that run a script, such as `notify_down`.
+    pub(super) scripts: Vec<Statement>,
 }
 
 impl VirtualServer {
     pub(super) fn read(statement: &Statement) -> Self {
         let real =
             || statement.block.iter().filter(|line| matches!(line.key(), "real_server" | "sorry_server"));
-        let notify = real().find_map(|real| real.find("notify_down"));
+        let lines = real().flat_map(|real| &real.block).chain(&statement.block);
+        let scripts = lines.filter(|line| SCRIPTS.contains(&line.key()));
         Self {
             location: statement.location.clone(),
             address: socket(statement),
@@ -41,7 +42,7 @@ impl VirtualServer {
                 .filter_map(|key| statement.find(key))
                 .any(|line| !line.value().eq_ignore_ascii_case("NAT")),
             interval: statement.find("delay_loop").and_then(|line| seconds(line.value())).unwrap_or(INTERVAL),
-            notify: notify.map(|line| line.location.clone()),
+            scripts: scripts.cloned().collect(),
         }
     }
 

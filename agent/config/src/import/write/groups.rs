@@ -41,6 +41,9 @@ pub(super) fn groups(sources: &Sources<'_>, text: &mut String, diagnostics: &mut
             let _ = writeln!(text, "prefer = {}", list(&group.prefer));
         }
         let _ = writeln!(text, "auto_failback = {}", group.auto_failback);
+        if !group.failback_delay.is_zero() {
+            let _ = writeln!(text, "failback_delay = \"{}\"", show_duration(group.failback_delay));
+        }
         for resource in &group.resources {
             text.push_str("[[group.resource]]\n");
             match resource {

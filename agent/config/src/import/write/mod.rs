@@ -6,6 +6,7 @@ mod values;
 
 use std::fmt::Write as _;
 use std::net::IpAddr;
+use std::time::Duration;
 
 use agent_common::ids::{MAX_GROUPS, MAX_LINKS, MAX_NODES};
 
@@ -16,6 +17,8 @@ use crate::import::{Diagnostics, FILL_IN, ImportError, Machine, fence};
 use crate::services::{HookSettings, ProgramSettings};
 use crate::settings::PINGS_MAX;
 use crate::value::{NAME_MAX, is_name_char, quoted, show_duration};
+
+const PING_DEADTIME_MIN: Duration = Duration::from_millis(100);
 
 /// The inputs of the generator.
 pub struct Sources<'a> {
@@ -59,11 +62,21 @@ pub fn toml(sources: &Sources<'_>, diagnostics: &mut Diagnostics) -> Result<Stri
         // Writing to a String does not fail, here and elsewhere.
         let _ = write!(text, "\n[log]\nsyslog = {}\n", quoted(facility));
     }
+    if let Some(file) = &main.log_file {
+        let _ = write!(text, "\n[log]\nfile = {}\n", quoted(file));
+    }
+    if !main.readers.is_empty() {
+        let _ = write!(text, "\n[control]\nreaders = {}\n", list(&main.readers));
+    }
     if let Some(device) = &main.watchdog {
         let _ = write!(text, "\n[watchdog]\ndevice = {}\n", quoted(device));
     }
     let generation = if main.generation_time { "generation = \"time\"\n" } else { "" };
-    let realtime = if main.realtime { "" } else { "realtime = false\n" };
+    let realtime = match (main.realtime, main.priority) {
+        (false, _) => "realtime = false\n".to_owned(),
+        (true, Some(priority)) => format!("scheduling = \"fifo\"\npriority = {priority}\n"),
+        (true, None) => String::new(),
+    };
     if !generation.is_empty() || !realtime.is_empty() {
         let _ = write!(text, "\n[runtime]\n{realtime}{generation}");
     }
@@ -90,7 +103,7 @@ fn check_limit(
 
 fn head(main: &Cluster, diagnostics: &mut Diagnostics) -> String {
     let mut text = format!(
-        "# Converted by `xbeat import`; the same on every node.\n\n\
+        "# Converted by `xbeat import`. Use the same file on every node.\n\n\
          [cluster]\nname = {}\n",
         quoted(&main.name)
     );
@@ -107,9 +120,8 @@ fn head(main: &Cluster, diagnostics: &mut Diagnostics) -> String {
         show_duration(main.keepalive),
         show_duration(main.deadtime)
     );
-    for (key, span) in
-        [("warntime", main.warntime), ("initdead", main.initdead), ("reachtime", main.reachtime)]
-    {
+    let reachtime = (!main.pings.is_empty()).then(|| half_deadping(main));
+    for (key, span) in [("warntime", main.warntime), ("initdead", main.initdead), ("reachtime", reachtime)] {
         if let Some(span) = span {
             let _ = writeln!(text, "{key} = \"{}\"", show_duration(span));
         }
@@ -121,14 +133,24 @@ fn head(main: &Cluster, diagnostics: &mut Diagnostics) -> String {
     text
 }
 
+/// Returns both the deadtime of a ping group and `reachtime`. xbeat waits for one after the other, where ipfail
+/// acts after `deadping`.
+fn half_deadping(main: &Cluster) -> Duration {
+    (main.deadping.unwrap_or(main.deadtime) / 2).max(PING_DEADTIME_MIN)
+}
+
 fn quorum(main: &Cluster, text: &mut String, diagnostics: &mut Diagnostics) {
+    if main.nodes.len() > 2 {
+        diagnostics
+            .warning(0, "a majority of the nodes must be up, and all of them at the first start: before, a single remaining node kept serving");
+    }
     text.push_str("\n[quorum]\n");
     text.push_str(match (main.nodes.len(), main.fences.is_empty()) {
         (2, false) => "policy = \"two-node\"\ntie_break = \"fence\"\n",
         (2, true) => {
             diagnostics.note(
                 0,
-                "as before, both nodes serve during a partition (split brain); a third [[node]] with witness = true prevents that",
+                "as before, both nodes serve during a partition (split brain). Afterwards, the one that took over keeps serving until a failback; a third [[node]] with witness = true prevents that",
             );
             "policy = \"two-node\"\ntie_break = \"always\"\n"
         }
@@ -155,7 +177,7 @@ fn pings(sources: &Sources<'_>, nodes: &[IpAddr], text: &mut String, diagnostics
         if targets.is_empty() {
             continue;
         }
-        let deadtime = main.deadping.unwrap_or(main.deadtime);
+        let deadtime = half_deadping(main);
         let name: String =
             name.chars().map(|c| if is_name_char(c) { c } else { '-' }).take(NAME_MAX).collect();
         let _ = write!(

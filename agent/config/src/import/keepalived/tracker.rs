@@ -1,0 +1,256 @@
+//! Converts a tracked script, process or interface to a `[[group.check]]`.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use super::command::{Command, basename, hidden_script};
+use super::statement::{Statement, seconds};
+use crate::import::{Diagnostics, Location};
+use crate::services::{self, CheckMode, CheckSettings, OnNodes, Probe, Thresholds};
+use crate::shell::shell_word;
+
+const INTERVAL: Duration = Duration::from_secs(1);
+const WEIGHT_MAX: i32 = 254;
+
+#[derive(Clone, Debug)]
+pub(super) struct Tracker {
+    /// The line that tracks it.
+    pub(super) location: Location,
+    pub(super) name: String,
+    pub(super) subject: Subject,
+    pub(super) weight: Weight,
+    interval: Duration,
+    timeout: Duration,
+    thresholds: Thresholds,
+}
+
+#[derive(Clone, Debug)]
+pub(super) enum Subject {
+    Script(Command),
+    Process { running: Probe, missing: Probe },
+    Interface,
+}
+
+/// The option `weight 5 reverse`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Weight {
+    /// With 0, a failing node releases the address even if no other node can take it.
+    pub(super) value: i32,
+    /// Whether success counts against the node.
+    pub(super) is_reversed: bool,
+}
+
+impl Weight {
+    /// Applies the `weight` option of a line, if it has one.
+    fn with_line(self, line: &Statement) -> Self {
+        let mut words = line.words.iter().skip_while(|word| *word != "weight").skip(1);
+        let value = words.next().and_then(|value| value.parse().ok()).unwrap_or(self.value);
+        let is_reversed = match words.next().map(String::as_str) {
+            Some("reverse") => true,
+            Some("noreverse") => false,
+            Some(_) | None => self.is_reversed,
+        };
+        Self { value: value.clamp(-WEIGHT_MAX, WEIGHT_MAX), is_reversed }
+    }
+
+    /// Returns what it adds to the priority of a healthy node.
+    pub(super) fn bonus(self) -> i32 {
+        if self.is_reversed { -self.value } else { self.value }.max(0)
+    }
+}
+
+impl Tracker {
+    fn new(name: &str, location: &Location, subject: Subject) -> Self {
+        Self {
+            location: location.clone(),
+            name: name.to_owned(),
+            subject,
+            weight: Weight::default(),
+            interval: INTERVAL,
+            timeout: INTERVAL,
+            thresholds: Thresholds { rise: 1, fall: 1 },
+        }
+    }
+
+    fn from_block(block: &Statement, subject: Subject) -> Self {
+        let weight = block
+            .block
+            .iter()
+            .filter(|line| line.key() == "weight")
+            .fold(Weight::default(), Weight::with_line);
+        Self { weight, ..Self::new(block.value(), &block.location, subject) }
+    }
+
+    pub(super) fn from_interface(name: &str, location: &Location) -> Self {
+        Self::new(name, location, Subject::Interface)
+    }
+
+    pub(super) fn from_script(block: &Statement, command: Command, diagnostics: &mut Diagnostics) -> Self {
+        let [interval, timeout] = ["interval", "timeout"].map(|key| {
+            let span = seconds(block.find_last(key)?.value())?;
+            Some(if span.is_zero() { INTERVAL } else { span })
+        });
+        let [rise, fall] = ["rise", "fall"].map(|key| {
+            block
+                .find_last(key)
+                .map_or(1, |line| threshold(line.value().parse().unwrap_or(1), line, diagnostics))
+        });
+        if let Some(line) = block.find("init_fail").filter(|_| rise > 1) {
+            let text =
+                format!("after a start, xbeat trusts the first success, where keepalived waited for {rise}");
+            diagnostics.warning_at(&line.location, text);
+        }
+        let interval = interval.unwrap_or(INTERVAL);
+        Self {
+            interval,
+            timeout: timeout.unwrap_or(interval),
+            thresholds: Thresholds { rise, fall },
+            ..Self::from_block(block, Subject::Script(command))
+        }
+    }
+
+    pub(super) fn from_process(
+        block: &Statement,
+        process: &Statement,
+        diagnostics: &mut Diagnostics,
+    ) -> Self {
+        // The first and the last of n polls are n - 1 seconds apart.
+        let [rise, fall] = ["fork_delay", "terminate_delay"].map(|key| {
+            let line = block.block.iter().rfind(|line| [key, "delay"].contains(&line.key()));
+            line.map_or(1, |line| {
+                let delay = seconds(line.value()).unwrap_or_default();
+                threshold(delay.as_millis().div_ceil(INTERVAL.as_millis()) + 1, line, diagnostics)
+            })
+        });
+        let (running, missing) = process_probes(process, block, diagnostics);
+        Self {
+            thresholds: Thresholds { rise, fall },
+            ..Self::from_block(block, Subject::Process { running, missing })
+        }
+    }
+
+    /// Applies a line of `track_script` or a similar block, which may override the weight.
+    pub(super) fn tracked_at(self, line: &Statement) -> Self {
+        Self { location: line.location.clone(), weight: self.weight.with_line(line), ..self }
+    }
+
+    pub(super) const fn is_weighted(&self) -> bool {
+        self.weight.value != 0
+    }
+
+    pub(super) const fn command(&self) -> Option<&Command> {
+        match &self.subject {
+            Subject::Script(command) => Some(command),
+            Subject::Process { .. } | Subject::Interface => None,
+        }
+    }
+
+    /// Returns its command, unless a built-in probe replaces that.
+    pub(super) fn executed_command(&self) -> Option<&Command> {
+        self.command().filter(|command| self.weight.is_reversed || command.built_in_probe().is_none())
+    }
+
+    pub(super) fn check(&self) -> CheckSettings {
+        let Thresholds { rise, fall } = self.thresholds;
+        let amount = u8::try_from(self.weight.value.abs()).ok().filter(|amount| *amount > 0);
+        CheckSettings {
+            name: Some(match self.subject {
+                Subject::Interface => format!("carrier of {}", self.name),
+                Subject::Script(_) | Subject::Process { .. } => self.name.clone(),
+            }),
+            probe: self.probe(),
+            interval: self.interval,
+            timeout: self.timeout,
+            mode: if self.is_weighted() { CheckMode::Prefer } else { CheckMode::Require },
+            // The inverted probe fails when the script recovers.
+            thresholds: if self.weight.is_reversed {
+                Thresholds { rise: fall, fall: rise }
+            } else {
+                self.thresholds
+            },
+            weight: amount.map(services::Weight).unwrap_or_default(),
+            nodes: OnNodes::All,
+        }
+    }
+
+    fn probe(&self) -> Probe {
+        let carrier = format!("/sys/class/net/{}/carrier", self.name);
+        match (&self.subject, self.weight.is_reversed) {
+            (Subject::Script(command), false) => command.probe(),
+            (Subject::Script(command), true) => Probe::Exec {
+                run: PathBuf::from("/bin/sh"),
+                arguments: hidden_script(&format!("! {}", command.shell_line())),
+                user: command.user.name(),
+            },
+            (Subject::Process { running, .. }, false) => running.clone(),
+            (Subject::Process { missing, .. }, true) => missing.clone(),
+            (Subject::Interface, false) => Probe::Exec {
+                run: PathBuf::from("/bin/grep"),
+                arguments: vec!["-q".to_owned(), "1".to_owned(), carrier],
+                user: None,
+            },
+            (Subject::Interface, true) => shell(format!("! /bin/grep -q 1 {}", shell_word(carrier))),
+        }
+    }
+}
+
+/// Limits a number of consecutive results to what a check allows.
+fn threshold(count: u128, line: &Statement, diagnostics: &mut Diagnostics) -> u32 {
+    let count = u32::try_from(count).unwrap_or(u32::MAX);
+    if count > Thresholds::MAX {
+        let text = format!("`{}` is {} at most: write a longer `interval`", line.key(), Thresholds::MAX);
+        diagnostics.warning_at(&line.location, text);
+    }
+    count.clamp(1, Thresholds::MAX)
+}
+
+/// Returns a probe that passes while the process count is within `quorum` and `quorum_max`, and its inverse.
+fn process_probes(process: &Statement, block: &Statement, diagnostics: &mut Diagnostics) -> (Probe, Probe) {
+    let (pattern, running) = if let Some(end) = end_of_command(process, block) {
+        let pattern = format!("-f '^{}{end}'", literal(&process.values().join(" ")));
+        let running = shell(format!("pgrep {pattern}"));
+        (pattern, running)
+    } else {
+        let name = basename(process.value());
+        if name != process.value() {
+            let text =
+                format!("without `full_command`, keepalived never found this path; xbeat looks for {name}");
+            diagnostics.warning_at(&process.location, text);
+        }
+        (format!("-x {}", shell_word(name)), Probe::Process { name: name.to_owned() })
+    };
+    let none_runs = shell(format!("! pgrep {pattern}"));
+    let [min, max] = ["quorum", "quorum_max"].map(|key| block.find_last(key)?.value().parse::<u16>().ok());
+    match (min.unwrap_or(1), max) {
+        (_, Some(0)) => (none_runs, running),
+        (0 | 1, None) => (running, none_runs),
+        (min, max) => {
+            let max = max.map_or_else(String::new, |max| format!(" && [ $n -le {max} ]"));
+            let count = format!("n=$(pgrep -c {pattern}); [ $n -ge {min} ]{max}");
+            let opposite = shell(format!("! {{ {count}; }}"));
+            (shell(count), opposite)
+        }
+    }
+}
+
+/// Returns the pattern for what may follow the tracked command line, or `None` if only a name is tracked.
+fn end_of_command(process: &Statement, block: &Statement) -> Option<&'static str> {
+    const MORE_ARGUMENTS: &str = "( |$)";
+    match block.find_last("param_match").map(Statement::value) {
+        Some("partial") => Some(""),
+        Some("initial") => Some(MORE_ARGUMENTS),
+        None if process.values().len() <= 1 => block.find("full_command").map(|_| MORE_ARGUMENTS),
+        Some(_) | None => Some("$"),
+    }
+}
+
+/// Returns a pattern that matches the text. Characters that are special to `pgrep` or the shell become dots.
+fn literal(text: &str) -> String {
+    text.chars()
+        .map(|c| if c.is_alphanumeric() || matches!(c, ' ' | '/' | '-' | '_') { c } else { '.' })
+        .collect()
+}
+
+fn shell(command: String) -> Probe {
+    Probe::Exec { run: PathBuf::from("/bin/sh"), arguments: vec!["-c".to_owned(), command], user: None }
+}
