@@ -29,6 +29,7 @@ use crate::print::{self, Exit, Failure};
 pub(crate) mod bgp;
 pub(crate) mod diagnostic;
 mod dnsmasq;
+mod imported;
 mod ipvs;
 mod loss_estimate;
 pub(super) mod machine;
@@ -170,6 +171,7 @@ fn check_file(config: &Path, args: &CheckArgs) -> Result<Exit, Failure> {
     }
     let mut lines = describe(&settings);
     let (found, start) = if args.node.is_some() {
+        let warnings = [warnings, imported::check(&text, &settings)].concat();
         (Findings { warnings, ..Findings::default() }, None)
     } else {
         lines.extend(units::describe_activators(&settings));
@@ -280,7 +282,7 @@ impl StartCheck {
 /// Returns the findings about the file and this machine, in file order.
 fn findings(text: &str, settings: &Settings, warnings: Vec<Finding>) -> Findings {
     let found = machine::check_with_conflicts(text, settings);
-    let mut warnings = [warnings, found.warnings].concat();
+    let mut warnings = [warnings, found.warnings, imported::check(text, settings)].concat();
     warnings.sort_by_key(|warning| warning.span.start);
     Findings { warnings, ..found }
 }

@@ -582,6 +582,22 @@ fn heartbeat_import_never_overwrites_a_configuration() {
 }
 
 #[test]
+fn a_warning_fails_only_a_strict_import() {
+    let directory = tempfile::tempdir().unwrap();
+    let ha_cf = directory.path().join("ha.cf").display().to_string();
+    std::fs::write(directory.path().join("haresources"), "alpha 10.0.0.100/24/eth0\n").unwrap();
+    for (line, verdict, strict_code) in
+        [("", "The configuration is complete", 0), ("ping 10.0.0.254", "1 warning above", 1)]
+    {
+        std::fs::write(&ha_cf, format!("node alpha beta\nbcast eth0\n{line}\n")).unwrap();
+        let output = xbeat(&["import", &ha_cf]);
+        let printed = text(&output.stderr);
+        assert!(output.status.success() && printed.lines().last().unwrap().starts_with(verdict), "{printed}");
+        assert_eq!(xbeat(&["import", "--strict", &ha_cf]).status.code(), Some(strict_code));
+    }
+}
+
+#[test]
 fn an_import_uses_facts_about_this_machine() {
     let directory = tempfile::tempdir().unwrap();
     let file = |name: &str, text: &str| {
