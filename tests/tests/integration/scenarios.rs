@@ -13,9 +13,11 @@
 //! | `recording` | injects a fault, reverts it, and records |
 //! | `rules` | judges a recording |
 //! | `expected` | known failures and deliberate exceptions |
+//! | `differential` | compares imported configurations with their originals, outside the matrix |
 
 mod cells;
 mod clients;
+mod differential;
 mod expected;
 mod faults;
 mod keepalived;
