@@ -615,6 +615,19 @@ pub(crate) static SUITES: &[Suite] = &[
         seconds: 100,
     },
     Suite {
+        name: "imports",
+        about: "Converted configurations beside real keepalived and heartbeat",
+        tier: Tier::All,
+        work: Tests(Percent(8), &["integration::scenarios::differential"]),
+        needs: SERVICES,
+        guards: scenario_guards!(
+            "agent/config/src/import/",
+            "agent/cli/src/import",
+            "agent/services/src/sidecars/"
+        ),
+        seconds: 300,
+    },
+    Suite {
         name: "ebpf-objects",
         about: "The checked-in eBPF objects match their sources",
         tier: Tier::All,
