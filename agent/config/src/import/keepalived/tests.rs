@@ -158,6 +158,7 @@ type = "exec"
 run = ["/bin/grep", "-q", "1", "/sys/class/net/eth2/carrier"]
 name = "carrier of eth2"
 interval = "1s"
+timeout = "10s"
 rise = 1
 fall = 1
 weight = 5

@@ -10,6 +10,8 @@ use crate::services::{self, CheckMode, CheckSettings, OnNodes, Probe, Thresholds
 use crate::shell::shell_word;
 
 const INTERVAL: Duration = Duration::from_secs(1);
+/// keepalived gets events for interfaces and processes, so a poll that is slow on a busy host must not fail.
+const POLL_TIMEOUT: Duration = Duration::from_secs(10);
 const WEIGHT_MAX: i32 = 254;
 
 #[derive(Clone, Debug)]
@@ -67,7 +69,7 @@ impl Tracker {
             subject,
             weight: Weight::default(),
             interval: INTERVAL,
-            timeout: INTERVAL,
+            timeout: POLL_TIMEOUT,
             thresholds: Thresholds { rise: 1, fall: 1 },
         }
     }
