@@ -618,14 +618,14 @@ pub(crate) static SUITES: &[Suite] = &[
         name: "imports",
         about: "Converted configurations beside real keepalived and heartbeat",
         tier: Tier::All,
-        work: Tests(Percent(8), &["integration::scenarios::differential"]),
+        work: Tests(Percent(10), &["integration::scenarios::differential"]),
         needs: SERVICES,
         guards: scenario_guards!(
             "agent/config/src/import/",
             "agent/cli/src/import",
             "agent/services/src/sidecars/"
         ),
-        seconds: 300,
+        seconds: 360,
     },
     Suite {
         name: "ebpf-objects",
