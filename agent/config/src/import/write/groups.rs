@@ -7,6 +7,7 @@ use std::path::Path;
 
 use super::Sources;
 use super::values::{list, on_nodes, run, user};
+use crate::import::cluster::Medium;
 use crate::import::resources::{Address, Resource};
 use crate::import::{Diagnostics, FILL_IN};
 use crate::reader;
@@ -14,6 +15,7 @@ use crate::services::{
     CheckMode, CheckSettings, Filesystem, Mariadb, OcfAgent, Postgresql, Probe, Redis, ServiceKind,
     Thresholds, is_database,
 };
+use crate::setup::GATEWAY_PROBE;
 use crate::value::{key, quoted, show_duration};
 
 /// The comment above the first exclusive group.
@@ -43,6 +45,9 @@ pub(super) fn groups(sources: &Sources<'_>, text: &mut String, diagnostics: &mut
         let _ = writeln!(text, "auto_failback = {}", group.auto_failback);
         if !group.failback_delay.is_zero() {
             let _ = writeln!(text, "failback_delay = \"{}\"", show_duration(group.failback_delay));
+        }
+        if group.resources.iter().any(|resource| needs_gateway_probe(resource, sources, &vips)) {
+            text.push_str(GATEWAY_PROBE);
         }
         for resource in &group.resources {
             text.push_str("[[group.resource]]\n");
@@ -114,6 +119,19 @@ fn may_replicate(kind: &ServiceKind) -> bool {
         | ServiceKind::Mariadb(_) => return false,
     };
     ["mariadb", "mysql"].iter().any(|known| name.contains(known))
+}
+
+/// Returns whether the resource is a VIP for whose interface heartbeats cannot show which node has lost it.
+fn needs_gateway_probe(resource: &Resource, sources: &Sources<'_>, vips: &[IpAddr]) -> bool {
+    let Resource::Address(Address { address, interface, .. }) = resource else { return false };
+    let interface = interface.as_deref().or_else(|| Some(sources.machine.route(*address, None, vips)?.0));
+    let has_link = sources.main.media.iter().any(|medium| match medium {
+        Medium::Ucast { device, .. } | Medium::Bcast { device, .. } | Medium::Mcast { device, .. } => {
+            interface == Some(device)
+        }
+        Medium::Serial { .. } => false,
+    });
+    sources.main.nodes.len() <= 2 || !has_link
 }
 
 fn ip(address: &Address, sources: &Sources<'_>, vips: &[IpAddr], text: &mut String) {
