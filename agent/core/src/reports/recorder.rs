@@ -427,6 +427,10 @@ impl Recorder {
         known: &Facts,
         env: &impl Environment,
     ) -> Vec<Fact> {
+        if self.is_resumed && self.holder.is_none() && self.ended.is_none() {
+            // In maintenance mode, no change names the lease that this process has resumed.
+            return self.set_holder(Some(current), epoch, now, env);
+        }
         let Some((node, lease)) = self
             .holder
             .as_mut()

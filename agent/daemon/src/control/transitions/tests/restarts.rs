@@ -62,6 +62,19 @@ fn the_history_survives_a_restart_of_all_nodes_and_is_not_published_again() {
 }
 
 #[test]
+fn a_holder_that_restarts_in_maintenance_mode_has_not_lost_its_group() {
+    let mut cluster = Cluster::new();
+    cluster.lose_alpha(PEERS);
+    cluster.restart(ALPHA, None);
+    cluster.change(&[ALPHA], Change::Lease { group: WEB, held: true, reason: LeaseReason::Resumed });
+    cluster.nodes[ALPHA].snapshot.groups[0] =
+        GroupView { holder: Some(id(ALPHA)), epoch: cluster.epoch, ..GroupView::default() };
+    cluster.set_holder(PEERS, Some(ALPHA));
+    cluster.wait(ALL, 20_000);
+    assert_eq!(cluster.history(ALL), [""; 0]);
+}
+
+#[test]
 fn a_reinstalled_node_learns_the_history_without_changing_or_counting_it() {
     let (mut cluster, history) = with_history();
     cluster.nodes[ALPHA].log.clear();
