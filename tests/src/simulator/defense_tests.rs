@@ -33,6 +33,20 @@ fn only_the_holder_defends_and_at_most_once_a_second() {
 }
 
 #[test]
+fn the_last_node_of_a_pair_lets_other_software_take_the_clients() {
+    let mut world = serving(quiet_plan(2, Policy::TwoNode(TieBreak::Always)), 1, |_| {}, None);
+    world.command(1, agent_core::OperatorCommand::Leave);
+    while world.machines[1].agent.is_some() {
+        world.advance(MS / 10);
+    }
+    world.advance(MS);
+    // The simulator starts the peer again.
+    world.partition(0, 1);
+    world.advance(1_000 * MS);
+    assert_eq!(claim(&mut world, 5)[0], 0);
+}
+
+#[test]
 fn a_resumed_holder_does_not_defend_with_the_rest_of_its_lease() {
     for (broken, defenses) in [(None, [0, 1, 0]), (Some(UNCONFIRMED_DEFENSE), [1, 1, 0])] {
         let mut world = serving(quiet_plan(3, Policy::Majority), 1, |_| {}, broken);

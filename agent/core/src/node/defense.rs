@@ -2,7 +2,8 @@
 //!
 //! *Defense*: a lease does not show that this node is the rightful holder, since its clock may have been
 //! paused. So it first waits until a majority has acknowledged a heartbeat sent after the conflict. Under a
-//! tie-break, neither node can know that, and both stop after a few attempts.
+//! tie-break, neither node can know that, and both stop after a few attempts. A node whose only peer has left
+//! cleanly does not defend at all: that is how a pair is handed to other software, one node after the other.
 
 use alloc::vec;
 use alloc::vec::Vec;
@@ -12,7 +13,7 @@ use agent_common::GroupSet;
 
 use crate::base::{Action, ActionQueue, AddressRef, Instant};
 use crate::groups::{GroupEntry, Groups};
-use crate::votes::Cluster;
+use crate::votes::{Cluster, OtherNode};
 
 /// The minimum interval between two defenses of a group. RFC 5227 has ten seconds, but a hypervisor announces
 /// a resumed guest several times, and clients follow the last announcement.
@@ -92,7 +93,8 @@ impl GroupDefense {
         if !is_tie_break {
             self.under_tie_break = 0;
         }
-        if !entry.lease.is_candidate() || self.under_tie_break >= TIE_BREAK_DEFENSES_MAX {
+        let has_peer_left = is_tie_break && cluster.other_state() == OtherNode::Left;
+        if !entry.lease.is_candidate() || has_peer_left || self.under_tie_break >= TIE_BREAK_DEFENSES_MAX {
             self.conflicts = 0;
             self.confirmation = None;
         }
