@@ -40,8 +40,9 @@ pub(super) fn check(group: &GroupSettings, settings: &Settings) -> Vec<Diagnosti
 /// Returns whether nothing else would move the group. Without another link, the holder would lose its peers.
 fn needs_probe(interface: &str, group: &GroupSettings, settings: &Settings) -> bool {
     let mut links = settings.links.iter().filter(|link| link.reaches(settings.me));
-    let has_other_link =
-        links.any(|link| link.network().is_none_or(|network| network.interface != interface));
+    let has_other_link = links.any(|link| {
+        link.network().is_none_or(|network| ![interface, "lo"].contains(&network.interface.as_str()))
+    });
     let has_evidence = settings.do_heartbeats_decide(interface) || is_pinged(interface, settings);
     group.prefer.len() > 1 && has_other_link && !has_evidence
 }
