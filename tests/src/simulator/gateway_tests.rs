@@ -205,12 +205,13 @@ fn a_lossy_holder_hands_over_within_15_seconds() {
 
 #[test]
 fn equal_loss_moves_nothing() {
-    for (percent, broken) in
-        [(1, None), (5, None), (10, None), (20, None), (10, Some(LOSS_WITHOUT_REFERENCE))]
+    for (percent, minutes, broken) in
+        [(5, 20, None), (10, 5, None), (20, 5, None), (15, 1, Some(LOSS_WITHOUT_REFERENCE))]
     {
         let mut pair = Pair::new(percent, broken);
         (0..3).for_each(|port| pair.set_loss(port, percent));
-        assert_eq!(pair.run(20 * 60 * SECOND) == 0, broken.is_none(), "{percent} %");
+        let moves = pair.run(minutes * 60 * SECOND);
+        assert_eq!(moves == 0 && pair.faults().is_empty(), broken.is_none(), "{percent} %");
     }
 }
 

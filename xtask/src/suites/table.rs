@@ -859,6 +859,7 @@ pub(crate) static SUITES: &[Suite] = &[
             "configs/alerts.yaml",
             "agent/api/src/verdict.rs",
             "agent/daemon/src/control/status/metrics.rs",
+            "tests/tests/integration/probes.rs",
         ],
         seconds: 70,
     },
