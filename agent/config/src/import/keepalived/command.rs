@@ -3,8 +3,9 @@
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
-use super::statement::{Include, Statement};
+use super::statement::{Include, Statement, seconds};
 use crate::import::{Diagnostics, Location};
 use crate::services::Probe;
 use crate::shell::shell_word;
@@ -124,6 +125,26 @@ impl Command {
     /// Returns the command, and the lines of its script.
     pub(super) fn lines(&self) -> impl Iterator<Item = &str> {
         std::iter::once(self.text.as_str()).chain(self.script_lines())
+    }
+
+    fn script_words(&self) -> impl Iterator<Item = &str> {
+        let words = self.lines().flat_map(|line| line.split([' ', '\t', ';', '\'', '"', '`', '(', ')']));
+        words.filter(|word| !word.is_empty())
+    }
+
+    /// Returns whether its script looks for a daemon, or controls one.
+    pub(super) fn controls_daemon(&self) -> bool {
+        self.script_words().any(|word| CONTROL_WORDS.contains(&basename(word)))
+    }
+
+    /// Returns the sum of the `sleep` commands in its script.
+    pub(super) fn sleep_time(&self) -> Duration {
+        let words = Vec::from_iter(self.script_words());
+        let sleeps =
+            words.iter().zip(words.iter().skip(1)).filter(|(program, _)| basename(program) == "sleep");
+        sleeps
+            .filter_map(|(_, time)| seconds(time.trim_end_matches('s')))
+            .fold(Duration::ZERO, Duration::saturating_add)
     }
 
     /// Returns whether its program stops keepalived, as many checks do to force a failover.

@@ -78,6 +78,9 @@ pub(super) fn report(group: &Group, candidates: &[Candidate<'_>], diagnostics: &
         if let Some(tracker) = weighted.filter(|_| fails_back) {
             let text = "while the same weight fails on two nodes, xbeat may skip the failback between them";
             diagnostics.note_at(&tracker.location, text);
+            let text = "xbeat fails over as soon as a weighted check fails; keepalived ignored a failure of less than three \
+                        advertisements. Raise `fall` for that";
+            diagnostics.note_at(&tracker.location, text);
         }
         if fails_back && standby.failback_delay() != group.failback_delay {
             let text = format!(

@@ -141,9 +141,9 @@ interface = "eth1"
 [[group.check]]
 type = "process"
 name = "haproxy"
-interval = "2s"
+interval = "1s"
+timeout = "2s"
 rise = 1
-fall = 1
 weight = 20
 [[group.check]]
 type = "exec"
@@ -812,6 +812,11 @@ fn differences_are_named_at_their_line() {
             ":2: warning: /a mentions 192.0.2.100/24",
         ),
         ("\"pgrep -f a\"", format!("{tracked}{second}"), ":2: warning: each group runs `s` itself"),
+        (
+            "\"sh -c 'a; sleep 2; pidof a'\"\ninterval 2",
+            tracked.clone(),
+            ":2: warning: sh can sleep beyond its timeout",
+        ),
         ("/a", instance("track_script{ s }"), ":5: warning: without a blank before `{`"),
         ("/a", instance("track_script { s t }"), ":5: warning: only `s` was imported"),
         (

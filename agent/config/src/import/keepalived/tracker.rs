@@ -8,6 +8,7 @@ use super::statement::{Statement, seconds};
 use crate::import::{Diagnostics, Location};
 use crate::services::{self, CheckMode, CheckSettings, OnNodes, Probe, Thresholds};
 use crate::shell::shell_word;
+use crate::value::show_duration;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// keepalived gets events for interfaces and processes, so a poll that is slow on a busy host must not fail.
@@ -102,13 +103,16 @@ impl Tracker {
                 format!("after a start, xbeat trusts the first success, where keepalived waited for {rise}");
             diagnostics.warning_at(&line.location, text);
         }
-        let interval = interval.unwrap_or(INTERVAL);
-        Self {
-            interval,
-            timeout: timeout.unwrap_or(interval),
-            thresholds: Thresholds { rise, fall },
-            ..Self::from_block(block, Subject::Script(command))
+        let mut interval = interval.unwrap_or(INTERVAL);
+        let timeout = timeout.unwrap_or(interval);
+        warn_of_sleep(timeout, &command, diagnostics);
+        let mut thresholds = Thresholds { rise, fall };
+        // With `fall = 1`, a process check would notice each restart, which keepalived's polls nearly always miss.
+        if fall == 1 && matches!(command.built_in_probe(), Some(Probe::Process { .. })) {
+            interval /= 2;
+            thresholds = Thresholds { rise: (2 * rise - 1).min(Thresholds::MAX), fall: 2 };
         }
+        Self { interval, timeout, thresholds, ..Self::from_block(block, Subject::Script(command)) }
     }
 
     pub(super) fn from_process(
@@ -193,6 +197,20 @@ impl Tracker {
             },
             (Subject::Interface, true) => shell(format!("! /bin/grep -q 1 {}", shell_word(carrier))),
         }
+    }
+}
+
+/// Warns about a script that may restart a daemon, and then sleeps until its timeout. keepalived then kills only its
+/// process group, but xbeat kills the daemon too.
+fn warn_of_sleep(timeout: Duration, command: &Command, diagnostics: &mut Diagnostics) {
+    let pause = command.sleep_time();
+    if pause >= timeout && command.controls_daemon() {
+        let text = format!(
+            "{} can sleep beyond its timeout, at which xbeat kills a daemon that it has started: write timeout = \"{}\"",
+            command.program(),
+            show_duration(timeout.saturating_add(pause))
+        );
+        diagnostics.warning_at(&command.location, text);
     }
 }
 
