@@ -63,6 +63,16 @@ impl Node {
         }
     }
 
+    /// *Duplicate*: two copies of one memory image may send the same sequence numbers, and then both take each ack
+    /// for their own. An extra heartbeat at random puts one ahead, which supersedes the other. Only the clock differs
+    /// between them.
+    pub(super) fn break_lockstep(&mut self) {
+        let may_serve_twice = self.cluster.is_duplicated() && self.groups.has_candidacy();
+        if may_serve_twice && self.cluster.now.0.count_ones().is_multiple_of(2) {
+            self.pacer.send_soon();
+        }
+    }
+
     pub(super) fn handle_outdated(&mut self, beat: &Beat) {
         let cluster = &mut self.cluster;
         let index = cluster.peer_index(beat.node);

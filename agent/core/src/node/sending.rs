@@ -18,6 +18,9 @@ impl Node {
         if due.links.is_empty() {
             return;
         }
+        if due.beat && self.has_identity_timers {
+            self.break_lockstep();
+        }
         let seq = self.outgoing.next_seq();
         if self.superseded.is_none() {
             self.cluster.promises.sent(seq, now);
