@@ -90,7 +90,9 @@ impl Process {
 
     /// Returns what the event log says about a group.
     pub(super) fn log(&self, group: usize, now: WallTime) -> Vec<Fact> {
-        let finished = self.history(group).into_iter().filter_map(|entry| {
+        let logged =
+            self.history(group).into_iter().filter(|entry| entry.kind != EntryKind::ShortInterruption);
+        let finished = logged.filter_map(|entry| {
             let lease = agent_core::reports::LeaseId { epoch: *entry.epochs.start(), node: entry.from };
             let why = Why::Sentence(entry.why.cause(), String::new());
             Some(Fact::from_entry(lease, entry.to, [entry.at?, now], why, entry.downtime))
