@@ -226,9 +226,13 @@ impl World {
 
     /// Returns whether another node of this node's list still has `voters.toml`, as docs/safety.md assumes.
     fn others_know_voters(&self, node: u8) -> bool {
-        let mut others =
-            self.machines[usize::from(node)].list.nodes.iter().filter(|other| other.raw() != node);
-        others.any(|other| self.machines[other.index()].membership.version != 0)
+        let lists = [self.machines[usize::from(node)].list, self.newest_list()];
+        lists.iter().all(|list| self.knows_voters(list.nodes.iter().filter(|other| other.raw() != node)))
+    }
+
+    /// Returns whether one of `nodes` has a membership.
+    fn knows_voters(&self, mut nodes: impl Iterator<Item = agent_common::NodeId>) -> bool {
+        nodes.any(|node| self.machines[node.index()].membership.version != 0)
     }
 
     fn crash_all(&mut self) {
@@ -386,7 +390,7 @@ impl World {
     }
 
     /// Returns the next version of the node list, with one node added, removed, or both. Returns `None` if
-    /// `xbeat check` would reject it.
+    /// `xbeat check` or the manual would reject it.
     fn next_list(&mut self, newest: NodeList) -> Option<NodeList> {
         let all = NodeSet::first(self.plan.nodes);
         let removed = self.rng.below(u64::from(self.plan.nodes)) as u8;
@@ -398,7 +402,10 @@ impl World {
         let voters = known.map_or(all, |committed| committed.voter_config.voters);
         let too_many = (voters & nodes).len() * 2 <= voters.len();
         let has_only_witnesses = nodes.0 & !self.plan.witnesses == 0;
-        let is_refused = too_many || has_only_witnesses || nodes == newest.nodes;
+        // docs/safety.md assumes that the voters are not known only to nodes outside the list.
+        let are_established = known.is_some_and(|committed| committed.version != 0);
+        let drops_all_state = are_established && !self.knows_voters(nodes.iter());
+        let is_refused = too_many || drops_all_state || has_only_witnesses || nodes == newest.nodes;
         (!is_refused).then_some(NodeList { version: newest.version + 1, nodes })
     }
 
