@@ -90,7 +90,7 @@ pub struct PlannedGroup {
 }
 
 /// The line for a group whose heartbeats cannot show which node has lost the clients' network.
-pub(crate) const GATEWAY_PROBE: &str =
+const GATEWAY_PROBE: &str =
     "gateway_probe = true    # fail over if the gateway answers another node's ARP, but not the holder's\n";
 
 /// A commented-out example of a service.

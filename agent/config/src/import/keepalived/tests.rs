@@ -125,7 +125,7 @@ name = "GATEWAY"
 prefer = ["alpha", "beta"]
 auto_failback = true
 failback_delay = "3s"
-gateway_probe = true    # fail over if the gateway answers another node's ARP, but not the holder's
+gateway_probe = true
 [[group.resource]]
 type = "ip"
 address = "192.0.2.100/24"

@@ -15,7 +15,6 @@ use crate::services::{
     CheckMode, CheckSettings, Filesystem, Mariadb, OcfAgent, Postgresql, Probe, Redis, ServiceKind,
     Thresholds, is_database,
 };
-use crate::setup::GATEWAY_PROBE;
 use crate::value::{key, quoted, show_duration};
 
 /// The comment above the first exclusive group.
@@ -47,7 +46,7 @@ pub(super) fn groups(sources: &Sources<'_>, text: &mut String, diagnostics: &mut
             let _ = writeln!(text, "failback_delay = \"{}\"", show_duration(group.failback_delay));
         }
         if group.resources.iter().any(|resource| needs_gateway_probe(resource, sources, &vips)) {
-            text.push_str(GATEWAY_PROBE);
+            text.push_str("gateway_probe = true\n");
         }
         for resource in &group.resources {
             text.push_str("[[group.resource]]\n");
