@@ -182,7 +182,7 @@ fn derived_entry(leases: &[Lease<'_>], next: Option<&Lease<'_>>) -> Option<Entry
 /// Returns the time from the end of the last service in `leases` until `next` served.
 fn measure(leases: &[Lease<'_>], next: &Lease<'_>) -> Option<Downtime> {
     let resumed = next.resumed()?;
-    let previous = leases.iter().rfind(|lease| lease.has_served())?;
+    let previous = leases.iter().rfind(|lease| lease.may_have_served())?;
     // Otherwise the author has missed a lease, and its time is on another clock.
     if !previous.epochs.contains(&resumed.previous) {
         return None;

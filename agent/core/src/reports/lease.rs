@@ -109,6 +109,11 @@ impl<'a> Lease<'a> {
         self.is_end_observed() || self.attributed().is_some() || self.recorded().is_some()
     }
 
+    /// Includes a lease that is known only from an event log, which does not say whether it served.
+    pub(super) fn may_have_served(&self) -> bool {
+        self.has_served() || self.recorded().is_some() && !self.is_end_observed()
+    }
+
     pub(super) fn has_served(&self) -> bool {
         self.resumed().is_some()
             || self.loss().is_some_and(|loss| loss.service.is_some())
