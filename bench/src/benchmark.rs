@@ -4,7 +4,7 @@ use anyhow::Result;
 
 use crate::report::Report;
 use crate::{
-    backlog, bulk, chaos, connections, core, cost, databases, etcd, failover, guard, load, minority,
+    backlog, bulk, chaos, connections, core, cost, databases, etcd, failover, guard, load, loss, minority,
     services, soak, xdp,
 };
 
@@ -15,6 +15,7 @@ pub enum Benchmark {
     Core(core::Args),
     Failover(failover::Args),
     Load(load::Args),
+    Loss(loss::Args),
     Minority(minority::Args),
     Cost(cost::Args),
     Etcd(etcd::Args),
@@ -35,6 +36,7 @@ impl Benchmark {
             Self::Core(args) => core::run(args),
             Self::Failover(args) => failover::run(args),
             Self::Load(args) => load::run(args),
+            Self::Loss(args) => loss::run(args),
             Self::Minority(args) => minority::run(args),
             Self::Cost(args) => cost::run(args),
             Self::Etcd(args) => etcd::run(args),

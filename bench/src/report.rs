@@ -11,6 +11,8 @@ use anyhow::{Context as _, Result, ensure};
 use serde::Serialize;
 use serde_json::Value;
 
+use crate::plot::Plot;
+
 /// Headings of the columns that belong to the median before them.
 const STATISTICS: [&str; 2] = ["p99", "max"];
 
@@ -29,6 +31,9 @@ pub struct Report {
     /// What could not be measured, and why.
     pub skipped: Vec<String>,
     pub tables: Vec<Table>,
+    /// Written to `NAME.svg`.
+    #[serde(skip)]
+    pub plot: Option<Plot>,
     /// Violations. If there are any, the benchmark fails after publishing the report.
     pub failures: Vec<String>,
 }
@@ -73,7 +78,9 @@ impl Report {
         println!("{text}");
         if let Some(directory) = directory {
             fs::create_dir_all(directory)?;
-            for (kind, content) in [("md", &text), ("json", &serde_json::to_string_pretty(self)?)] {
+            let mut files = vec![("md", text), ("json", serde_json::to_string_pretty(self)?)];
+            files.extend(self.plot.as_ref().map(|plot| ("svg", plot.svg())));
+            for (kind, content) in files {
                 let path = directory.join(format!("{}.{kind}", self.name));
                 fs::write(&path, content).with_context(|| format!("cannot write {}", path.display()))?;
             }

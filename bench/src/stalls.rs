@@ -3,8 +3,10 @@
 //! records late wake-ups.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
+use std::time::Duration;
 
 use agent_tests::lab::clock;
 use agent_tests::lab::worker::{Stop, Workers};
@@ -41,6 +43,17 @@ impl Stalls {
             watchers.start("stalls", PRIORITY, move |stop| watch(cpu, stop, &recorded))?;
         }
         Ok(Self { recorded, _watchers: watchers })
+    }
+
+    /// Returns how many stalls of at least `length` the worst CPU had in a period.
+    pub fn count(&self, period: &Range<u64>, length: Duration) -> usize {
+        let recorded = self.recorded.lock().unwrap_or_else(PoisonError::into_inner);
+        let long = recorded.iter().filter(|stall| stall.to_ns - stall.from_ns >= clock::ns(length));
+        let mut by_cpu = BTreeMap::<usize, usize>::new();
+        for stall in long.filter(|stall| stall.from_ns < period.end && period.start < stall.to_ns) {
+            *by_cpu.entry(stall.cpu).or_default() += 1;
+        }
+        by_cpu.into_values().max().unwrap_or(0)
     }
 
     /// Returns the stall time of the worst CPU between two times, in milliseconds.

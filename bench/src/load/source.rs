@@ -8,7 +8,6 @@ use agent_common::wire::at;
 use agent_tests::lab::capture::{Captured, Direction};
 use agent_tests::lab::frame;
 use agent_tests::lab::inject::Injector;
-use agent_tests::lab::loss::{LossModel, Lossy};
 use agent_tests::lab::network::Port;
 use anyhow::{Context as _, Result, ensure};
 use clap::ValueEnum as _;
@@ -42,10 +41,6 @@ pub(super) enum Source {
     Fifo50,
     /// a SCHED_FIFO 80 loop on each CPU
     Fifo80,
-    /// 10 % of frames lost
-    Loss10,
-    /// 30 % of frames lost
-    Loss30,
     /// forged heartbeats, as many as one core can send
     Flood,
 }
@@ -63,14 +58,7 @@ impl Source {
             Self::Io => Some("--io 2 --hdd 2 --hdd-bytes 128M --iomix 1 --iomix-bytes 64M"),
             Self::Memory => Some("--oomable --vm 1 --vm-bytes 75%"),
             Self::Timers => Some("--timer 2 --timer-freq 20000 --timerfd 2 --timerfd-freq 20000"),
-            Self::Idle
-            | Self::Busy
-            | Self::Fifo10
-            | Self::Fifo50
-            | Self::Fifo80
-            | Self::Loss10
-            | Self::Loss30
-            | Self::Flood => None,
+            Self::Idle | Self::Busy | Self::Fifo10 | Self::Fifo50 | Self::Fifo80 | Self::Flood => None,
         }
     }
 }
@@ -83,7 +71,6 @@ pub(super) enum Load {
     None,
     Busy(Busy),
     Stress(StressNg),
-    Loss(Vec<Lossy>),
 }
 
 pub(super) struct StressNg {
@@ -103,8 +90,6 @@ impl Load {
             Source::Fifo10 => fifo(10),
             Source::Fifo50 => fifo(50),
             Source::Fifo80 => fifo(80),
-            Source::Loss10 => lose(rigs, 0.1).map(Self::Loss),
-            Source::Loss30 => lose(rigs, 0.3).map(Self::Loss),
             Source::Flood => flood(rigs, duration).map(Self::Busy),
             Source::Idle | Source::Forks | Source::Io | Source::Memory | Source::Timers => Ok(Self::None),
         }
@@ -116,19 +101,10 @@ impl Load {
             Self::None => true,
             Self::Busy(busy) => !busy.has_ended(),
             Self::Stress(stress_ng) => stress_ng.process.try_wait()?.is_none(),
-            Self::Loss(ports) => ports.iter().all(|port| port.counts().is_ok_and(|counts| counts.lost > 0)),
         };
         ensure!(is_running, "the load ended early");
         Ok(())
     }
-}
-
-fn lose(rigs: &[Rig], ratio: f64) -> Result<Vec<Lossy>> {
-    let ports = rigs.iter().flat_map(|rig| [0, 1].map(|host| (rig.cluster.network(), host)));
-    let lose = |(network, host)| {
-        Lossy::start(network, Port { host, bridge: 0 }, LossModel::Independent(ratio), [0; 6])
-    };
-    ports.map(lose).collect()
 }
 
 /// Returns a corrupted copy of the last heartbeat that the pair's first node received.

@@ -8,8 +8,8 @@ use agent_tests::lab::network::Port;
 use anyhow::{Context as _, Result};
 use nix::unistd::User;
 
-use super::Instance;
 use super::daemon::LogEvent;
+use super::{COMPETITOR_PRIORITY, Instance};
 
 pub(super) const PROGRAM: &str = "/usr/lib/frr/bfdd";
 
@@ -37,7 +37,7 @@ pub(super) fn prepare(instance: &Instance<'_>) -> Result<String> {
         "cd {}\nrm -f *.api *.sock *.pid *.vty\n\
          /usr/lib/frr/zebra --vty_socket $PWD -z $PWD/zserv.api -u frr -g frr --log stdout -i zebra.pid -f zebra.conf &\n\
          until [ -S zserv.api ]; do sleep 0.01; done\n\
-         chrt -f 50 {PROGRAM} -u frr -g frr --log stdout --vty_socket $PWD -z $PWD/zserv.api \
+         chrt -f {COMPETITOR_PRIORITY} {PROGRAM} -u frr -g frr --log stdout --vty_socket $PWD -z $PWD/zserv.api \
          --bfdctl $PWD/bfdd.sock -i bfdd.pid -f bfdd.conf &\nwait\n",
         directory.display()
     ))

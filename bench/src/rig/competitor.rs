@@ -23,7 +23,7 @@ pub enum Competitor {
 pub(super) struct Profile {
     package: &'static str,
     program: &'static str,
-    /// The fastest interval and deadtime, in milliseconds, that cause no false positives on an idle machine.
+    /// The shortest usable interval and deadtime, in milliseconds.
     fastest_ms: (u64, u64),
     /// Uptime a node needs before the pair can be healthy.
     pub settle: Duration,
@@ -105,17 +105,20 @@ impl Competitor {
 
     /// Returns the installed competitors, and adds their versions and the missing ones to the report.
     pub fn installed(report: &mut Report) -> Vec<Self> {
-        let (installed, missing): (Vec<Self>, Vec<Self>) =
-            Self::ALL.into_iter().partition(|competitor| competitor.is_installed());
-        for competitor in &installed {
-            report.versions.insert(competitor.profile().package.to_owned(), competitor.version());
-        }
-        for competitor in missing {
+        Self::ALL.into_iter().filter(|competitor| competitor.register(report)).collect()
+    }
+
+    /// Adds the version to the report, or that the software is missing. Returns whether it is installed.
+    pub fn register(self, report: &mut Report) -> bool {
+        let is_installed = self.is_installed();
+        if is_installed {
+            report.versions.insert(self.profile().package.to_owned(), self.version());
+        } else {
             report
                 .skipped
-                .push(format!("{} is not installed (cargo xtask bench --install-peers)", competitor.name()));
+                .push(format!("{} is not installed (cargo xtask bench --install-peers)", self.name()));
         }
-        installed
+        is_installed
     }
 
     fn version(self) -> String {

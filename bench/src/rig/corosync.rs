@@ -28,12 +28,13 @@ pub(crate) fn configuration(token_ms: u64) -> String {
         let address = Port { host, bridge: 0 }.ipv4();
         format!(" node {{\n  nodeid: {}\n  name: n{host}\n  ring0_addr: {address}\n }}\n", host + 1)
     };
-    // A retransmission takes at least 30 ms (corosync.conf(5)).
-    let retransmits = (token_ms / 36).clamp(1, 10);
+    // As many as corosync.conf(5) allows: token / (retransmits + 0.2) must exceed 30 ms.
+    let retransmits = (token_ms.saturating_sub(7) / 30).max(1);
+    // The token detects failures. A short ping timeout would only take the single link down under loss.
     format!(
         "totem {{\n version: 2\n cluster_name: bench\n transport: knet\n crypto_cipher: none\n crypto_hash: none\n \
          token: {token_ms}\n consensus: {}\n join: 30\n token_retransmits_before_loss_const: {retransmits}\n \
-         interface {{\n  linknumber: 0\n  knet_ping_interval: 100\n  knet_ping_timeout: 500\n  knet_pong_count: 1\n }}\n}}\n\
+         interface {{\n  linknumber: 0\n  knet_ping_interval: 100\n  knet_ping_timeout: 10000\n  knet_pong_count: 1\n }}\n}}\n\
          nodelist {{\n{}{}}}\nquorum {{\n provider: corosync_votequorum\n two_node: 1\n wait_for_all: 0\n}}\n\
          logging {{\n to_stderr: yes\n to_logfile: no\n to_syslog: no\n timestamp: off\n}}\n",
         token_ms * 6 / 5,

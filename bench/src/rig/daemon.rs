@@ -12,8 +12,8 @@ use anyhow::{Context as _, Result};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-/// Above ordinary work, below everything measured.
-const PRIORITY: i32 = 40;
+/// Above every load, and below the daemons, which must not wait for the reader of their log.
+const PRIORITY: i32 = super::COMPETITOR_PRIORITY - 1;
 /// Maximum number of lines in a failure message.
 const LINES_MAX: usize = 200;
 /// Helpers of the rig's own scripts. They are idle while the software runs.

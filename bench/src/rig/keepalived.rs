@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 
 use super::daemon::LogEvent;
-use super::{Instance, VIP};
+use super::{COMPETITOR_PRIORITY, Instance, VIP};
 
 const PRIORITIES: [u32; 2] = [254, 253];
 
@@ -36,11 +36,15 @@ pub(super) fn prepare(instance: &Instance<'_>) -> Result<String> {
     ))
 }
 
-/// `tracked` is what the instance tracks.
+/// Returns a node's configuration. `tracked` is what the instance tracks.
+///
+/// When a false master steps down, clients keep its MAC address until the real one sends a gratuitous ARP.
+/// keepalived.conf(5) has two remedies: `vrrp_higher_prio_send_advert`, and in case that advertisement is
+/// lost, `vrrp_garp_master_refresh`.
 pub(crate) fn configuration(node: usize, interval: Duration, adverts: u64, tracked: &str) -> String {
     format!(
         "global_defs {{\n router_id n{node}\n vrrp_version 3\n vrrp_garp_master_delay 0\n vrrp_garp_master_repeat 1\n \
-         vrrp_skip_check_adv_addr\n vrrp_rt_priority 50\n vrrp_no_swap\n}}\n\
+         vrrp_garp_master_refresh 1\n vrrp_skip_check_adv_addr\n vrrp_higher_prio_send_advert true\n vrrp_rt_priority {COMPETITOR_PRIORITY}\n vrrp_no_swap\n}}\n\
          vrrp_instance VI {{\n state BACKUP\n nopreempt\n interface eth0\n virtual_router_id 51\n priority {}\n \
          advert_int {}\n down_timer_adverts {adverts}\n virtual_ipaddress {{\n  {VIP}/24 dev eth0\n }}\n{tracked}}}\n",
         PRIORITIES[node],

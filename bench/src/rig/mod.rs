@@ -23,7 +23,7 @@ use agent_tests::lab::cluster::Cluster;
 use agent_tests::lab::config::{GROUP, LinkSpec, Policy, Spec};
 use agent_tests::lab::events::Events;
 use agent_tests::lab::network::Port;
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use nix::sys::signal::Signal;
 
 pub use competitor::Competitor;
@@ -32,6 +32,9 @@ use pair::Pair;
 
 /// The virtual IP of every cluster.
 pub const VIP: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 100);
+
+/// The realtime priority of keepalived and bfdd: above every load, as their operator would choose it.
+const COMPETITOR_PRIORITY: i32 = 90;
 
 /// A cluster software and its timing.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -82,6 +85,14 @@ pub enum Fault {
     Move,
 }
 
+/// A node that starts or stops serving.
+#[derive(Clone, Copy, Debug)]
+pub struct RoleChange {
+    pub at_ns: u64,
+    pub node: usize,
+    pub serves: bool,
+}
+
 /// A running pair. The fields are dropped in this order, so that the daemons end before their network.
 pub struct Rig {
     pub setup: Setup,
@@ -91,6 +102,12 @@ pub struct Rig {
     events: [Option<Events>; 2],
     pub cluster: Cluster,
     last_fault: Option<(Fault, usize)>,
+}
+
+impl Software {
+    pub const fn competitor(self) -> Option<Competitor> {
+        if let Self::Other(competitor) = self { Some(competitor) } else { None }
+    }
 }
 
 impl Setup {
@@ -115,6 +132,21 @@ impl Setup {
         !matches!(self.software, Software::Other(_))
     }
 
+    /// Returns whether the software itself moves the virtual IP.
+    pub fn manages_vip(self) -> bool {
+        self.software.competitor().is_none_or(|competitor| competitor.profile().moves_address_on.is_none())
+    }
+
+    /// Returns whether the software can have this timing. keepalived and bfdd would silently use another.
+    pub fn is_supported(self) -> bool {
+        /// The limit of keepalived's `down_timer_adverts`.
+        const INTERVALS_MAX: u64 = 100;
+        let Some(fastest) = self.software.competitor().map(Competitor::fastest) else { return true };
+        let is_whole = self.interval_ms.is_multiple_of(fastest.interval_ms)
+            && self.deadtime_ms.is_multiple_of(self.interval_ms);
+        is_whole && (fastest.deadtime_ms..=self.interval_ms * INTERVALS_MAX).contains(&self.deadtime_ms)
+    }
+
     pub const fn interval(self) -> Duration {
         Duration::from_millis(self.interval_ms)
     }
@@ -136,7 +168,7 @@ impl Setup {
         }
     }
 
-    fn spec(self) -> Spec {
+    pub fn spec(self) -> Spec {
         let (nodes, witnesses, policy) = if self.software == Software::XbeatWitness {
             (3, 1, Policy::Majority)
         } else {
@@ -165,7 +197,11 @@ impl Setup {
 impl Rig {
     /// Starts all nodes. Call [`Rig::wait_healthy`] afterwards.
     pub fn start(setup: Setup) -> Result<Self> {
-        let mut cluster = Cluster::new(setup.spec())?;
+        Self::start_in(setup, Cluster::new(setup.spec())?)
+    }
+
+    /// Starts all nodes in a cluster that the caller has derived from [`Setup::spec`].
+    pub fn start_in(setup: Setup, mut cluster: Cluster) -> Result<Self> {
         let pair = if let Software::Other(competitor) = setup.software {
             Some(Pair::start(competitor, setup, &cluster)?)
         } else {
@@ -258,8 +294,39 @@ impl Rig {
             return pair.detections(node, from_ns);
         }
         let dead = [("event", "peer"), ("peer", self.cluster.name(self.cluster.other(node))), ("to", "dead")];
-        let events = self.events[node].as_ref().map(|events| events.since(from_ns)).unwrap_or_default();
-        events.iter().filter(|event| event.has(&dead)).map(|event| event.at_ns).collect()
+        self.event_times(node, &dead).into_iter().filter(|at_ns| *at_ns >= from_ns).collect()
+    }
+
+    /// Returns the times of an xbeat agent's events with these fields.
+    pub fn event_times(&self, node: usize, fields: &[(&str, &str)]) -> Vec<u64> {
+        let events = self.events[node].iter().flat_map(|events| events.since(0));
+        events.filter(|event| event.has(fields)).map(|event| event.at_ns).collect()
+    }
+
+    /// Returns all role changes since the start, in order.
+    pub fn role_changes(&self) -> Vec<RoleChange> {
+        let mut changes = self.pair.as_ref().map(Pair::role_changes).unwrap_or_default();
+        for node in 0..2 {
+            for (state, serves) in [("lost", false), ("held", true)] {
+                let times = self.event_times(node, &[("event", "lease"), ("to", state)]);
+                changes.extend(times.into_iter().map(|at_ns| RoleChange { at_ns, node, serves }));
+            }
+        }
+        changes.sort_by_key(|change| change.at_ns);
+        changes
+    }
+
+    /// Fails if a daemon has ended or events were dropped, since counts would then be too low.
+    pub fn expect_complete_events(&mut self) -> Result<()> {
+        for node in 0..2 {
+            ensure!(!self.processes(node).is_empty(), "the daemon of node {node} has ended");
+            if let Some(events) = &mut self.events[node] {
+                events.expect_connected()?;
+                let dropped = self.cluster.count(node, "xbeat_dropped_messages_total", &[])?;
+                ensure!(dropped == 0.0, "the agent of node {node} has dropped {dropped} messages");
+            }
+        }
+        Ok(())
     }
 
     /// Returns the times at which heartbeats from `sender` passed `node`'s port since the pair became

@@ -11,7 +11,7 @@ use nix::sys::signal::Signal;
 use super::competitor::{Competitor, Profile};
 use super::daemon::{Daemon, LogEvent, signal};
 use super::vip::VipMover;
-use super::{Fault, Instance, Setup, VIP};
+use super::{Fault, Instance, RoleChange, Setup, VIP};
 
 /// How long a pair may take to come up.
 const START_TIMEOUT: Duration = Duration::from_secs(40);
@@ -131,6 +131,25 @@ impl Pair {
         detections.map(|(at_ns, _)| *at_ns).collect()
     }
 
+    /// Returns each node's role changes. Software without roles is symmetric: the first node counts as the
+    /// holder throughout, and the second one as serving while it has lost the first.
+    pub(super) fn role_changes(&self) -> Vec<RoleChange> {
+        let Some(trigger) = self.profile.moves_address_on else {
+            return (0..2)
+                .flat_map(|node| self.logged_roles(node, LogEvent::Serves, LogEvent::Yields))
+                .collect();
+        };
+        let mut changes = vec![RoleChange { at_ns: 0, node: 0, serves: true }];
+        changes.extend(self.logged_roles(1, trigger, LogEvent::Alive));
+        changes
+    }
+
+    fn logged_roles(&self, node: usize, starts: LogEvent, stops: LogEvent) -> Vec<RoleChange> {
+        let events = self.daemons[node].iter().flat_map(|daemon| daemon.log().events.clone());
+        let relevant = events.filter(|(_, event)| [starts, stops].contains(event));
+        relevant.map(|(at_ns, event)| RoleChange { at_ns, node, serves: event == starts }).collect()
+    }
+
     /// Triggers a switchover away from `node`, as an operator would.
     pub(super) fn switch_over(&self, node: usize, cluster: &Cluster) -> Result<()> {
         let processes = self.processes(node);
@@ -177,8 +196,7 @@ impl Drop for Pair {
 fn serving(cluster: &Cluster) -> Option<usize> {
     let recent = cluster.client().answers_since(clock::now_ns().saturating_sub(clock::ns(STEADY)));
     let first = recent.first()?.node;
-    // The client probes once a millisecond.
-    let is_steady =
-        recent.len() as u128 > STEADY.as_millis() * 2 / 3 && recent.iter().all(|answer| answer.node == first);
+    let sent = STEADY.as_micros() / cluster.spec().probe_interval.as_micros();
+    let is_steady = recent.len() as u128 > sent * 2 / 3 && recent.iter().all(|answer| answer.node == first);
     is_steady.then(|| usize::from(first))
 }
