@@ -19,6 +19,7 @@ use agent_tests::lab::clock;
 use agent_tests::lab::machines::{Machines, NODES};
 use agent_tests::lab::mariadb::{self, Server};
 use agent_tests::lab::postgresql::{self, ADDRESS, Writers};
+use agent_tests::lab::replicated::Kind;
 use agent_tests::lab::systemd::Systemd;
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::ValueEnum;
@@ -58,6 +59,9 @@ pub struct Args {
     /// Number of switchovers
     #[arg(long, value_name = "N", default_value_t = 10)]
     moves: usize,
+    /// Megabytes of other rows to write before the first fault
+    #[arg(long, value_name = "MB", default_value_t = 0, value_parser = clap::value_parser!(u32).range(..=1000))]
+    megabytes: u32,
     /// Only these faults
     #[arg(long, value_enum, value_delimiter = ',', value_name = "FAULT")]
     fault: Vec<Fault>,
@@ -298,6 +302,17 @@ impl Database {
         Writers::start_with(protocol, machines.client()?, ADDRESS, 1).map(Writers::always_fast)
     }
 
+    fn fill(self, machine: &Systemd, megabytes: u32) -> Result<()> {
+        match self.server() {
+            None => postgresql::query(machine, &Kind::Postgresql.ballast(0, megabytes, 0)).map(drop),
+            Some(server) => mariadb::query(
+                machine,
+                &format!("USE shop; {}", Kind::Mariadb(server).ballast(0, megabytes, 0)),
+            )
+            .map(drop),
+        }
+    }
+
     /// Returns the numbers of all rows on a machine.
     fn numbers(self, machine: &Systemd) -> Result<BTreeSet<i64>> {
         if self == Self::Postgresql { postgresql::numbers(machine) } else { mariadb::numbers(machine) }
@@ -439,6 +454,9 @@ fn start(
     let mut manager = software.start(args, synchronous)?;
     let primary = wait_healthy(&*manager)?;
     versions.extend(software.versions(args.database, manager.machines().get(primary)?)?);
+    if args.megabytes > 0 {
+        args.database.fill(manager.machines().get(primary)?, args.megabytes)?;
+    }
     Ok(manager)
 }
 

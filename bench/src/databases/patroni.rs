@@ -16,11 +16,13 @@ const CLUSTER: &str = "shop";
 /// Patroni updates its leader key in etcd only every ten seconds.
 const STARTUP_DELAY: Duration = Duration::from_secs(15);
 
-/// The minimum values according to Patroni's documentation.
+/// The minimum values according to Patroni's documentation. With the last one, it fails over as soon as the
+/// server crashes.
 const SHORTEST: &str = "
     ttl: 20
     loop_wait: 1
-    retry_timeout: 3";
+    retry_timeout: 3
+    master_start_timeout: 0";
 
 pub(super) struct Patroni {
     machines: Machines,

@@ -103,11 +103,16 @@ pub fn run(args: &Args) -> Result<Report> {
     report.note(
         "Fencing takes one second. \"power loss\" does not wait for fencing, which would be unsafe with a real shared \
          disk. The machines share a kernel, so no file system has to be recovered. keepalived starts no service, so nginx already \
-         runs on the other node.",
+         runs on the other node, as with xbeat's hot standby.",
     );
     report.versions = versions()?;
-    let managers: [&dyn Manager; 4] =
-        [&Xbeat, &Pacemaker { monitor: "1s" }, &Pacemaker { monitor: "100ms" }, &Keepalived];
+    let managers: [&dyn Manager; 5] = [
+        &Xbeat::Managing,
+        &Xbeat::HotStandby,
+        &Pacemaker { monitor: "1s" },
+        &Pacemaker { monitor: "100ms" },
+        &Keepalived,
+    ];
     let cases = if args.case.is_empty() { Case::value_variants() } else { &args.case };
     let all = cases.iter().flat_map(|case| managers.iter().map(move |manager| (*case, *manager)));
     let all: Vec<_> = all

@@ -1,6 +1,7 @@
 //! Runs xbeat and its executor from their systemd units, for the services benchmark.
 
 use agent_tests::lab::installation::install;
+use agent_tests::lab::systemd::Systemd;
 use anyhow::Result;
 use serde_json::Value;
 
@@ -14,19 +15,35 @@ type = "systemd"
 unit = "nginx"
 "#;
 
-pub(super) struct Xbeat;
+const NGINX_CHECK: &str = r#"
+[[group.check]]
+type = "process"
+name = "nginx"
+fall = 1
+"#;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Xbeat {
+    /// xbeat starts the service on the holder.
+    Managing,
+    /// nginx runs on both nodes, as with keepalived, and xbeat only checks it.
+    HotStandby,
+}
 
 impl Manager for Xbeat {
     fn label(&self) -> String {
-        "xbeat".to_owned()
+        match self {
+            Self::Managing => "xbeat".to_owned(),
+            Self::HotStandby => "xbeat, hot standby".to_owned(),
+        }
     }
 
     fn unit(&self) -> &'static str {
         "xbeat"
     }
 
-    fn supports(&self, _case: Case) -> bool {
-        true
+    fn supports(&self, case: Case) -> bool {
+        *self == Self::Managing || case == Case::Failover
     }
 
     fn start(&self, testbed: &Testbed, node: usize, case: Case) -> Result<()> {
@@ -34,12 +51,18 @@ impl Manager for Xbeat {
         if testbed.device().is_some() {
             machine.write("/etc/systemd/system/database.service", &database(&testbed.postgresql()?))?;
         }
-        install(machine, &configuration(testbed, case))?;
+        if *self == Self::HotStandby {
+            machine.exec(&["systemctl", "start", "nginx"])?;
+        }
+        install(machine, &configuration(*self, testbed, case))?;
         testbed.install_fence_agent(node)?;
         machine.exec(&["systemctl", "start", "xbeat"]).map(drop)
     }
 
     fn is_stable(&self, testbed: &Testbed) -> Result<bool> {
+        if *self == Self::HotStandby {
+            return Ok(passes_check(testbed.machine(0)?) && passes_check(testbed.machine(1)?));
+        }
         let mut states = Vec::new();
         for node in 0..2 {
             let output = testbed.machine(node)?.run(&["xbeat", "status", "--json"])?;
@@ -59,15 +82,22 @@ impl Manager for Xbeat {
     }
 
     fn clean_up(&self, testbed: &Testbed, node: usize, case: Case) -> Result<()> {
-        if case.uses_nginx() {
+        if *self == Self::HotStandby {
+            testbed.machine(node)?.exec(&["systemctl", "start", "nginx"])?;
+        } else if case.uses_nginx() {
             testbed.machine(node)?.exec(&["xbeat", "cleanup", "service"])?;
         }
         Ok(())
     }
 
     fn detected_ns(&self, testbed: &Testbed, node: usize, case: Case, fault_ns: u64) -> Result<Option<u64>> {
-        let (event, key, state) =
-            if case.is_fatal() { ("peer", "to", "dead") } else { ("service", "from", "running") };
+        let (event, key, state) = if case.is_fatal() {
+            ("peer", "to", "dead")
+        } else if *self == Self::HotStandby {
+            ("check", "to", "failed")
+        } else {
+            ("service", "from", "running")
+        };
         let events = testbed.machine(node)?.exec(&["xbeat", "events", "--json"])?;
         let times = events.lines().filter_map(|line| {
             let entry: Value = serde_json::from_str(line).ok()?;
@@ -75,6 +105,10 @@ impl Manager for Xbeat {
         });
         Ok(times.filter(|at_ns| *at_ns >= fault_ns).min())
     }
+}
+
+fn passes_check(machine: &Systemd) -> bool {
+    machine.status()["groups"][0]["services"]["checks"][0]["state"] == "passed"
 }
 
 /// Returns the unit from PostgreSQL's manual. Debian's unit polls for startup only every half second.
@@ -91,11 +125,12 @@ TimeoutSec=infinity
     )
 }
 
-fn configuration(testbed: &Testbed, case: Case) -> String {
+fn configuration(xbeat: Xbeat, testbed: &Testbed, case: Case) -> String {
     let restarts = if case == Case::Failover { 0 } else { 100 };
     // An exclusive group would wait until the dead machine is known to be off. Pacemaker does not wait here, either.
     let exclusive = case != Case::Death;
-    let services = testbed.device().map_or(NGINX.to_owned(), |device| {
+    let nginx = if xbeat == Xbeat::HotStandby { NGINX_CHECK } else { NGINX };
+    let services = testbed.device().map_or(nginx.to_owned(), |device| {
         format!(
             r#"
 [[group.resource]]
