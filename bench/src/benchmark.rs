@@ -2,6 +2,7 @@
 
 use anyhow::Result;
 
+use crate::receive::{flood, scale};
 use crate::report::Report;
 use crate::{
     backlog, bulk, chaos, connections, core, cost, databases, etcd, failover, guard, load, loss, minority,
@@ -18,6 +19,8 @@ pub enum Benchmark {
     Loss(loss::Args),
     Minority(minority::Args),
     Cost(cost::Args),
+    Scale(scale::Args),
+    Flood(flood::Args),
     Etcd(etcd::Args),
     Services(services::Args),
     Soak(soak::Args),
@@ -39,6 +42,8 @@ impl Benchmark {
             Self::Loss(args) => loss::run(args),
             Self::Minority(args) => minority::run(args),
             Self::Cost(args) => cost::run(args),
+            Self::Scale(args) => scale::run(args),
+            Self::Flood(args) => flood::run(args),
             Self::Etcd(args) => etcd::run(args),
             Self::Services(args) => services::run(args),
             Self::Soak(args) => soak::run(args),

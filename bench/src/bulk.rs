@@ -1,18 +1,21 @@
-//! `cargo xtask bench bulk`: measures TCP throughput to the holder's virtual IP in each receive mode,
-//! compared with a node without xbeat.
+//! `cargo xtask bench bulk`: measures TCP throughput to the holder's own address and its virtual IP in each
+//! receive mode, compared with a node without xbeat.
 
 use std::io::{Read as _, Write as _};
-use std::net::{TcpListener, TcpStream};
+use std::net::{IpAddr, TcpListener, TcpStream};
 use std::time::Duration;
 
+use agent_tests::lab::network::Port;
 use agent_tests::lab::{Cluster, Spec, Xdp, clock};
 use anyhow::{Result, anyhow};
+use serde_json::Value;
 
 use crate::progress::Progress;
 use crate::report::{Report, Summary, rounded};
 
-const MODES: [(&str, Option<Xdp>); 5] = [
+const MODES: [(&str, Option<Xdp>); 6] = [
     ("without xbeat", None),
+    ("auto, the default", Some(Xdp::Auto)),
     ("tcx", Some(Xdp::Tcx)),
     ("native", Some(Xdp::Native)),
     ("generic", Some(Xdp::Generic)),
@@ -21,37 +24,51 @@ const MODES: [(&str, Option<Xdp>); 5] = [
 const BUFFER: usize = 256 * 1024;
 const TRANSFER: Duration = Duration::from_millis(500);
 
-/// Measure TCP throughput to the holder in each receive mode; about a minute
+/// Measure TCP throughput to the holder in each receive mode; about two minutes
 #[derive(clap::Args)]
 pub struct Args {
     /// Transfers per mode. The modes are interleaved
-    #[arg(long, value_name = "N", default_value_t = 15)]
+    #[arg(long, value_name = "N", default_value_t = 20)]
     runs: usize,
 }
 
 pub fn run(args: &Args) -> Result<Report> {
     let mut report = Report::new("bulk");
-    report.note("One connection from a client to the virtual IP, over veth and a bridge. Native XDP on a veth turns off its peer's segmentation offload.");
+    report.note("One connection from a client, over veth and a bridge. Native XDP on a veth turns off its peer's segmentation offload.");
     let clusters = MODES.iter().map(|(_, xdp)| start(*xdp)).collect::<Result<Vec<_>>>()?;
-    let mut rates = vec![Vec::new(); clusters.len()];
+    let mut own = vec![Vec::new(); clusters.len()];
+    let mut vip = own.clone();
     let progress = Progress::new("bulk", args.runs);
     for _ in 0..args.runs {
-        for (cluster, rates) in clusters.iter().zip(&mut rates) {
-            rates.push(transfer(cluster)?);
+        for (index, cluster) in clusters.iter().enumerate() {
+            clock::check_interrupt()?;
+            own[index].push(transfer(cluster, Port { host: 0, bridge: 0 }.ipv4().into())?);
+            vip[index].push(transfer(cluster, cluster.address()?)?);
         }
         progress.step();
     }
-    let rows = MODES.iter().zip(rates).map(|((name, _), rates)| {
-        let least = rates.iter().copied().fold(f64::INFINITY, f64::min);
-        let summary = Summary::from_samples(rates);
-        vec![(*name).into(), rounded(least, 1), rounded(summary.median, 1), rounded(summary.max, 1)]
-    });
-    report.table(
-        format!("TCP throughput to a virtual IP in Gbit/s, {} runs", args.runs),
-        &["xdp", "min", "median", "max"],
-        rows.collect(),
-    );
+    for (target, rates) in [("the node's own address", own), ("a virtual IP", vip)] {
+        report.table(
+            format!("TCP throughput to {target} in Gbit/s, {} runs", args.runs),
+            &["xdp", "min", "median", "max", "ratio"],
+            MODES.iter().zip(&rates).map(|((name, _), mode)| row(name, mode, &rates[0])).collect(),
+        );
+    }
     Ok(report)
+}
+
+/// Compares each transfer with the baseline's in the same round.
+fn row(name: &str, rates: &[f64], baseline: &[f64]) -> Vec<Value> {
+    let least = rates.iter().copied().fold(f64::INFINITY, f64::min);
+    let summary = Summary::from_samples(rates.iter().copied());
+    let ratio = Summary::from_samples(rates.iter().zip(baseline).map(|(rate, baseline)| rate / baseline));
+    vec![
+        name.into(),
+        rounded(least, 1),
+        rounded(summary.median, 1),
+        rounded(summary.max, 1),
+        rounded(ratio.median, 2),
+    ]
 }
 
 /// Returns a cluster whose first node has the virtual IP.
@@ -62,12 +79,12 @@ fn start(xdp: Option<Xdp>) -> Result<Cluster> {
         Some(_) => cluster.start_on(0)?,
         None => cluster.host(0)?.ip(&format!("address add {}/24 dev eth0", cluster.address()?))?,
     }
+    cluster.stop_monitoring();
     Ok(cluster)
 }
 
 /// Returns the rate in Gbit/s.
-fn transfer(cluster: &Cluster) -> Result<f64> {
-    let address = cluster.address()?;
+fn transfer(cluster: &Cluster, address: IpAddr) -> Result<f64> {
     let listener = cluster.host(0)?.run(|| Ok(TcpListener::bind((address, 0))?))?;
     let server = listener.local_addr()?;
     let mut sender = cluster.host(cluster.spec().nodes)?.run(|| Ok(TcpStream::connect(server)?))?;

@@ -1,203 +1,203 @@
-//! `cargo xtask bench cost`: measures a cluster's CPU time, wake-ups, memory and traffic, by node count and
-//! against other cluster software.
+//! `cargo xtask bench cost`: measures the CPU time, memory and traffic of idle pairs. They run side by side,
+//! so that a change in the machine's speed affects all alike.
 
+use std::fmt::Write as _;
 use std::fs;
+use std::net::UdpSocket;
 use std::time::Duration;
 
-use agent_tests::lab::cluster::Cluster;
-use agent_tests::lab::config::{Policy, Spec};
-use agent_tests::lab::installation::{ALONE, WEB, install, wait_for_group};
-use agent_tests::lab::network::Network;
+use agent_tests::lab::installation::install;
+use agent_tests::lab::network::{Network, Port};
 use agent_tests::lab::systemd::Systemd;
-use agent_tests::lab::{clock, process, realtime};
+use agent_tests::lab::{clock, realtime};
 use anyhow::{Context as _, Result};
+use clap::value_parser;
+use nix::time::{ClockId, clock_gettime};
 use serde_json::Value;
 
 use crate::progress::Progress;
 use crate::report::{Report, rounded};
-use crate::rig::{Competitor, Rig};
+use crate::rig::{Competitor, Rig, Setup, Software, group_vip};
+use crate::usage::{Counters, Memory, Node, Usage, process_tree};
 
-const SIZES: [usize; 5] = [2, 3, 8, 16, 32];
-/// Time for a healthy cluster to reach its steady state.
-const SETTLE: Duration = Duration::from_secs(1);
-/// Higher than everything measured, so that the measurement is not delayed.
-const PRIORITY: i32 = 90;
+const KEEPALIVE_MS: u64 = 10;
+const DEADTIME_MS: u64 = 50;
+/// Time for the gratuitous ARPs and scripts of the startup to end.
+const SETTLE: Duration = Duration::from_secs(10);
+/// The baseline is a realtime thread, like those of the daemons.
+const PRIORITY: i32 = 60;
+const COLUMNS: [&str; 8] = [
+    "software",
+    "groups",
+    "CPU, %",
+    "wake-ups/s",
+    "RSS, MiB",
+    "locked, MiB",
+    "anonymous, MiB",
+    "sent, Mbit/s",
+];
 
-/// Measure a cluster's CPU time, wake-ups, memory and traffic; about three minutes with --peers
+/// Measure the CPU time, memory and traffic of an idle pair; about three minutes
 #[derive(clap::Args)]
 pub struct Args {
     /// Measure other cluster software too, where it is installed
     #[arg(long)]
     peers: bool,
-    /// How long each cluster is measured
-    #[arg(long, value_name = "S", default_value_t = 8, value_parser = clap::value_parser!(u64).range(1..=600))]
+    /// Numbers of groups or VRRP instances, each with one virtual IP
+    #[arg(long, value_name = "N", value_delimiter = ',', default_value = "1,64", value_parser = value_parser!(u8).range(1..=64))]
+    groups: Vec<u8>,
+    /// Duration of each measurement
+    #[arg(long, value_name = "S", default_value_t = 60, value_parser = value_parser!(u64).range(1..=3600))]
     seconds: u64,
 }
 
-/// Resource usage of all nodes, cumulative or over an interval.
-#[derive(Clone, Copy, Default)]
-struct Usage {
-    /// CPU time of their threads.
-    run_ns: f64,
-    /// Number of times a thread slept and was woken.
-    wakeups: f64,
-    processes: usize,
-    resident_kib: f64,
-    /// Frames and bytes sent on their first interface.
-    frames: f64,
-    bytes: f64,
+/// Two machines that run xbeat from the package's units. They are dropped before their network.
+struct Installation {
+    machines: Vec<Systemd>,
+    network: Network,
 }
 
 pub fn run(args: &Args) -> Result<Report> {
     let mut report = Report::new("cost");
     report.note(
-        "On a pair of veth interfaces the sender's thread also carries the frame through the bridge and runs the receiver's \
-         program or protocol stack. So the CPU time of all nodes together is everything that a heartbeat takes. Each \
-         heartbeat goes to every other node in a frame of its own.",
+        "On a veth, the sender's thread also carries the frame through the bridge and runs the receiver's program or \
+         protocol stack. xbeat runs under systemd, and its first row counts every process of its units.",
     );
     let competitors = if args.peers { Competitor::installed(&mut report) } else { Vec::new() };
-    let mut progress = Progress::new("cost", SIZES.len() + competitors.len());
-    let span = Duration::from_secs(args.seconds);
+    let progress = Progress::new("cost", args.groups.len());
     let mut rows = Vec::new();
-    let mut add = |what: String, row: &dyn Fn() -> Result<Vec<Value>>| -> Result<()> {
-        progress.set_message(what.clone());
-        let row = row();
-        clock::check_interrupt()?;
-        match row {
-            Ok(row) => rows.push(row),
-            Err(error) => report.skipped.push(format!("{what}: {error:#}")),
-        }
+    for groups in &args.groups {
+        rows.extend(measure(&competitors, *groups, Duration::from_secs(args.seconds))?);
         progress.step();
-        Ok(())
-    };
-    for nodes in SIZES {
-        add(format!("xbeat, {nodes} nodes"), &|| xbeat(nodes, span))?;
     }
-    for competitor in competitors {
-        add(competitor.name().to_owned(), &|| pair(competitor, span))?;
-    }
-    let columns = [
-        "software",
-        "nodes",
-        "keepalive",
-        "CPU, %",
-        "us per frame",
-        "wake-ups/s",
-        "processes",
-        "RSS, MiB",
-        "frame, bytes",
-        "sent, Mbit/s",
-    ];
-    report.table(format!("Usage per node, one run of {} s", args.seconds), &columns, rows);
-    let columns = ["process", "RSS", "PSS", "anonymous"];
-    report.table(
-        "Memory of all xbeat processes under systemd in MiB, one run",
-        &columns,
-        installed_memory(span)?,
-    );
+    let title =
+        format!("Usage per node of a pair at {KEEPALIVE_MS}/{DEADTIME_MS}, one run of {} s", args.seconds);
+    report.table(title, &COLUMNS, rows);
     Ok(report)
 }
 
-/// Returns a row for each process that the package's units start on the holder of a virtual IP.
-fn installed_memory(uptime: Duration) -> Result<Vec<Vec<Value>>> {
-    let network = Network::new(&["alpha"], 1)?;
-    let machine = Systemd::boot_bare_on(network.host(0)?)?;
-    install(&machine, &[ALONE, WEB].concat().replace("10.0.0.", "10.77.0."))?;
-    machine.exec(&["systemctl", "start", "xbeat"])?;
-    wait_for_group(&machine, "the virtual IP", |group| group["state"] == "serving")?;
-    clock::pause(uptime)?;
-    machine.exec(&["pidof", "xbeat"])?.split_whitespace().map(|pid| memory_row(&machine, pid)).collect()
+fn measure(competitors: &[Competitor], groups: u8, span: Duration) -> Result<Vec<Vec<Value>>> {
+    let installation = Installation::start(groups)?;
+    let mut rigs = Vec::new();
+    for &competitor in competitors.iter().filter(|other| groups == 1 || **other == Competitor::Keepalived) {
+        let mut rig = Rig::start(Setup {
+            groups,
+            ..Setup::new(Software::Other(competitor), KEEPALIVE_MS, DEADTIME_MS)
+        })?;
+        rig.wait_healthy().context(competitor.name())?;
+        rig.cluster.stop_monitoring();
+        rigs.push((competitor.name(), rig));
+    }
+    clock::pause(SETTLE)?;
+    let mut pairs = vec![
+        ("xbeat", installation.nodes(&["run", "executor"])?),
+        ("xbeat, only its agent", installation.nodes(&["run"])?),
+    ];
+    for (name, rig) in &rigs {
+        let nodes =
+            (0..2).map(|node| Ok(Node { host: rig.cluster.host(node)?, processes: rig.processes(node) }));
+        pairs.push((name, nodes.collect::<Result<_>>()?));
+    }
+    let before = pairs.iter().map(|(_, nodes)| Counters::read(nodes)).collect::<Result<Vec<_>>>()?;
+    let mut baseline =
+        vec!["baseline: a loop that only sends".into(), Value::Null, rounded(baseline_cpu(span)?, 2)];
+    baseline.resize(COLUMNS.len(), Value::Null);
+    let rows = pairs
+        .iter()
+        .zip(before)
+        .map(|((name, nodes), before)| row(name, groups, before, nodes).context(*name));
+    [Ok(baseline)].into_iter().chain(rows).collect()
 }
 
-fn memory_row(machine: &Systemd, pid: &str) -> Result<Vec<Value>> {
-    let command = machine.exec(&["cat", &format!("/proc/{pid}/cmdline")])?;
-    let subcommand = command.split('\0').nth(1).context("xbeat runs without a subcommand")?;
-    let totals = machine.exec(&["cat", &format!("/proc/{pid}/smaps_rollup")])?;
-    let mut row = vec![format!("xbeat {subcommand}").into()];
-    for field in ["Rss:", "Pss:", "Anonymous:"] {
-        let value = totals.lines().find_map(|line| line.strip_prefix(field)?.strip_suffix("kB"));
-        let kib: f64 = value.with_context(|| format!("smaps_rollup has no {field}"))?.trim().parse()?;
-        row.push(rounded(kib / 1024.0, 1));
-    }
+fn row(software: &str, groups: u8, before: Counters, nodes: &[Node<'_>]) -> Result<Vec<Value>> {
+    let usage = Usage::since(before, nodes)?;
+    let memory = Memory::read(&nodes.iter().flat_map(|node| node.processes.clone()).collect::<Vec<_>>())?;
+    let mut row =
+        vec![software.into(), groups.into(), rounded(usage.cpu, 2), rounded(usage.wakeups_per_second, 0)];
+    row.extend(
+        [memory.resident, memory.locked, memory.anonymous].map(|sum| rounded(sum / nodes.len() as f64, 1)),
+    );
+    row.push(rounded(usage.megabits_per_second, 2));
     Ok(row)
 }
 
-fn xbeat(nodes: usize, span: Duration) -> Result<Vec<Value>> {
-    // All nodes are on one machine, so many of them send less often.
-    let keepalive = Duration::from_millis(if nodes > 16 { 50 } else { 10 });
-    let mut cluster = Cluster::new(Spec {
-        nodes,
-        keepalive,
-        deadtime: keepalive * 5,
-        policy: if nodes == 2 { Policy::TwoNodeAlways } else { Policy::Majority },
-        monitored: false,
-        ..Spec::default()
-    })?;
-    cluster.start()?;
-    let processes = (0..nodes).map(|node| Ok(vec![cluster.agent(node)?.pid()?]));
-    let usage = measure(&cluster, &processes.collect::<Result<Vec<_>>>()?, span)?;
-    Ok(row("xbeat", nodes, keepalive, usage, span))
-}
-
-fn pair(competitor: Competitor, span: Duration) -> Result<Vec<Value>> {
-    let mut rig = Rig::start(competitor.fastest())?;
-    rig.wait_healthy()?;
-    let usage = measure(&rig.cluster, &[rig.processes(0), rig.processes(1)], span)?;
-    Ok(row(competitor.name(), 2, rig.setup.interval(), usage, span))
-}
-
-fn row(software: &str, nodes: usize, interval: Duration, usage: Usage, span: Duration) -> Vec<Value> {
-    let each = nodes as f64;
-    let seconds = span.as_secs_f64();
-    vec![
-        software.into(),
-        nodes.into(),
-        rounded(interval.as_secs_f64() * 1e3, 0),
-        rounded(usage.run_ns / each / seconds / 1e7, 2),
-        rounded(usage.run_ns / 1e3 / usage.frames, 1),
-        rounded(usage.wakeups / each / seconds, 0),
-        rounded(usage.processes as f64 / each, 0),
-        rounded(usage.resident_kib / each / 1024.0, 1),
-        rounded(usage.bytes / usage.frames, 0),
-        rounded(usage.bytes * 8.0 / each / seconds / 1e6, 2),
-    ]
-}
-
-/// Measures the usage of all nodes over `span`, with the test observers stopped.
-fn measure(cluster: &Cluster, processes: &[Vec<u32>], span: Duration) -> Result<Usage> {
-    cluster.stop_monitoring();
-    clock::pause(SETTLE)?;
-    let before = read_usage(cluster, processes)?;
-    realtime::with_fifo(PRIORITY, || clock::sleep_until(clock::now_ns() + clock::ns(span)));
-    let after = read_usage(cluster, processes)?;
-    Ok(Usage {
-        run_ns: after.run_ns - before.run_ns,
-        wakeups: after.wakeups - before.wakeups,
-        processes: after.processes,
-        resident_kib: after.resident_kib,
-        frames: after.frames - before.frames,
-        bytes: after.bytes - before.bytes,
+/// Sends one datagram per keepalive for `span`, and returns the percentage of a core that this takes.
+fn baseline_cpu(span: Duration) -> Result<f64> {
+    let network = Network::new(&["sender", "receiver"], 1)?;
+    let receiver = network.host(1)?.run(|| Ok(UdpSocket::bind((Port { host: 1, bridge: 0 }.ipv4(), 0))?))?;
+    network.host(0)?.run(|| {
+        let socket = UdpSocket::bind(("0.0.0.0", 0))?;
+        socket.connect(receiver.local_addr()?)?;
+        realtime::fifo(PRIORITY);
+        let start_ns = clock::now_ns();
+        for due_ns in (start_ns..start_ns + clock::ns(span)).step_by(KEEPALIVE_MS as usize * 1_000_000) {
+            clock::sleep_until(due_ns);
+            clock::check_interrupt()?;
+            socket.send(&[0; 128])?;
+        }
+        // The thread was started for this loop.
+        let run_ns = clock::to_ns(&clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID)?);
+        Ok(run_ns as f64 * 100.0 / clock::ns(span) as f64)
     })
 }
 
-fn read_usage(cluster: &Cluster, processes: &[Vec<u32>]) -> Result<Usage> {
-    let mut usage = Usage::default();
-    for (node, processes) in processes.iter().enumerate() {
-        usage.processes += processes.len();
-        for pid in processes {
-            // heartbeat starts scripts, which may have exited by now.
-            let or_zero = |count: Result<u64>| count.unwrap_or(0) as f64;
-            usage.run_ns += or_zero(process::run_time_ns(*pid));
-            usage.wakeups += or_zero(process::voluntary_switches(*pid));
-            usage.resident_kib += or_zero(process::resident_kib(*pid));
+impl Installation {
+    fn start(groups: u8) -> Result<Self> {
+        let network = Network::new(&["n0", "n1"], 1)?;
+        let mut machines = Vec::new();
+        for node in 0..2 {
+            let machine = Systemd::boot_bare_on(network.host(node)?)?;
+            install(&machine, &configuration(node, groups))?;
+            machine.exec(&["systemctl", "start", "xbeat"])?;
+            machines.push(machine);
         }
-        // `thread-self`, because the rest of the process is in another network namespace.
-        let text = cluster.host(node)?.run(|| Ok(fs::read_to_string("/proc/thread-self/net/dev")?))?;
-        let line = text.lines().find_map(|line| line.trim().strip_prefix("eth0:")).context("no eth0")?;
-        // Eight receive columns, then transmitted bytes and packets.
-        let mut sent = line.split_whitespace().skip(8).map(str::parse::<f64>);
-        usage.bytes += sent.next().context("a short net/dev")??;
-        usage.frames += sent.next().context("a short net/dev")??;
+        clock::wait_until("a pair that serves each group once", || {
+            Ok(machines.iter().map(served_groups).sum::<usize>() == usize::from(groups))
+        })?;
+        Ok(Self { machines, network })
     }
-    Ok(usage)
+
+    /// Returns both nodes, with the xbeat processes that run one of these subcommands.
+    fn nodes(&self, subcommands: &[&str]) -> Result<Vec<Node<'_>>> {
+        let nodes = self.machines.iter().enumerate().map(|(node, machine)| {
+            let mut processes = process_tree(machine.init_pid().cast_unsigned());
+            processes.retain(|pid| subcommand(*pid).is_some_and(|word| subcommands.contains(&word.as_str())));
+            anyhow::ensure!(!processes.is_empty(), "xbeat has ended on node {node}");
+            Ok(Node { host: self.network.host(node)?, processes })
+        });
+        nodes.collect()
+    }
+}
+
+fn served_groups(machine: &Systemd) -> usize {
+    machine.status()["groups"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .filter(|group| group["state"] == "serving")
+        .count()
+}
+
+/// Returns the first argument of a process, if it runs xbeat.
+fn subcommand(pid: u32) -> Option<String> {
+    let command = fs::read_to_string(format!("/proc/{pid}/cmdline")).ok()?;
+    let mut words = command.split('\0');
+    words.next().filter(|program| program.ends_with("xbeat")).and(words.next()).map(str::to_owned)
+}
+
+fn configuration(node: usize, groups: u8) -> String {
+    let mut text = format!(
+        r#"cluster = {{ name = "bench", node = "n{node}" }}
+timing = {{ keepalive = "{KEEPALIVE_MS}ms", deadtime = "{DEADTIME_MS}ms" }}
+quorum = {{ policy = "two-node", tie_break = "always" }}
+node = [{{ name = "n0" }}, {{ name = "n1" }}]
+link = [{{ type = "ucast", interface = "eth0", peers = {{ n0 = "10.77.0.1", n1 = "10.77.0.2" }} }}]
+"#
+    );
+    for group in 0..groups {
+        let address = group_vip(group);
+        let _ =
+            writeln!(text, "[[group]]\nname = \"g{group}\"\n[[group.resource]]\naddress = \"{address}/24\"");
+    }
+    text
 }

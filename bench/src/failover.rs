@@ -102,7 +102,7 @@ pub fn run(args: &Args) -> Result<Report> {
          machine itself stalled for 2 ms or more. spurious: failovers before the fault.",
     );
     report.note(
-        "A cut link and frozen processes are restored 100 ms after the failover and observed for 250 ms more. corosync and \
+        "A cut link, a partition and frozen processes are restored 100 ms after the failover and observed for 250 ms more. corosync and \
          bfdd manage no virtual IP: the benchmark adds it and sends the gratuitous ARP when they report the other node dead.",
     );
     let faults = if args.fault.is_empty() { Fault::value_variants() } else { &args.fault };
@@ -255,7 +255,7 @@ fn measure(rig: &mut Rig, holder: usize, fault: Fault, phase: f64, stalls: &Stal
     })?;
     let dead_ns = match fault {
         Fault::Move | Fault::Carrier => None,
-        Fault::Kill | Fault::Cut | Fault::Freeze => {
+        Fault::Kill | Fault::Cut | Fault::Partition | Fault::Freeze => {
             Some(clock::wait_for("the failure to be detected", FAILOVER_TIMEOUT, || {
                 Ok(rig.detections(survivor, fault_ns).first().copied())
             })?)
@@ -271,7 +271,7 @@ fn measure(rig: &mut Rig, holder: usize, fault: Fault, phase: f64, stalls: &Stal
     clock::pause(PROBE_MARGIN)?;
     let outage = outage_ms(&rig.cluster.client().probes(from_ns, clock::now_ns()));
     let late = dead_ns.map(|dead_ns| late_ms(rig, holder, dead_ns));
-    if matches!(fault, Fault::Cut | Fault::Carrier | Fault::Freeze) {
+    if matches!(fault, Fault::Cut | Fault::Partition | Fault::Carrier | Fault::Freeze) {
         rig.restore()?;
         clock::pause(PROBE_AFTER_RESTORE)?;
     }
@@ -329,6 +329,7 @@ fn add_table(report: &mut Report, fault: Fault, all: &[Series]) {
         Fault::Kill => "The holder's daemon crashes (kill -9)",
         Fault::Cut => "The holder's link is cut",
         Fault::Carrier => "The holder's carrier is lost, and a second link is up",
+        Fault::Partition => "The holder is partitioned from the other nodes, but not from clients",
         Fault::Freeze => "The holder's daemon hangs (SIGSTOP)",
         Fault::Move => "Switchover",
     };
@@ -358,7 +359,8 @@ fn add_table(report: &mut Report, fault: Fault, all: &[Series]) {
         let label = series.setup.label();
         report.notes.extend(series.failures.iter().map(|failure| format!("{title}: {label}: {failure}")));
         // With `tie_break = "always"`, two partitioned nodes without a witness both serve by design.
-        let allows_split_brain = fault == Fault::Cut && series.setup.software != Software::XbeatWitness;
+        let allows_split_brain =
+            matches!(fault, Fault::Cut | Fault::Partition) && series.setup.software != Software::XbeatWitness;
         let both = series.count(|run| run.split_brain > 0.0);
         if series.setup.is_xbeat() && !allows_split_brain && both > 0 {
             report.failures.push(format!("{label}: both nodes answered in {both} runs ({title})"));

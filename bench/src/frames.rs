@@ -12,7 +12,7 @@ use agent_tests::gate::{GateKernel, GateVerdict, ethernet, ipv4};
 use agent_tests::kernel::{INGRESS, Kernel, Outcome};
 use anyhow::{Result, ensure};
 
-const OBJECT: &str = "xbeat-bench.bpf.o";
+pub const OBJECT: &str = "xbeat-bench.bpf.o";
 const GROUP: u32 = 3;
 const ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 100);
 const OTHER: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 7);

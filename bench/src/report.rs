@@ -106,9 +106,9 @@ impl Report {
         tables.chain(self.skipped.iter().map(|reason| format!("\nSkipped: {reason}\n"))).collect()
     }
 
-    /// Removes the tables and columns with these headings, and all empty columns.
+    /// Removes the tables and columns whose headings are among these (for a table, its start), and all empty columns.
     pub fn omit(&mut self, headings: &[&str]) {
-        self.tables.retain(|table| !headings.contains(&table.title.as_str()));
+        self.tables.retain(|table| !headings.iter().any(|heading| table.title.starts_with(heading)));
         self.tables.iter_mut().for_each(|table| table.omit(headings));
     }
 }
@@ -129,7 +129,7 @@ impl Table {
     }
 
     /// Columns are padded, so that the table can be read in a terminal too.
-    fn markdown(&self) -> String {
+    pub fn markdown(&self) -> String {
         let shown = |cell: &Value| match cell.as_str() {
             Some(text) => text.to_owned(),
             None if cell.is_null() => "-".to_owned(),

@@ -28,7 +28,7 @@ pub(crate) struct Args {
     /// Install Debian's packages of other cluster software first, without starting a service
     #[arg(long)]
     install_peers: bool,
-    /// report (regenerates docs/performance.md), xdp, bulk, core, failover, load, minority, cost, etcd, services, databases, connections, backlog, soak or guard, and its options: `NAME --help` explains them
+    /// report (regenerates docs/performance.md), xdp, bulk, core, failover, loss, load, flood, minority, cost, scale, etcd, services, databases, connections, backlog, soak or guard, and its options: `NAME --help` explains them
     #[arg(
         trailing_var_arg = true,
         allow_hyphen_values = true,
@@ -91,12 +91,16 @@ fn benchmark_needs(command: &str) -> Vec<Need> {
 
 /// Prepares `bench report`, which measures the packaged binary.
 fn report_command(workspace: &Workspace, words: &[OsString]) -> Result<Command> {
+    let measures_nothing =
+        words.iter().any(|word| ["--list", "--summary", "--help", "-h"].iter().any(|flag| word == flag));
+    if measures_nothing {
+        binaries::debug(workspace, &[(BENCH, BENCH)])?;
+        return Ok(shell::command(workspace.debug_binary(BENCH)));
+    }
     binaries::release(workspace, &[(BENCH, BENCH)])?;
     let mut command = privilege().command_or_user(&workspace.release_binary(BENCH));
-    if !words.iter().any(|word| word == "--list" || word == "--help" || word == "-h") {
-        setup::ensure(workspace, &Vec::from_iter(report_needs(workspace, words)?))?;
-        command.env("XBEAT_BINARY", dist::build_packed(workspace, Arch::HOST)?);
-    }
+    setup::ensure(workspace, &Vec::from_iter(report_needs(workspace, words)?))?;
+    command.env("XBEAT_BINARY", dist::build_packed(workspace, Arch::HOST)?);
     Ok(command)
 }
 

@@ -1,10 +1,12 @@
 //! `cargo xtask bench load`: counts false failure detections, and checks that real failures are still
-//! detected, under CPU, network or memory load. All software runs under the same load at the same time.
+//! detected, under CPU, disk or memory load. All software runs under the same load at the same time.
 
 mod source;
 
 use std::time::Duration;
 
+use agent_tests::lab::capture::Direction;
+use agent_tests::lab::frame::Kind;
 use agent_tests::lab::{clock, realtime};
 use anyhow::{Context as _, Result, ensure};
 use clap::ValueEnum as _;
@@ -12,7 +14,7 @@ use serde_json::Value;
 
 use crate::progress::Progress;
 use crate::report::{Report, Summary, rounded};
-use crate::rig::{Competitor, Fault, Rig, Setup, Software};
+use crate::rig::{Competitor, Fault, Rig, Setup, Software, VIP};
 use crate::stalls::Stalls;
 use source::{Load, Source};
 
@@ -31,10 +33,10 @@ const MARGIN: Duration = Duration::from_secs(2);
 /// Time for the last event to arrive.
 const DRAIN: Duration = Duration::from_millis(800);
 
-/// Count false and real failure detections under CPU, memory or network load; about 14 minutes with --peers
+/// Count false and real failure detections under CPU, disk or memory load; about ten minutes
 #[derive(clap::Args)]
 pub struct Args {
-    /// Measure other cluster software too, where it is installed
+    /// Measure keepalived too, if it is installed
     #[arg(long)]
     peers: bool,
     /// Duration of each load before the first real failure
@@ -43,6 +45,12 @@ pub struct Args {
     /// Only these loads
     #[arg(long, value_enum, value_delimiter = ',', value_name = "LOAD")]
     only: Vec<Source>,
+}
+
+#[derive(Clone, Copy)]
+struct Cut {
+    node: usize,
+    at_ns: u64,
 }
 
 /// The results of one pair under one load.
@@ -57,11 +65,12 @@ struct Outcome {
 
 pub fn run(args: &Args) -> Result<Report> {
     let mut report = Report::new("load");
-    let competitors = if args.peers { Competitor::installed(&mut report) } else { Vec::new() };
-    let ours = [Software::Xbeat, Software::XbeatFifo, Software::XbeatOrdinary];
-    let others = competitors.into_iter().map(Software::Other);
-    let setups: Vec<Setup> =
-        ours.into_iter().chain(others).map(|software| Setup::new(software, 10, 50)).collect();
+    let mut software = vec![Software::Xbeat, Software::XbeatFifo, Software::XbeatOrdinary];
+    // The others need scripts or the benchmark to move the virtual IP, and seconds to rejoin after a cut.
+    if args.peers && Competitor::Keepalived.register(&mut report) {
+        software.push(Software::Other(Competitor::Keepalived));
+    }
+    let setups: Vec<Setup> = software.into_iter().map(|software| Setup::new(software, 10, 50)).collect();
     let mut sources = if args.only.is_empty() { Source::value_variants() } else { &args.only }.to_vec();
     if !source::has_stress_ng() {
         sources.retain(|source| source.stress_ng().is_none());
@@ -74,12 +83,6 @@ pub fn run(args: &Args) -> Result<Report> {
          SCHED_FIFO threads for 50 ms of each second, also those that watch for stalls.",
         args.seconds
     ));
-    if args.peers {
-        report.note(
-            "The other products' results are not comparable: realtime loads starve the thread that reads their logs, \
-             their priorities differ from xbeat's, and a cut is shorter than heartbeat's failover.",
-        );
-    }
     let stalls = Stalls::watch()?;
     let mut progress = Progress::new("load", sources.len());
     let mut false_positives = vec![];
@@ -148,16 +151,16 @@ fn phase(source: Source, setups: &[Setup], quiet: Duration) -> Result<Vec<Option
     let from_ns = clock::now_ns();
     let cutting = (CUT + REST + STAGGER * u32::try_from(rigs.len())?) * u32::try_from(CUTS)?;
     let cuts = realtime::with_fifo(PRIORITY, || -> Result<_> {
-        let mut load = Load::start(source, &rigs, quiet + cutting + MARGIN)?;
+        let mut load = Load::start(source, quiet + cutting + MARGIN)?;
         clock::pause(quiet)?;
-        let cuts = (0..CUTS).map(|number| cut_all(&mut rigs, &holders, number));
+        let cuts = (0..CUTS).map(|_| cut_all(&mut rigs, &holders));
         let cuts = cuts.collect::<Result<Vec<_>>>()?;
         load.check()?;
         Ok(cuts)
     })?;
     clock::pause(DRAIN)?;
     let outcomes = rigs.iter().zip(holders).enumerate().map(|(index, (rig, holder))| {
-        let cuts: Vec<u64> = cuts.iter().map(|cuts| cuts[index]).collect();
+        let cuts: Vec<Cut> = cuts.iter().map(|cuts| cuts[index]).collect();
         holder
             .map(|holder| Outcome::from_rig(rig, holder, from_ns, from_ns + clock::ns(quiet), &cuts))
             .transpose()
@@ -168,7 +171,7 @@ fn phase(source: Source, setups: &[Setup], quiet: Duration) -> Result<Vec<Option
 impl Outcome {
     /// Evaluates a pair that had no fault between `from_ns` and `to_ns`, and whose holder was cut off at
     /// `cuts`.
-    fn from_rig(rig: &Rig, holder: usize, from_ns: u64, to_ns: u64, cuts: &[u64]) -> Result<Self> {
+    fn from_rig(rig: &Rig, holder: usize, from_ns: u64, to_ns: u64, cuts: &[Cut]) -> Result<Self> {
         let mut outcome = Self { false_positives: 0, max_gap_ms: 0.0, failovers_ms: Vec::new() };
         for node in 0..2 {
             let detections = rig.detections(node, from_ns);
@@ -179,8 +182,8 @@ impl Outcome {
                 outcome.max_gap_ms = outcome.max_gap_ms.max(gap_ms);
             }
         }
-        for (number, cut_ns) in cuts.iter().enumerate() {
-            let survivor = (holder + number + 1) % 2;
+        for Cut { node, at_ns: cut_ns } in cuts {
+            let survivor = 1 - node;
             let is_in_time = |at_ns: &u64| *at_ns < cut_ns + clock::ns(CUT);
             let is_detected = rig.detections(survivor, *cut_ns).first().is_some_and(is_in_time);
             let garp_ns = rig.first_garp_ns(survivor, *cut_ns)?.filter(is_in_time);
@@ -192,16 +195,16 @@ impl Outcome {
     }
 }
 
-/// Cuts the link of each pair's holder in sequence, then restores all links. Returns the time of each cut.
-/// Each cut causes a failover.
-fn cut_all(rigs: &mut [Rig], holders: &[Option<usize>], number: usize) -> Result<Vec<u64>> {
+/// Cuts the link of each pair's holder in sequence, then restores all links.
+fn cut_all(rigs: &mut [Rig], holders: &[Option<usize>]) -> Result<Vec<Cut>> {
     let from_ns = clock::now_ns();
     let due_ns =
         |index: usize, after: Duration| from_ns + clock::ns(STAGGER) * index as u64 + clock::ns(after);
     let mut cuts = Vec::new();
     for (index, rig) in rigs.iter_mut().enumerate() {
         clock::sleep_until(due_ns(index, Duration::ZERO));
-        cuts.push(rig.inject(Fault::Cut, (holders[index].unwrap_or(0) + number) % 2)?);
+        let node = last_announcer(rig)?.or(holders[index]).unwrap_or(0);
+        cuts.push(Cut { node, at_ns: rig.inject(Fault::Cut, node)? });
     }
     for (index, rig) in rigs.iter().enumerate() {
         clock::sleep_until(due_ns(index, CUT));
@@ -209,6 +212,18 @@ fn cut_all(rigs: &mut [Rig], holders: &[Option<usize>], number: usize) -> Result
     }
     clock::pause(REST)?;
     Ok(cuts)
+}
+
+/// Returns the node that sent the newest gratuitous ARP. A starved node cannot be asked who the holder is.
+fn last_announcer(rig: &Rig) -> Result<Option<usize>> {
+    let mut announcements = Vec::new();
+    for node in 0..2 {
+        let frames = rig.cluster.capture(node)?.frames(0, |frame| {
+            frame.direction == Direction::FromHost && frame.kind == Kind::GratuitousArp(VIP.into())
+        });
+        announcements.extend(frames.last().map(|frame| (frame.at_ns, node)));
+    }
+    Ok(announcements.into_iter().max().map(|(_, node)| node))
 }
 
 /// Returns the longest gap in `times_ns`, including the gaps at both ends of the interval.

@@ -1,14 +1,9 @@
-//! Load generators for the machine and the network. Each stops after its duration, or when dropped.
+//! Load generators for the machine. Each stops after its duration, or when dropped.
 
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use agent_common::wire::at;
-use agent_tests::lab::capture::{Captured, Direction};
-use agent_tests::lab::frame;
-use agent_tests::lab::inject::Injector;
-use agent_tests::lab::network::Port;
 use anyhow::{Context as _, Result, ensure};
 use clap::ValueEnum as _;
 use nix::sys::signal::{Signal, kill};
@@ -16,7 +11,6 @@ use nix::unistd::Pid;
 use tempfile::TempDir;
 
 use crate::busy::Busy;
-use crate::rig::Rig;
 
 const STRESS_NG: &str = "/usr/bin/stress-ng";
 
@@ -41,8 +35,6 @@ pub(super) enum Source {
     Fifo50,
     /// a SCHED_FIFO 80 loop on each CPU
     Fifo80,
-    /// forged heartbeats, as many as one core can send
-    Flood,
 }
 
 impl Source {
@@ -58,7 +50,7 @@ impl Source {
             Self::Io => Some("--io 2 --hdd 2 --hdd-bytes 128M --iomix 1 --iomix-bytes 64M"),
             Self::Memory => Some("--oomable --vm 1 --vm-bytes 75%"),
             Self::Timers => Some("--timer 2 --timer-freq 20000 --timerfd 2 --timerfd-freq 20000"),
-            Self::Idle | Self::Busy | Self::Fifo10 | Self::Fifo50 | Self::Fifo80 | Self::Flood => None,
+            Self::Idle | Self::Busy | Self::Fifo10 | Self::Fifo50 | Self::Fifo80 => None,
         }
     }
 }
@@ -80,7 +72,7 @@ pub(super) struct StressNg {
 }
 
 impl Load {
-    pub(super) fn start(source: Source, rigs: &[Rig], duration: Duration) -> Result<Self> {
+    pub(super) fn start(source: Source, duration: Duration) -> Result<Self> {
         if let Some(options) = source.stress_ng() {
             return Ok(Self::Stress(StressNg::start(options, duration)?));
         }
@@ -90,7 +82,6 @@ impl Load {
             Source::Fifo10 => fifo(10),
             Source::Fifo50 => fifo(50),
             Source::Fifo80 => fifo(80),
-            Source::Flood => flood(rigs, duration).map(Self::Busy),
             Source::Idle | Source::Forks | Source::Io | Source::Memory | Source::Timers => Ok(Self::None),
         }
     }
@@ -105,43 +96,6 @@ impl Load {
         ensure!(is_running, "the load ended early");
         Ok(())
     }
-}
-
-/// Returns a corrupted copy of the last heartbeat that the pair's first node received.
-fn forged(rig: &Rig) -> Result<Option<Vec<u8>>> {
-    let is_received =
-        |frame: &Captured| frame.direction == Direction::ToHost && frame.kind.is_any_heartbeat();
-    let Some(newest) = rig.cluster.capture(0)?.frames(0, is_received).pop() else { return Ok(None) };
-    let flip = |byte: Option<&mut u8>| byte.into_iter().for_each(|byte| *byte ^= 1);
-    // With a new sequence number, xbeat cannot reject it as a duplicate.
-    if let Some(edited) = frame::edited(&newest.bytes, |payload| flip(payload.get_mut(at::SEQ))) {
-        return Ok(Some(edited));
-    }
-    // VRRP has no UDP payload.
-    let mut forged = newest.bytes;
-    flip(forged.last_mut());
-    Ok(Some(forged))
-}
-
-/// Starts a thread that sends forged heartbeats to each pair's first node, round-robin.
-fn flood(rigs: &[Rig], duration: Duration) -> Result<Busy> {
-    let mut targets = Vec::new();
-    for rig in rigs {
-        if let Some(forged) = forged(rig)? {
-            targets.push((Injector::new(rig.cluster.network(), Port { host: 0, bridge: 0 })?, forged));
-        }
-    }
-    let mut busy = Busy::new(duration);
-    busy.spawn(
-        || {},
-        move || {
-            for (injector, frame) in &targets {
-                // Full queues are expected in a flood.
-                let _ = injector.send(frame);
-            }
-        },
-    )?;
-    Ok(busy)
 }
 
 impl StressNg {

@@ -1,11 +1,13 @@
 //! `cargo xtask bench report`: runs the benchmarks of `docs/performance.md`, and writes their tables into it.
 
+mod comparisons;
 mod regions;
 mod sections;
+mod summary;
 
 use std::fs;
 use std::io::{self, Write as _};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use agent_tests::lab::agent::xbeat_binary;
 use agent_tests::lab::clock;
@@ -15,20 +17,21 @@ use clap::Parser as _;
 use clap::builder::PossibleValuesParser;
 use jiff::Timestamp;
 
-use self::regions::{Page, Provenance};
+use self::regions::{ENVIRONMENT, Page, Provenance};
 use self::sections::{SECTIONS, Section};
+use self::summary::SUMMARY;
 use crate::benchmark::Benchmark;
-use crate::report;
 
 /// Relative to the workspace root, where xtask starts the benchmarks.
 const PATH: &str = "docs/performance.md";
+const README: &str = "README.md";
 /// Keeps the durations within the limits of the benchmarks' options.
-const SCALE_MAX: u32 = 40;
+const SCALE_MAX: u32 = 10;
 
-/// Regenerate the tables of docs/performance.md; about an hour
+/// Regenerate the tables of docs/performance.md; several hours
 #[derive(clap::Args)]
 pub struct Args {
-    /// Only these tables; the others must be from the same hardware and kernel
+    /// Only these tables
     #[arg(long, value_name = "TABLE", value_delimiter = ',', value_parser = section_names())]
     only: Vec<String>,
     /// Multiply the run counts and durations
@@ -37,6 +40,12 @@ pub struct Args {
     /// Print each table's benchmark instead of running it
     #[arg(long)]
     list: bool,
+    /// Measure nothing, and only derive the summary of the page and the README from the tables
+    #[arg(long, conflicts_with_all = ["only", "scale"])]
+    summary: bool,
+    /// Write to copies of the page and the README in this directory; any build may be measured
+    #[arg(long, value_name = "DIR")]
+    draft: Option<PathBuf>,
 }
 
 /// Saves the page after each section, and continues if one fails. The full reports go to `out/SECTION`.
@@ -47,15 +56,22 @@ pub fn run(args: &Args, out: Option<&Path>) -> Result<()> {
             sections.map(|section| format!("{}: {}\n", section.name, section.command(args.scale))).collect();
         return Ok(io::stdout().write_all(lines.as_bytes())?);
     }
-    let is_packaged = xbeat_binary()?.canonicalize()? == released_binary()?.canonicalize()?;
+    let root = args.draft.as_deref().unwrap_or(Path::new(""));
+    if args.draft.is_some() {
+        copy_pages(root)?;
+    }
+    let page = read(&root.join(PATH))?;
+    if args.summary {
+        return save(root, page);
+    }
     ensure!(
-        is_packaged && !cfg!(debug_assertions),
+        args.draft.is_some() || is_packaged()?,
         "{PATH} needs the packaged binary: run `cargo xtask bench report`"
     );
-    check_page(&read_page()?, args, &report::machine())?;
+    SECTIONS.iter().try_for_each(|section| page.range(section.name).map(drop))?;
     let mut failed = Vec::new();
     for section in sections {
-        if let Err(error) = regenerate(section, args.scale, out) {
+        if let Err(error) = regenerate(root, section, args.scale, out) {
             clock::check_interrupt()?;
             eprintln!("error: {}: {error:#}", section.name);
             failed.push(section.name);
@@ -75,54 +91,83 @@ fn section_names() -> PossibleValuesParser {
     PossibleValuesParser::new(SECTIONS.iter().map(|section| section.name))
 }
 
-/// Fails if a marker is missing, or if the run would discard results that it does not replace.
-fn check_page(page: &Page, args: &Args, machine: &str) -> Result<()> {
-    SECTIONS.iter().try_for_each(|section| page.range(section.name).map(drop))?;
-    ensure!(
-        page.measured_elsewhere(machine)?.iter().all(|name| args.selects(name)),
-        "the other tables of {PATH} were not measured on {machine}: regenerate them all, without `--only`"
-    );
-    Ok(())
+/// Returns whether an optimized benchmark measures the packaged binary.
+fn is_packaged() -> Result<bool> {
+    Ok(!cfg!(debug_assertions) && xbeat_binary()?.canonicalize()? == released_binary()?.canonicalize()?)
 }
 
-fn regenerate(section: &Section, scale: u32, out: Option<&Path>) -> Result<()> {
+/// Copies the pages that a draft does not have yet.
+fn copy_pages(draft: &Path) -> Result<()> {
+    fs::create_dir_all(draft.join("docs")).with_context(|| format!("cannot create {}", draft.display()))?;
+    let mut missing = [PATH, README].into_iter().filter(|path| !draft.join(path).exists());
+    missing.try_for_each(|path| write(&draft.join(path), &read(Path::new(path))?.text))
+}
+
+fn regenerate(root: &Path, section: &Section, scale: u32, out: Option<&Path>) -> Result<()> {
     let command = section.command(scale);
     eprintln!("{}: {command}", section.name);
     let mut report = parse(&command)?.run()?;
     report.publish(out.map(|directory| directory.join(section.name)).as_deref())?;
     report.omit(section.omit);
-    let results = format!("{}\nCommand: `cargo xtask bench {command}`\n", report.results());
+    let mut results = format!("{}\nCommand: `cargo xtask bench {command}`\n", report.results());
+    if let Some(plot) = &report.plot {
+        let file = format!("{}.svg", section.name);
+        write(&root.join(PATH).with_file_name(&file), &plot.svg())?;
+        results = format!("\n![{}]({file})\n{results}", plot.title);
+    }
     report.versions.insert("xbeat".to_owned(), env!("CARGO_PKG_VERSION").to_owned());
     let date = Timestamp::now().strftime("%F").to_string();
     let provenance = Provenance { date, machine: report.machine, versions: report.versions };
     // The prose may have been edited during the run.
-    let mut page = read_page()?;
+    let mut page = read(&root.join(PATH))?;
     page.update(section.name, &provenance, &results)?;
-    // Written in place, so that the file keeps its owner under sudo.
-    fs::write(PATH, page.text).with_context(|| format!("cannot write {PATH}"))
+    save(root, page)
+}
+
+/// Writes the page and the README, with everything that is derived from the tables.
+fn save(root: &Path, mut page: Page) -> Result<()> {
+    let mut readme = read(&root.join(README))?;
+    for what in derive(&mut page, &mut readme)? {
+        eprintln!("note: the summary has no figures for \"{what}\"");
+    }
+    write(&root.join(PATH), &page.text)?;
+    write(&root.join(README), &readme.text)
+}
+
+/// Updates the summaries and the environment. Returns the comparisons without figures.
+fn derive(page: &mut Page, readme: &mut Page) -> Result<Vec<&'static str>> {
+    let (table, missing) = summary::generate(page)?;
+    readme.replace(SUMMARY, &table)?;
+    page.replace(SUMMARY, &table)?;
+    page.replace(ENVIRONMENT, &page.environment()?)?;
+    Ok(missing)
 }
 
 fn parse(command: &str) -> Result<Benchmark> {
     Ok(Benchmark::try_parse_from(["bench"].into_iter().chain(command.split(' ')))?)
 }
 
-fn read_page() -> Result<Page> {
-    Ok(Page { text: fs::read_to_string(PATH).with_context(|| format!("cannot read {PATH}"))? })
+fn read(path: &Path) -> Result<Page> {
+    Ok(Page { text: fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))? })
+}
+
+/// Writes in place, so that the file keeps its owner under sudo.
+fn write(path: &Path, text: &str) -> Result<()> {
+    fs::write(path, text).with_context(|| format!("cannot write {}", path.display()))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::regions::ENVIRONMENT;
-    use super::{Args, Page, SCALE_MAX, SECTIONS, check_page, parse};
+    use super::*;
 
-    fn page() -> Page {
-        Page { text: include_str!("../../../docs/performance.md").to_owned() }
+    fn committed(path: &str) -> Page {
+        read(&Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(path)).unwrap()
     }
 
     #[test]
     fn the_page_has_one_region_per_section() {
-        let names = [ENVIRONMENT].into_iter().chain(SECTIONS.iter().map(|section| section.name));
-        assert_eq!(page().regions().collect::<Vec<_>>(), names.collect::<Vec<_>>());
+        let names = [SUMMARY, ENVIRONMENT].into_iter().chain(SECTIONS.iter().map(|section| section.name));
+        assert_eq!(committed(PATH).regions().collect::<Vec<_>>(), names.collect::<Vec<_>>());
     }
 
     #[test]
@@ -135,10 +180,11 @@ mod tests {
     }
 
     #[test]
-    fn another_machine_must_regenerate_all_tables() {
-        let mut args = Args { only: Vec::new(), scale: 1, list: false };
-        check_page(&page(), &args, "another machine").unwrap();
-        args.only.push("xdp".to_owned());
-        check_page(&page(), &args, "another machine").unwrap_err();
+    fn the_summary_and_the_readme_agree_with_the_tables() {
+        let [mut page, mut readme] = [PATH, README].map(committed);
+        derive(&mut page, &mut readme).unwrap();
+        for (path, derived) in [(PATH, page), (README, readme)] {
+            assert!(derived.text == committed(path).text, "{path}: run `cargo xtask bench report --summary`");
+        }
     }
 }

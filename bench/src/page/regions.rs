@@ -31,40 +31,31 @@ impl Page {
         comments(&self.text, "<!-- begin ")
     }
 
-    /// Returns the regions that were measured on other hardware or another kernel.
-    pub(super) fn measured_elsewhere(&self, machine: &str) -> Result<Vec<String>> {
-        let mut names = Vec::new();
-        for name in self.regions() {
-            if self.provenance(name)?.is_some_and(|provenance| provenance.machine != machine) {
-                names.push(name.to_owned());
-            }
-        }
-        Ok(names)
-    }
-
-    /// Stores new results, and clears those of other machines, which are not comparable.
     pub(super) fn update(&mut self, name: &str, provenance: &Provenance, results: &str) -> Result<()> {
-        for other in self.measured_elsewhere(&provenance.machine)? {
-            self.replace(&other, "\nNot measured on this machine.\n")?;
-        }
-        self.replace(name, &format!("<!-- measured {} -->\n{results}", serde_json::to_string(provenance)?))?;
-        self.replace(ENVIRONMENT, &self.environment(&provenance.machine)?)
+        self.replace(name, &format!("<!-- measured {} -->\n{results}", serde_json::to_string(provenance)?))
     }
 
-    fn environment(&self, machine: &str) -> Result<String> {
+    /// Lists the dates, the other software, and the machine and xbeat version of each region.
+    pub(super) fn environment(&self) -> Result<String> {
         let mut dates = BTreeSet::new();
+        let mut setups = BTreeMap::<String, Vec<String>>::new();
         let mut software = BTreeMap::<String, BTreeSet<String>>::new();
         for name in self.regions() {
-            let Some(provenance) = self.provenance(name)? else { continue };
+            let Some(mut provenance) = self.provenance(name)? else { continue };
             dates.insert(provenance.date);
+            let xbeat = provenance.versions.remove("xbeat").unwrap_or_default();
+            let setup = format!("**xbeat {xbeat}** on {}", provenance.machine);
+            setups.entry(setup).or_default().push(format!("`{name}`"));
             for (package, version) in provenance.versions {
                 software.entry(package).or_default().insert(version);
             }
         }
+        let setups = setups.into_iter().map(|(setup, names)| format!("- {setup}: {}\n", names.join(", ")));
         let software =
             software.into_iter().map(|(package, versions)| format!("{package} {}", join(versions, " and ")));
         Ok(format!(
-            "\n- **Date**: {}\n- **Machine**: {machine}\n- **Software**: {}\n",
+            "\n{}- **Date**: {}\n- **Software**: {}\n",
+            join(setups, ""),
             join(dates, ", "),
             join(software, ", ")
         ))
@@ -77,7 +68,7 @@ impl Page {
             .with_context(|| format!("invalid comment in region {name}"))
     }
 
-    fn replace(&mut self, name: &str, content: &str) -> Result<()> {
+    pub(super) fn replace(&mut self, name: &str, content: &str) -> Result<()> {
         let range = self.range(name)?;
         self.text.replace_range(range, &format!("{content}\n"));
         Ok(())
@@ -129,6 +120,7 @@ mod tests {
     fn an_update_keeps_the_rest_and_lists_all_dates_and_versions() {
         let mut page = measured_page();
         page.update("a", &provenance("2026-02-02", "small", "9"), "new a").unwrap();
+        page.replace(ENVIRONMENT, &page.environment().unwrap()).unwrap();
         for expected in ["new a\n<!-- end a -->\nprose", "old b", "2026-01-01, 2026-02-02\n", "frr 8 and 9\n"]
         {
             assert!(page.text.contains(expected), "{expected}: {}", page.text);
@@ -137,12 +129,10 @@ mod tests {
     }
 
     #[test]
-    fn results_of_two_machines_are_never_mixed() {
+    fn each_region_is_listed_with_its_machine() {
         let mut page = measured_page();
-        assert_eq!(page.measured_elsewhere("large").unwrap(), ["a", "b"]);
         page.update("a", &provenance("2026-02-02", "large", "9"), "new a").unwrap();
-        for stale in ["old b", "small", "2026-01-01"] {
-            assert!(!page.text.contains(stale), "{stale}: {}", page.text);
-        }
+        let text = page.environment().unwrap();
+        assert!(text.contains("large: `a`\n") && text.contains("small: `b`\n"), "{text}");
     }
 }

@@ -9,9 +9,9 @@ pub(super) struct Section {
     pub omit: &'static [&'static str],
 }
 
-const FAILOVER_DETAILS: &[&str] = &["p99", "reporting error", "GARP", "overlap"];
+const FAILOVER_DETAILS: &[&str] = &["p99", "reporting error", "GARP"];
 
-/// In the order of the page. Each takes about ten minutes at most.
+/// In the order of the page.
 pub(super) const SECTIONS: &[Section] = &[
     Section { name: "failover", command: "failover --peers --fault cut --runs {20}", omit: FAILOVER_DETAILS },
     Section {
@@ -20,9 +20,24 @@ pub(super) const SECTIONS: &[Section] = &[
         omit: FAILOVER_DETAILS,
     },
     Section {
+        name: "partition",
+        command: "failover --peers --fault partition --only 10/30 --runs {20}",
+        omit: FAILOVER_DETAILS,
+    },
+    Section {
         name: "crash",
         command: "failover --peers --fault kill,freeze --only witness,keepalived --runs {20}",
         omit: FAILOVER_DETAILS,
+    },
+    Section {
+        name: "loss",
+        command: "loss --peers --seconds {20}",
+        omit: &["Lease lapses", "False deaths", "Packets lost"],
+    },
+    Section {
+        name: "deadtime",
+        command: "loss --peers --pattern random --loss 30 --deadtime 30,40,50,60,80,100 --seconds {60}",
+        omit: &["The client's lost time", "False deaths", "Time without a session", "Packets"],
     },
     Section { name: "routed", command: "failover --routed --runs {20}", omit: &["p99"] },
     Section {
@@ -30,42 +45,44 @@ pub(super) const SECTIONS: &[Section] = &[
         command: "failover --routed --postgresql --runs {20}",
         omit: &["p99"],
     },
-    Section { name: "nginx", command: "services --case restart,failover --runs {5}", omit: &["p99"] },
-    Section { name: "shared-disk", command: "services --case move,fence,killed --runs {3}", omit: &["p99"] },
+    Section { name: "nginx", command: "services --case restart,failover --runs {20}", omit: &["p99"] },
+    Section { name: "shared-disk", command: "services --case move,fence,killed --runs {20}", omit: &["p99"] },
     Section {
         name: "postgresql",
-        command: "databases --synchronous true --fault power,cut,killed,move --runs {3} --moves {3} --patroni-runs {1}",
+        command: "databases --synchronous true --fault power,cut,killed,move --megabytes 100 --runs {20} --moves {20} --patroni-runs {3}",
         omit: &["p99"],
     },
     Section {
         name: "asynchronous",
-        command: "databases --synchronous false --fault cut --runs {3} --patroni-runs {1}",
+        command: "databases --synchronous false --fault cut --megabytes 100 --runs {20} --patroni-runs {3}",
         omit: &["p99"],
     },
     Section {
         name: "mariadb",
-        command: "databases --database mariadb --synchronous true --fault power,cut,killed,move --runs {3} --moves {3} --galera-runs {2}",
+        command: "databases --database mariadb --synchronous true --fault power,cut,killed,move --megabytes 100 --runs {20} --moves {20} --galera-runs {20}",
         omit: &["p99"],
     },
     Section {
         name: "mysql",
-        command: "databases --database mysql --synchronous true --fault power,cut,killed,move --runs {3} --moves {3}",
+        command: "databases --database mysql --synchronous true --fault power,cut,killed,move --megabytes 100 --runs {20} --moves {20}",
         omit: &["p99"],
     },
     Section {
         name: "connections",
-        command: "connections --peers --case cut,move --clients 1000,10000 --runs {3}",
+        command: "connections --peers --case cut,move --clients 1000,10000 --runs {20}",
         omit: &[],
     },
     Section {
         name: "load",
-        command: "load --only fifo10,fifo50,fifo80,flood --seconds {15}",
+        command: "load --peers --only idle,fifo10,fifo50,fifo80 --seconds {30}",
         omit: &["Longest time between two heartbeats, ms", "The machine"],
     },
-    Section { name: "xdp", command: "xdp --runs {9}", omit: &["p99"] },
-    Section { name: "bulk", command: "bulk --runs {9}", omit: &[] },
-    Section { name: "cost", command: "cost --peers --seconds {5}", omit: &["us per frame", "wake-ups/s"] },
-    Section { name: "etcd", command: "etcd --seconds {15}", omit: &["p99"] },
+    Section { name: "flood", command: "flood --seconds {60}", omit: &[] },
+    Section { name: "xdp", command: "xdp --runs {20}", omit: &["p99"] },
+    Section { name: "bulk", command: "bulk --runs {20}", omit: &[] },
+    Section { name: "cost", command: "cost --peers --seconds {60}", omit: &[] },
+    Section { name: "scale", command: "scale --seconds {60}", omit: &[] },
+    Section { name: "etcd", command: "etcd --seconds {60}", omit: &["p99"] },
 ];
 
 impl Section {

@@ -12,6 +12,8 @@ use anyhow::{Context as _, Result};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
+use crate::usage::process_tree;
+
 /// Above every load, and below the daemons, which must not wait for the reader of their log.
 const PRIORITY: i32 = super::COMPETITOR_PRIORITY - 1;
 /// Maximum number of lines in a failure message.
@@ -98,7 +100,7 @@ impl Daemon {
 
     /// The processes of the software itself, parents first.
     pub(super) fn processes(&self) -> Vec<u32> {
-        let mut all = self.tree();
+        let mut all = process_tree(self.child.id());
         all.retain(|pid| {
             let name = fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();
             // A zombie has no resident memory.
@@ -107,23 +109,9 @@ impl Daemon {
         all
     }
 
-    /// All processes that descend from the rig's child, itself included.
-    fn tree(&self) -> Vec<u32> {
-        let mut all = vec![self.child.id()];
-        let mut next = 0;
-        while let Some(pid) = all.get(next).copied() {
-            next += 1;
-            for task in fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten() {
-                let children = fs::read_to_string(task.path().join("children")).unwrap_or_default();
-                all.extend(children.split_whitespace().filter_map(|pid| pid.parse::<u32>().ok()));
-            }
-        }
-        all
-    }
-
     /// Kills everything at once: the kernel kills a whole PID namespace when its init process exits.
     pub(super) fn kill(&self) {
-        let tree = self.tree();
+        let tree = process_tree(self.child.id());
         signal(&[*tree.get(1).unwrap_or(&tree[0])], Signal::SIGKILL);
     }
 }

@@ -7,7 +7,8 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 
 use super::daemon::LogEvent;
-use super::{COMPETITOR_PRIORITY, Instance, VIP};
+use super::vip::group_vip;
+use super::{COMPETITOR_PRIORITY, Instance};
 
 const PRIORITIES: [u32; 2] = [254, 253];
 
@@ -20,8 +21,11 @@ pub(super) fn prepare(instance: &Instance<'_>) -> Result<String> {
     let base = instance.directory.join(format!("keepalived-{}", instance.node));
     let base = base.display();
     let setup = instance.setup;
-    let mut config =
-        configuration(instance.node, setup.interval(), setup.deadtime_ms / setup.interval_ms, "");
+    let adverts = setup.deadtime_ms / setup.interval_ms;
+    let mut config = configuration(instance.node, setup.interval(), adverts, "");
+    config.extend(
+        (1..setup.groups).map(|group| vrrp_instance(instance.node, group, setup.interval(), adverts, "")),
+    );
     if setup.has_second_link {
         // Over the other link, a node that loses the carrier can still resign with priority 0.
         config = config.replace("interface eth0\n", "interface eth1\n track_interface {\n  eth0\n }\n");
@@ -43,12 +47,41 @@ pub(super) fn prepare(instance: &Instance<'_>) -> Result<String> {
 /// lost, `vrrp_garp_master_refresh`.
 pub(crate) fn configuration(node: usize, interval: Duration, adverts: u64, tracked: &str) -> String {
     format!(
-        "global_defs {{\n router_id n{node}\n vrrp_version 3\n vrrp_garp_master_delay 0\n vrrp_garp_master_repeat 1\n \
-         vrrp_garp_master_refresh 1\n vrrp_skip_check_adv_addr\n vrrp_higher_prio_send_advert true\n vrrp_rt_priority {COMPETITOR_PRIORITY}\n vrrp_no_swap\n}}\n\
-         vrrp_instance VI {{\n state BACKUP\n nopreempt\n interface eth0\n virtual_router_id 51\n priority {}\n \
-         advert_int {}\n down_timer_adverts {adverts}\n virtual_ipaddress {{\n  {VIP}/24 dev eth0\n }}\n{tracked}}}\n",
+        "global_defs {{
+    router_id n{node}
+    vrrp_version 3
+    vrrp_garp_master_delay 0
+    vrrp_garp_master_repeat 1
+    vrrp_garp_master_refresh 1
+    vrrp_higher_prio_send_advert true
+    vrrp_skip_check_adv_addr
+    vrrp_rt_priority {COMPETITOR_PRIORITY}
+    vrrp_no_swap
+}}
+{}",
+        vrrp_instance(node, 0, interval, adverts, tracked)
+    )
+}
+
+fn vrrp_instance(node: usize, group: u8, interval: Duration, adverts: u64, tracked: &str) -> String {
+    format!(
+        "vrrp_instance VI{group} {{
+    state BACKUP
+    nopreempt
+    interface eth0
+    virtual_router_id {}
+    priority {}
+    advert_int {}
+    down_timer_adverts {adverts}
+    virtual_ipaddress {{
+        {}/24 dev eth0
+    }}
+{tracked}}}
+",
+        group + 1,
         PRIORITIES[node],
         interval.as_secs_f64(),
+        group_vip(group),
     )
 }
 

@@ -29,6 +29,7 @@ use nix::sys::signal::Signal;
 pub use competitor::Competitor;
 use daemon::signal;
 use pair::Pair;
+pub use vip::group_vip;
 
 /// The virtual IP of every cluster.
 pub const VIP: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 100);
@@ -46,6 +47,8 @@ pub struct Setup {
     pub deadtime_ms: u64,
     /// Set if heartbeats also have a network that clients do not use.
     pub has_second_link: bool,
+    /// Number of keepalived's VRRP instances, each with its [`group_vip`].
+    pub groups: u8,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -79,6 +82,8 @@ pub enum Fault {
     Cut,
     /// The clients' link loses its carrier, and a second link stays up.
     Carrier,
+    /// The switch drops all frames between the node and the others. Clients still reach it.
+    Partition,
     /// SIGSTOP to all processes of the software.
     Freeze,
     /// The operator requests a switchover.
@@ -112,7 +117,7 @@ impl Software {
 
 impl Setup {
     pub const fn new(software: Software, interval_ms: u64, deadtime_ms: u64) -> Self {
-        Self { software, interval_ms, deadtime_ms, has_second_link: false }
+        Self { software, interval_ms, deadtime_ms, has_second_link: false, groups: 1 }
     }
 
     /// Name, interval and deadtime, such as `xbeat 10/30`.
@@ -163,8 +168,9 @@ impl Setup {
         match (fault, self.software) {
             (Fault::Move | Fault::Carrier, Software::Other(Competitor::Corosync | Competitor::Bfdd))
             | (Fault::Carrier, Software::Other(Competitor::Heartbeat)) => None,
+            (Fault::Partition, Software::Other(Competitor::Corosync | Competitor::Bfdd)) => None,
             (Fault::Carrier, _) => Some(Self { has_second_link: true, ..self }),
-            (Fault::Kill | Fault::Cut | Fault::Freeze | Fault::Move, _) => Some(self),
+            (Fault::Kill | Fault::Cut | Fault::Partition | Fault::Freeze | Fault::Move, _) => Some(self),
         }
     }
 
@@ -248,6 +254,7 @@ impl Rig {
         match fault {
             Fault::Kill => signal(&processes, Signal::SIGKILL),
             Fault::Cut | Fault::Carrier => self.cluster.network().cut(Port { host: node, bridge: 0 })?,
+            Fault::Partition => self.partition(node)?,
             Fault::Freeze => signal(&processes, Signal::SIGSTOP),
             Fault::Move => match &self.pair {
                 Some(pair) => pair.switch_over(node, &self.cluster)?,
@@ -259,12 +266,23 @@ impl Rig {
         Ok(fault_ns)
     }
 
+    fn partition(&self, node: usize) -> Result<()> {
+        let ports: Vec<String> =
+            (0..self.cluster.spec().nodes).map(|host| Port { host, bridge: 0 }.name()).collect();
+        let all = ports.join(", ");
+        self.cluster.network().filter(&[
+            &format!("iifname {} oifname {{ {all} }} drop", ports[node]),
+            &format!("oifname {} iifname {{ {all} }} drop", ports[node]),
+        ])
+    }
+
     /// Restores the link or resumes the processes, if the last fault cut or froze them.
     pub fn restore(&self) -> Result<()> {
         match self.last_fault {
             Some((Fault::Cut | Fault::Carrier, node)) => {
                 self.cluster.network().heal(Port { host: node, bridge: 0 })
             }
+            Some((Fault::Partition, _)) => self.cluster.network().filter(&[]),
             Some((Fault::Freeze, node)) => {
                 signal(&self.processes(node), Signal::SIGCONT);
                 Ok(())
@@ -284,7 +302,7 @@ impl Rig {
                 self.cluster.agent_mut(node)?.reap(TIMEOUT)?;
                 self.cluster.start_agent(node)
             }
-            (None, Fault::Cut | Fault::Carrier | Fault::Freeze | Fault::Move) => Ok(()),
+            (None, Fault::Cut | Fault::Partition | Fault::Carrier | Fault::Freeze | Fault::Move) => Ok(()),
         }
     }
 

@@ -62,7 +62,7 @@ impl Pair {
         let has_ended = match fault {
             Fault::Kill => true,
             Fault::Move => self.competitor == Competitor::Keepalived,
-            Fault::Cut | Fault::Carrier | Fault::Freeze => false,
+            Fault::Cut | Fault::Partition | Fault::Carrier | Fault::Freeze => false,
         };
         if has_ended {
             self.daemons[node] = None;

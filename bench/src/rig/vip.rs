@@ -3,6 +3,7 @@
 //! own process.
 
 use std::io::Write as _;
+use std::net::Ipv4Addr;
 use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::process::{Child, Stdio};
 
@@ -80,6 +81,11 @@ impl Drop for Node {
         let _ = self.ip.kill();
         let _ = self.ip.wait();
     }
+}
+
+/// Returns the virtual IP of a group. The first one has [`VIP`].
+pub fn group_vip(group: u8) -> Ipv4Addr {
+    Ipv4Addr::from_bits(VIP.to_bits() + u32::from(group))
 }
 
 /// Gratuitous ARP (RFC 5227, section 3).

@@ -50,6 +50,8 @@ fn routed_fault(fault: rig::Fault) -> Result<Fault> {
         rig::Fault::Kill => Fault::Kill,
         rig::Fault::Freeze => Fault::Hang,
         rig::Fault::Cut => Fault::Dead,
-        rig::Fault::Carrier => bail!("--routed does not support --fault carrier"),
+        rig::Fault::Carrier | rig::Fault::Partition => {
+            bail!("--routed supports neither --fault carrier nor partition")
+        }
     })
 }
