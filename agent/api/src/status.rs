@@ -518,7 +518,7 @@ pub struct PingStatus {
     /// Time added to this node's deadtime because this group breaks ties and replies slowly.
     #[serde(default)]
     pub deadtime_longer_ms: u64,
-    /// Whether the group is the tie-break of a two-node cluster, and does not reply.
+    /// Set if the group is the tie-break of a two-node cluster, and does not reply.
     #[serde(skip)]
     pub is_silent_tie_break: bool,
 }

@@ -456,7 +456,7 @@ pub struct GroupSettings {
     pub probe_port: Option<u16>,
     /// The interfaces through which clients reach this node.
     pub client_interfaces: Vec<String>,
-    /// Whether the gateways of those interfaces are probed, unless all probes are off.
+    /// Set if the gateways of those interfaces are probed, unless all probes are off.
     pub gateway_probe: bool,
 }
 

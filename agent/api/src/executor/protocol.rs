@@ -69,11 +69,11 @@ pub struct GroupLevel {
     pub state: GroupState,
     pub holder: Option<String>,
     pub epoch: u64,
-    /// Whether this node is the holder.
+    /// Set if this node is the holder.
     pub is_held: bool,
-    /// Whether this node cannot serve the group, regardless of its checks.
+    /// Set if this node cannot serve the group, regardless of its checks.
     pub is_down: bool,
-    /// Whether this node is eligible for the group, and is not leaving the cluster.
+    /// Set if this node is eligible for the group, and is not leaving the cluster.
     pub is_member: bool,
     /// The time from `at` after which the lease and the grace period have ended, unless a newer level follows.
     /// `None` if the group stays here without an agent.
@@ -234,7 +234,7 @@ pub struct GroupReport {
     /// The failing checks, if they are the only reason for `is_last_resort`. Absent before 0.5.0.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub failed_checks: Option<agent_core::FailedChecks>,
-    /// Whether a `prefer` check has no state yet, or its latest result contradicts its state.
+    /// Set if a `prefer` check has no state yet, or its latest result contradicts its state.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_unsettled_check: bool,
 }

@@ -594,29 +594,13 @@ impl Group {
     /// Returns the group's report, or `None` until the `require` checks and the databases have a first
     /// result. The daemon meanwhile keeps the previous report.
     pub(crate) fn report(&self, now: Instant) -> Option<GroupReport> {
-        if !self.checks.have_results() || !self.databases().all(Database::is_observed) {
+        if !self.has_first_results() {
             return None;
         }
         let state = self.sequence.summary(now);
-        let services = self.settings.services.iter().zip(self.sequence.services()).zip(&self.members);
-        let services = services.map(|((settings, service), member)| ServiceReport {
-            name: settings.name.clone(),
-            phase: service.visible_phase(),
-            interference: service.interference(),
-            shared_storage: member.worker.shares.borrow().clone(),
-            failure: service.failure.clone().map(|(reason, at)| Failure { reason, at }),
-            synced_at: member.worker.synced_at.get(),
-            replication: member.worker.database.as_ref().and_then(|database| database.status().replication),
-            processes: member.worker.processes.borrow().clone(),
-            stalled_listener: member
-                .worker
-                .not_accepting_at
-                .borrow()
-                .clone()
-                .filter(|_| service.phase == Phase::Running),
-        });
         let database = self.databases().next().map(Database::status).unwrap_or_default();
         let has_failed = state != ServicesState::Running && self.sequence.is_last_resort(now);
+        let counts_as_failed = has_failed && !database.ignores_failures;
         let precheck = self.precheck.as_ref().filter(|_| state == ServicesState::Stopped);
         let blocker = precheck.and_then(Precheck::blocker);
         let mut report = GroupReport {
@@ -624,11 +608,9 @@ impl Group {
             number: self.number,
             state,
             restarts_left: self.sequence.restarts_left(now),
-            services: services.collect(),
+            services: self.service_reports(),
             checks: self.checks.reports(),
-            is_last_resort: has_failed && !database.ignores_failures
-                || database.is_last_resort
-                || blocker.is_some(),
+            is_last_resort: counts_as_failed || database.is_last_resort || blocker.is_some(),
             healthy_until: self.checks.healthy_until(),
             unresponsive_since: self.outage.down_since().or_else(|| self.checks.failing_since()),
             blocker_text: blocker.as_ref().map(Problem::text),
@@ -644,12 +626,38 @@ impl Group {
             watermark: database.watermark,
             ..GroupReport::default()
         };
-        self.unknown.iter().for_each(|unknown| unknown.add_to_report(&mut report));
+        if let Some(unknown) = &self.unknown {
+            unknown.add_to_report(&mut report);
+        }
         if !report.is_last_resort {
             report.failed_checks = self.checks.failed();
             report.is_last_resort = report.failed_checks.is_some();
         }
         Some(report.with_commands())
+    }
+
+    fn has_first_results(&self) -> bool {
+        self.checks.have_results() && self.databases().all(Database::is_observed)
+    }
+
+    fn service_reports(&self) -> Vec<ServiceReport> {
+        let services = self.settings.services.iter().zip(self.sequence.services()).zip(&self.members);
+        let reports = services.map(|((settings, service), Member { worker, .. })| ServiceReport {
+            name: settings.name.clone(),
+            phase: service.visible_phase(),
+            interference: service.interference(),
+            shared_storage: worker.shares.borrow().clone(),
+            failure: service.failure.clone().map(|(reason, at)| Failure { reason, at }),
+            synced_at: worker.synced_at.get(),
+            replication: worker.database.as_ref().and_then(|database| database.status().replication),
+            processes: worker.processes.borrow().clone(),
+            stalled_listener: worker
+                .not_accepting_at
+                .borrow()
+                .clone()
+                .filter(|_| service.phase == Phase::Running),
+        });
+        reports.collect()
     }
 
     fn warnings(&self) -> impl Iterator<Item = Problem> {

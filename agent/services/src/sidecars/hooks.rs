@@ -91,7 +91,7 @@ struct Run {
 
 struct Hook {
     progress: Rc<RefCell<Progress>>,
-    /// What the hook will have received about each group once its queue is empty.
+    /// The state of each group that the hook will have received once its queue is empty.
     queued: BTreeMap<String, Received>,
     jobs: Sender<Job>,
     failures: Sender<Report>,

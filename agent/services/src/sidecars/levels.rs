@@ -62,7 +62,7 @@ enum Expiry {
     Expired,
 }
 
-/// What the executor knows about a group's true state.
+/// The executor's view of a group's true state.
 #[derive(Clone, Debug)]
 pub(super) struct ObservedGroup {
     /// `None` until the present agent has sent one, and once that of an active group has expired.
@@ -70,7 +70,7 @@ pub(super) struct ObservedGroup {
     expiry: Expiry,
     /// The time for which the next executor must wait for an agent. `None` for ever.
     pub(super) valid_for: Option<Duration>,
-    /// Whether the present agent has had the group active. Otherwise it may still resume it.
+    /// Set if the present agent has had the group active. Otherwise it may still resume it.
     was_active: bool,
     /// The time by which the events that led to the level have arrived.
     settled_at: Instant,
@@ -205,7 +205,7 @@ enum Source {
     Level(Instant),
 }
 
-/// What a hook has last received about a group.
+/// The state of a group that a hook has last received.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Received {

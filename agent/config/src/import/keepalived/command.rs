@@ -21,7 +21,7 @@ pub(super) struct Command {
     /// The command as written.
     pub(super) text: String,
     words: Vec<String>,
-    /// Whether it has unquoted characters that only a shell would interpret.
+    /// Set if it has unquoted characters that only a shell would interpret.
     has_shell_syntax: bool,
     /// The text of the script that it runs, if that is readable here.
     source: Option<String>,

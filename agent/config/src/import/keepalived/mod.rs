@@ -93,7 +93,7 @@ struct Instance {
 struct SyncGroup {
     name: String,
     members: Vec<String>,
-    /// Whether its members' weighted scripts count.
+    /// Set if its members' weighted scripts count.
     tracks_weights: bool,
     tracking: Tracking,
 }

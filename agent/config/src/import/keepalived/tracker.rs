@@ -39,7 +39,7 @@ pub(super) enum Subject {
 pub(super) struct Weight {
     /// With 0, a failing node releases the address even if no other node can take it.
     pub(super) value: i32,
-    /// Whether success counts against the node.
+    /// Set if success counts against the node.
     pub(super) is_reversed: bool,
 }
 

@@ -42,7 +42,7 @@ pub struct AgentInfo {
     /// The version of xbeat on each node.
     pub releases: Releases,
     pub transitions: TransitionHistory,
-    /// What `xbeat notice` has last reported for each recipient, and when.
+    /// The latest report of `xbeat notice` for each recipient, and its time.
     pub deliveries: BTreeMap<String, (Instant, DeliveryStatus)>,
     /// The reports that peers send in their heartbeats, such as their problems.
     pub reports: PeerReports,
@@ -51,7 +51,7 @@ pub struct AgentInfo {
     pub address_failures: BTreeMap<AddressRef, Failure>,
     pub probe_results: ProbeResults,
     pub suspicions: BTreeMap<GroupId, Suspicion>,
-    /// Why the edited files should not be reloaded.
+    /// The reasons not to reload the edited files.
     pub reload_blockers: Vec<Details>,
     pub gaps: GapTracker,
     pub clients: Arc<ClientsView>,

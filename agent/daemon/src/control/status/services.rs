@@ -6,7 +6,6 @@ use agent_api::executor::protocol::{
     CheckReport, DeviceReport, Failure, FenceReport, GroupReport, OffReason, OffState, ProgramReport,
 };
 use agent_api::executor::service::Phase;
-use agent_api::problem::Problem;
 use agent_api::services::{
     CheckStatus, DeviceStatus, EtcdStatus, ExecutorStatus, FenceStatus, HookStatus, LastFailure,
     ProgramStatus, ServiceStatus, ServicesStatus,
@@ -14,6 +13,7 @@ use agent_api::services::{
 use agent_api::states::{CheckState, DeviceState, ProgramState, Word::Known};
 use agent_api::version;
 use agent_common::NodeId;
+use agent_config::services::ServiceSettings;
 use agent_config::settings::{GroupSettings, Settings};
 use agent_core::{Instant, NodeView, PeerState, ServicesState};
 
@@ -106,35 +106,55 @@ pub(in crate::control) fn for_group(
     now: Instant,
 ) -> Option<ServicesStatus> {
     let local = group.services.on(settings.me);
-    let report = view.groups.get(&group.name);
     if local.services.is_empty() && local.checks.is_empty() {
         return None;
     }
-    let state = report.map_or(ServicesState::Unknown, |report| report.state);
-    let can_fail_over = local.can_move_at_once();
     let me = settings.node_name(settings.me);
-    let list = local.services.iter().map(|settings| {
-        let report = report.and_then(|report| report.services.iter().find(|own| own.name == settings.name));
-        let note = report.and_then(|report| anomaly(report, settings, can_fail_over));
-        ServiceStatus {
-            name: settings.name.clone(),
-            state: Known(report.map_or(Phase::Unknown, |report| report.phase)),
-            note: note.map(|details| details.on(me).in_group(&group.name).text()),
-            failures: view.failures.get(&(group.name.clone(), settings.name.clone())).copied().unwrap_or(0),
-            last: last_failure(report.and_then(|report| report.failure.as_ref()), now),
-        }
-    });
-    let blocker = report
-        .and_then(|report| blocker(report, &local, me))
-        .map(|problem| problem.on(me).in_group(&group.name));
+    let can_fail_over = local.can_move_at_once();
+    let list = local
+        .services
+        .iter()
+        .map(|settings| service(settings, &group.name, me, can_fail_over, view, now))
+        .collect();
+    let Some(report) = view.groups.get(&group.name) else {
+        return Some(ServicesStatus {
+            state: Known(ServicesState::Unknown),
+            is_healthy: false,
+            restarts_left: None,
+            reason: None,
+            list,
+            checks: Vec::new(),
+        });
+    };
     Some(ServicesStatus {
-        state: Known(state),
-        is_healthy: report.is_some_and(|report| is_fit(report, now)),
-        restarts_left: report.map(|report| report.restarts_left),
-        reason: blocker.as_ref().map(Problem::text),
-        list: list.collect(),
-        checks: report.iter().flat_map(|report| &report.checks).map(|report| check(report, now)).collect(),
+        state: Known(report.state),
+        is_healthy: is_fit(report, now),
+        restarts_left: Some(report.restarts_left),
+        reason: blocker(report, &local, me).map(|problem| problem.on(me).in_group(&group.name).text()),
+        list,
+        checks: report.checks.iter().map(|report| check(report, now)).collect(),
     })
+}
+
+fn service(
+    settings: &ServiceSettings,
+    group: &str,
+    me: &str,
+    can_fail_over: bool,
+    view: &ExecutorView,
+    now: Instant,
+) -> ServiceStatus {
+    let name = &settings.name;
+    let report =
+        view.groups.get(group).and_then(|group| group.services.iter().find(|service| service.name == *name));
+    let note = report.and_then(|report| anomaly(report, settings, can_fail_over));
+    ServiceStatus {
+        name: name.clone(),
+        state: Known(report.map_or(Phase::Unknown, |report| report.phase)),
+        note: note.map(|details| details.on(me).in_group(group).text()),
+        failures: view.failures.get(&(group.to_owned(), name.clone())).copied().unwrap_or(0),
+        last: last_failure(report.and_then(|report| report.failure.as_ref()), now),
+    }
 }
 
 fn check(report: &CheckReport, now: Instant) -> CheckStatus {

@@ -104,8 +104,28 @@ fn failover_candidates(
     group: &GroupSettings,
     view: &GroupView,
 ) -> Result<Vec<NodeId>, NoFailover> {
-    let is_other = |id: &NodeId| Some(*id) != view.holder;
-    let mut candidates: Vec<NodeId> = group.prefer.iter().copied().filter(is_other).collect();
+    let mut candidates = able_standbys(inputs, group, view)?;
+    if inputs.snapshot.maintenance {
+        return Err(NoFailover::Fault("maintenance mode is on".to_owned(), None));
+    }
+    let replicas = databases::connected_replicas(inputs, group);
+    retain_able(&mut candidates, NEWEST_DATA, |id| has_newest_data(view, replicas, id))?;
+    if let Some(holder) = view.holder {
+        check_quorum(inputs, holder, &candidates)?;
+        check_fencing(inputs, holder, group)?;
+    }
+    candidates.sort_by_key(|id| (view.last_resort.contains(*id), Reverse(view.health_of(*id))));
+    Ok(candidates)
+}
+
+/// Returns the eligible nodes besides the holder that are up and could run the group.
+fn able_standbys(
+    inputs: &StatusInputs<'_>,
+    group: &GroupSettings,
+    view: &GroupView,
+) -> Result<Vec<NodeId>, NoFailover> {
+    let mut candidates: Vec<NodeId> =
+        group.prefer.iter().copied().filter(|id| Some(*id) != view.holder).collect();
     if candidates.is_empty() {
         return Err(NoFailover::NoOtherNode);
     }
@@ -117,23 +137,16 @@ fn failover_candidates(
     retain_able(&mut candidates, "no other node has a BGP session", |id| {
         bgp::can_announce(inputs, group, id)
     })?;
-    if inputs.snapshot.maintenance {
-        return Err(NoFailover::Fault("maintenance mode is on".to_owned(), None));
-    }
-    let replicas = databases::connected_replicas(inputs, group);
-    let reserved = view.reserved_for.or(view.reserved_elsewhere).filter(|_| view.holder.is_none());
-    let is_with_holder = view.reserved_for.is_some() && view.reserved_for == view.holder;
-    retain_able(&mut candidates, NEWEST_DATA, |id| {
-        !is_with_holder
-            && replicas.is_none_or(|nodes| nodes.contains(id))
-            && reserved.is_none_or(|node| node == id)
-    })?;
-    if let Some(holder) = view.holder {
-        check_quorum(inputs, holder, &candidates)?;
-        check_fencing(inputs, holder, group)?;
-    }
-    candidates.sort_by_key(|id| (view.last_resort.contains(*id), Reverse(view.health_of(*id))));
     Ok(candidates)
+}
+
+/// Returns whether a standby has the data to take over. `replicas` are the connected ones, for a database.
+fn has_newest_data(view: &GroupView, replicas: Option<NodeSet>, standby: NodeId) -> bool {
+    let is_reserved_for_other = match view.holder {
+        Some(holder) => view.reserved_for == Some(holder),
+        None => view.reserved_for.or(view.reserved_elsewhere).is_some_and(|node| node != standby),
+    };
+    !is_reserved_for_other && replicas.is_none_or(|nodes| nodes.contains(standby))
 }
 
 /// Checks that one of `survivors` would keep quorum without `stopped`.

@@ -25,7 +25,7 @@ pub(super) struct Case {
     ha_cf: String,
     haresources: Option<String>,
     pub(super) has_third_node: bool,
-    /// Whether only xbeat runs, because the original cannot do so in a container.
+    /// Set if only xbeat runs, because the original cannot do so in a container.
     pub(super) runs_alone: bool,
     /// A shell script that prepares each machine, after `setup.sh`.
     pub(super) setup: String,

@@ -11,7 +11,7 @@ use super::case::{Action, Case, Step};
 use super::cluster::{Cluster, Observation, XBEAT};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// How long the expected state must last. It exceeds a check's interval plus a deadtime, and xbeat's `reachtime`.
+/// Minimum duration of the expected state. It exceeds a check's interval plus a deadtime, and xbeat's `reachtime`.
 const STABLE_TIME: Duration = Duration::from_secs(7);
 
 pub(super) fn run(case: &Case) -> Result<()> {
