@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+use agent_api::executor::state_file;
 use agent_config::settings::Settings;
 use agent_kernel::cgroup::{self, Cgroup};
 use agent_kernel::file_limit;
@@ -36,10 +37,34 @@ pub(super) fn executor(
         );
     }
     let socket = settings.executor_socket();
-    match executor::run(&socket, agent_api::VERSION, hung_after, notify_ready, notify::alive) {
+    match executor::run(
+        &socket,
+        parent_cgroup(&settings),
+        agent_api::VERSION,
+        hung_after,
+        notify_ready,
+        notify::alive,
+    ) {
         Ok(()) => Ok(Exit::Done),
         Err(error) => Err(Failure::from_error(&error)),
     }
+}
+
+/// Returns the cgroup below which programs run. An executor that was started by hand shares its own cgroup with
+/// its shell, and perhaps with another executor, which would take its programs for leftovers and kill them.
+fn parent_cgroup(settings: &Settings) -> io::Result<Cgroup> {
+    let own = Cgroup::current()?;
+    let socket = settings.executor_socket();
+    let is_unit = std::env::var_os("NOTIFY_SOCKET").is_some();
+    if is_unit || own.is_named(&socket.display().to_string()) {
+        return Ok(own);
+    }
+    // Nodes in separate mount namespaces may have the same socket path.
+    let private = own.child(&format!("{}@{}", settings.node_name(settings.me), socket.display()));
+    // Releases up to 0.4.0 always used their own cgroup, where their services must be adopted.
+    let has_old_layout = !private.exists() && own.child(executor::SERVICES_CGROUP).exists();
+    let has_predecessor = state_file::path(&socket).exists();
+    Ok(if has_old_layout && has_predecessor { own } else { private })
 }
 
 fn notify_ready() {

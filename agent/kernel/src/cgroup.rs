@@ -85,7 +85,16 @@ impl Cgroup {
 
     /// Returns the child cgroup with this name. It is created when a program starts in it.
     pub fn child(&self, name: &str) -> Self {
-        Self(self.0.as_ref().map(|directory| directory.join(name.replace('/', "%2f"))))
+        Self(self.0.as_ref().map(|directory| directory.join(escape(name))))
+    }
+
+    /// Returns whether this is the [`Self::child`] with that name.
+    pub fn is_named(&self, name: &str) -> bool {
+        self.directory().is_some_and(|directory| directory.ends_with(escape(name)))
+    }
+
+    pub fn exists(&self) -> bool {
+        self.directory().is_some_and(Path::exists)
     }
 
     /// Creates the cgroup now, unless it exists.
@@ -313,6 +322,10 @@ impl Cgroup {
         }
         default_if_removed(fs::remove_dir(directory))
     }
+}
+
+fn escape(name: &str) -> String {
+    name.replace('/', "%2f")
 }
 
 /// Waits until a process has exited.

@@ -1,11 +1,15 @@
 //! Tests the processes that health checks start and watch, under the packaged units.
 
+use agent_tests::lab::agent::xbeat_binary;
+use agent_tests::lab::executor::Executor;
 use agent_tests::lab::installation::{ALONE, WEB, install};
 use agent_tests::lab::machines::{Machines, NODES};
-use agent_tests::lab::{Code, Nodes as _, clock};
+use agent_tests::lab::systemd::Systemd;
+use agent_tests::lab::{Code, Nodes as _, clock, upgrade};
 use agent_tests::privileged;
 use anyhow::{Result, ensure};
 use nix::sys::signal::Signal;
+use serde_json::json;
 
 const EXEC: &str =
     "[[group.check]]\ntype = \"exec\"\nrun = [\"/bin/sh\", \"/run/check\"]\ninterval = \"100ms\"\n";
@@ -117,4 +121,71 @@ fn events(machines: &Machines, node: usize, kind: &str, to: &str) -> Result<Vec<
     let events: Vec<serde_json::Value> = text.lines().map(serde_json::from_str).collect::<Result<_, _>>()?;
     let matching = events.iter().filter(|event| event["event"] == kind && event["to"] == to);
     Ok(matching.filter_map(|event| event["t_ns"].as_u64()).collect())
+}
+
+/// Starts an executor for each name from one shell, which also restarts them.
+fn start_by_hand(machine: &Systemd, names: &str) -> Result<()> {
+    let script = format!(
+        "for name in {names}; do while :; do xbeat executor --socket /run/$name.sock; sleep 0.1; done & done; wait"
+    );
+    machine.write("/run/by-hand", &script)?;
+    machine.exec(&["systemd-run", "-p", "Delegate=yes", "sh", "/run/by-hand"]).map(drop)
+}
+
+/// Gives an executor a check that passes once `/run/finish` exists. Returns the check's process ID.
+fn start_slow_check(machine: &Systemd, name: &str) -> Result<(Executor, String)> {
+    let mut executor = Executor::connect(&machine.path(&format!("/run/{name}.executor")), &json!({}))?;
+    let script = format!("echo $$ >/run/{name}.pid; until [ -e /run/finish ]; do sleep 0.1; done");
+    let hour = json!({ "secs": 3600, "nanos": 0 });
+    let probe = json!({ "exec": { "run": "/bin/sh", "arguments": ["-c", script] } });
+    let check = json!({ "probe": probe, "interval": hour, "timeout": hour, "mode": "prefer" });
+    executor
+        .send(&json!({ "configure": { "node": "alpha", "groups": { "web": { "checks": [check] } } } }))?;
+    let process = clock::wait_for("the check to start", clock::TIMEOUT, || {
+        Ok(machine.exec(&["grep", ".", &format!("/run/{name}.pid")]).ok())
+    })?;
+    Ok((executor, process))
+}
+
+#[test]
+fn executors_of_one_shell_leave_each_others_checks_alone() -> Result<()> {
+    if privileged::skip() {
+        return Ok(());
+    }
+    let machine = Systemd::boot()?;
+    install(&machine, &[ALONE, WEB].concat())?;
+    start_by_hand(&machine, "first second")?;
+    let executors = [start_slow_check(&machine, "first")?, start_slow_check(&machine, "second")?];
+    machine.write("/run/finish", "")?;
+    for (mut executor, _) in executors {
+        let report = executor.wait("web", "a result", |report| {
+            report["checks"][0]["passes"] == true || !report["checks"][0]["failure"].is_null()
+        })?;
+        ensure!(report["checks"][0]["failure"].is_null(), "{report}");
+    }
+    Ok(())
+}
+
+#[test]
+fn an_executor_of_a_shell_finds_the_processes_of_its_predecessor() -> Result<()> {
+    if privileged::skip() {
+        return Ok(());
+    }
+    for predecessor in [upgrade::last_release()?, xbeat_binary()?] {
+        let machine = Systemd::boot()?;
+        install(&machine, &[ALONE, WEB].concat())?;
+        machine.exec(&["mv", "/usr/sbin/xbeat", "/usr/sbin/xbeat.new"])?;
+        machine.copy(&predecessor, "/usr/sbin/xbeat")?;
+        start_by_hand(&machine, "only")?;
+        let (_executor, process) = start_slow_check(&machine, "only")?;
+        clock::wait_until("the state file", || {
+            Ok(machine.exec(&["grep", "web", "/run/only.services"]).is_ok())
+        })?;
+        let replace = format!("mv /usr/sbin/xbeat.new /usr/sbin/xbeat; kill -KILL $(ps -o ppid= {process})");
+        machine.exec(&["sh", "-ec", &replace])?;
+        clock::wait_until("the unfinished check to be killed", || {
+            Ok(!machine.path(&format!("/proc/{process}")).exists())
+        })?;
+    }
+    Ok(())
 }

@@ -100,6 +100,9 @@ struct Executor {
     state_writer: Rc<StateWriter>,
 }
 
+/// The name of the cgroup that contains those of all groups.
+pub const SERVICES_CGROUP: &str = "services";
+
 /// A group with services of types that this version does not know.
 struct UnsupportedGroup {
     /// The settings as the other executor stored them.
@@ -109,9 +112,11 @@ struct UnsupportedGroup {
 
 /// Runs the executor on the socket at `path`, and reports `version` to each daemon. Returns only on a startup
 /// error, such as another executor owning the socket. `on_alive` is called every [`ALIVE_INTERVAL`].
-/// `hung_after` is [`agent_api::executor::service::ACCEPT_TIMEOUT`], except in tests.
+/// `hung_after` is [`agent_api::executor::service::ACCEPT_TIMEOUT`], except in tests. All programs run
+/// below `cgroup`, which no other executor may use.
 pub fn run(
     path: &Path,
+    cgroup: io::Result<Cgroup>,
     version: &'static str,
     hung_after: Duration,
     on_ready: impl FnOnce(),
@@ -129,7 +134,7 @@ pub fn run(
         let changed = Rc::new(Notify::new());
         let backlogs = BacklogMonitor::new(hung_after, event_sender.clone());
         let mut executor =
-            Executor::new(version, &state_file::path(path), event_sender, failures, backlogs, &changed);
+            Executor::new(version, &state_file::path(path), cgroup, event_sender, failures, backlogs, &changed);
         let mut ticks = interval(ALIVE_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut keepalive_task: Option<JoinHandle<()>> = None;
@@ -227,6 +232,7 @@ impl Executor {
     fn new(
         version: &'static str,
         state_path: &Path,
+        cgroup: io::Result<Cgroup>,
         events: EventSender,
         failures: Sender<Report>,
         backlogs: BacklogMonitor,
@@ -237,7 +243,7 @@ impl Executor {
             setup_warnings.push(format!("cannot create the state directory of OCF agents: {error}"));
         }
         let [services_cgroup, hooks, programs, fences] =
-            cgroups(["services", "hooks", "programs", "fences"]).unwrap_or_else(|error| {
+            cgroup.and_then(|parent| create_cgroups(&parent)).unwrap_or_else(|error| {
                 setup_warnings.push(format!(
                     "cannot create cgroups ({error}): a service that dies is noticed only by its monitor, and processes that leave their process group are not stopped with it"
                 ));
@@ -564,10 +570,8 @@ impl Executor {
     }
 }
 
-/// Creates cgroups below the executor's own.
-fn cgroups<const N: usize>(names: [&str; N]) -> io::Result<[Cgroup; N]> {
-    let own = Cgroup::current()?;
-    let cgroups = names.map(|name| own.child(name));
+fn create_cgroups(parent: &Cgroup) -> io::Result<[Cgroup; 4]> {
+    let cgroups = [SERVICES_CGROUP, "hooks", "programs", "fences"].map(|name| parent.child(name));
     cgroups.iter().try_for_each(Cgroup::create).map(|()| cgroups)
 }
 
