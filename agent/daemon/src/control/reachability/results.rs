@@ -176,11 +176,9 @@ impl ProbeResults {
         self.problems(id, group, me).iter().map(Problem::to_string).collect()
     }
 
-    /// Returns whether a failure awaits confirmation, so that the next round should start soon.
-    pub fn has_unconfirmed_failure(&self) -> bool {
-        self.records
-            .iter()
-            .any(|(kind, record)| record.failures < FAILURE_THRESHOLD && record.is_failing(*kind))
+    /// Returns whether a probe fails. The next round should then start soon, to confirm that or to see the repair.
+    pub fn has_failure(&self) -> bool {
+        self.records.iter().any(|(kind, record)| record.is_failing(*kind))
     }
 }
 
@@ -244,19 +242,19 @@ mod tests {
             for _ in 1..FAILURE_THRESHOLD {
                 probe(&mut probe_results, kind, true);
                 assert_eq!(
-                    (probe_results.group_problems(WEB).len(), probe_results.has_unconfirmed_failure()),
+                    (probe_results.group_problems(WEB).len(), probe_results.has_failure()),
                     (0, is_reported),
                     "{kind:?}"
                 );
             }
             probe(&mut probe_results, kind, true);
             assert_eq!(
-                (probe_results.group_problems(WEB).len(), probe_results.has_unconfirmed_failure()),
-                (usize::from(is_reported), false)
+                (probe_results.group_problems(WEB).len(), probe_results.has_failure()),
+                (usize::from(is_reported), is_reported)
             );
             assert!(probe_results.group_problems(GroupId::new(1).unwrap()).is_empty());
             probe(&mut probe_results, kind, false);
-            assert!(probe_results.group_problems(WEB).is_empty() && !probe_results.has_unconfirmed_failure());
+            assert!(probe_results.group_problems(WEB).is_empty() && !probe_results.has_failure());
         }
     }
 
@@ -299,7 +297,7 @@ mod tests {
         probe_results.record(Vec::new());
         assert!(probe_results.group_problems(WEB).is_empty());
         (1..FAILURE_THRESHOLD).for_each(|_| probe_results.record(failed_round()));
-        assert!(probe_results.group_problems(WEB).is_empty() && probe_results.has_unconfirmed_failure());
+        assert!(probe_results.group_problems(WEB).is_empty() && probe_results.has_failure());
         probe_results.record(failed_round());
         assert_eq!(probe_results.group_problems(WEB).len(), 1);
     }

@@ -24,7 +24,7 @@ use super::{prober, routes, targets};
 /// Delay before the first round, which gives the peers' heartbeats time to arrive.
 const INITIAL_DELAY: Duration = Duration::from_secs(5);
 const INTERVAL: Duration = Duration::from_secs(30);
-/// The interval while a failure awaits confirmation, or after a group was skipped.
+/// The interval while a probe fails, or after a group was skipped.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// Kept small, since stacks are locked in memory.
 const STACK_SIZE: usize = 256 * 1024;
@@ -106,7 +106,7 @@ impl Schedule {
             current_holders.get(index) == round.holders.get(index)
         });
         probe_results.record(round.results);
-        if probe_results.has_unconfirmed_failure() {
+        if probe_results.has_failure() {
             self.due = Instant::now() + scaled(RETRY_INTERVAL);
         }
     }
