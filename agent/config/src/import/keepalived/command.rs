@@ -226,6 +226,10 @@ pub(super) fn hidden_script(script: &str) -> Vec<String> {
     vec!["-c".to_owned(), format!("exec /bin/sh <<'END' # hides these lines from pgrep\n{script}\nEND")]
 }
 
+pub(super) fn shell(command: String) -> Probe {
+    Probe::Exec { run: PathBuf::from("/bin/sh"), arguments: vec!["-c".to_owned(), command], user: None }
+}
+
 /// Returns whether a command names the process, unit or pid file of keepalived.
 pub(super) fn names_keepalived(command: &str) -> bool {
     names(command).any(|name| matches!(name, "keepalived" | "keepalived.service" | "keepalived.pid"))

@@ -56,7 +56,7 @@ const OWN_INTERFACE: &str = "xbeat adds the address to the interface itself. Aft
 
 /// Converted keywords whose misspelling is not an error.
 const MINOR: &str = "vrrp_strict strict_mode enable_script_security global_tracking sync_group_tracking_weight init_fail \
-                     delay terminate_delay fork_delay";
+                     delay terminate_delay fork_delay smtp_server";
 
 type Row = (Block, Handling, &'static str);
 
@@ -77,9 +77,8 @@ const KEYWORDS: &[Row] = &[
 
     (Block::Globals, Handling::Converted,
         "notification_email default_interface script_user vrrp_down_timer_adverts vrrp_startup_delay vrrp_delay_after_boot \
-         vrrp_strict enable_script_security"),
+         vrrp_strict enable_script_security smtp_server"),
     (Block::Globals, Handling::Differs(REFRESH), "vrrp_garp_master_refresh"),
-    (Block::Globals, Handling::Differs("xbeat sends mail with the local `sendmail`"), "smtp_server"),
     (Block::Globals, Handling::Differs("scripts get the umask of xbeat-executor.service"), "umask"),
     (Block::Globals, Handling::NotNeeded,
         "process_names process_name vrrp_process_name checker_process_name lvs_process_name bfd_process_name use_symlink_paths \

@@ -16,6 +16,7 @@ const LINES: &[(Block, &str, &str)] = &[
     (Block::Globals, "", "vrrp_down_timer_adverts 7"),
     (Block::Globals, "", "vrrp_startup_delay 30"),
     (Block::Globals, "", "vrrp_delay_after_boot 30"),
+    (Block::Globals, "", "smtp_server 192.0.2.25"),
     (Block::Globals, "smtp_alert", "notification_email { root@example.org }"),
     (Block::Globals, "", "vrrp_strict"),
     (Block::Globals, "", "enable_script_security"),
@@ -67,7 +68,7 @@ const LINES: &[(Block, &str, &str)] = &[
     (Block::Process, "", "quorum 7"),
     (Block::Process, "", "quorum_max 7"),
     (Block::Process, "", "delay 7"),
-    (Block::Process, "", "fork_delay 7"),
+    (Block::Process, "quorum 2", "fork_delay 7"),
     (Block::Process, "", "terminate_delay 7"),
 ];
 

@@ -7,7 +7,9 @@ mod convert;
 mod differences;
 mod effective;
 mod keywords;
+mod mail;
 mod notify;
+mod process;
 mod ranking;
 mod repeat;
 mod script_validation;
@@ -63,6 +65,7 @@ pub struct Conf {
     /// The mail recipients. `smtp_alert` is the first line that enables mail.
     mails: Vec<String>,
     smtp_alert: Option<(Location, String)>,
+    smtp_server: Option<(Location, String)>,
 }
 
 #[derive(Clone, Debug)]
@@ -169,17 +172,7 @@ impl Conf {
             instance.is_strict.get_or_insert(is_strict);
         }
         conf.apply_overrides(diagnostics);
-        match &conf.smtp_alert {
-            None if !conf.mails.is_empty() => {
-                conf.mails.clear();
-                conf.unneeded.insert("notification_email".to_owned());
-            }
-            Some((location, key)) if conf.mails.is_empty() => {
-                let text = format!("`{key}` was not imported: no `notification_email` names a recipient");
-                diagnostics.error_at(location, text);
-            }
-            None | Some(_) => {}
-        }
+        conf.resolve_mail(diagnostics);
         if conf.instances.is_empty() {
             return Err(ImportError::NoInstance(file.display().to_string()));
         }
@@ -228,6 +221,10 @@ impl Reader<'_> {
             let is_read = match line.key() {
                 "notification_email" => {
                     self.conf.mails.extend(line.block.iter().map(|mail| mail.key().to_owned()));
+                    true
+                }
+                "smtp_server" => {
+                    self.conf.smtp_server = Some((line.location.clone(), value.to_owned()));
                     true
                 }
                 "default_interface" => set(&mut self.default_interface, Some(Some(value.to_owned()))),

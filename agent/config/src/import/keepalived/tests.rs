@@ -390,13 +390,21 @@ fn reversed_weights_and_process_quorums_are_preserved() {
             "check weight 5 reverse",
             "prefer /bin/sh -c ! /x '|' /y",
         ),
-        (&format!("{PROCESS}}}"), "check weight 5 reverse", "prefer /bin/sh -c ! pgrep -x backup"),
-        (&format!("{PROCESS}quorum_max 0 }}"), "check", "require /bin/sh -c ! pgrep -x backup"),
+        (
+            &format!("{PROCESS}}}"),
+            "check weight 5 reverse",
+            "prefer /bin/sh -c [ $(ps -o state= -C backup | grep -cv Z) = 0 ]",
+        ),
+        (
+            &format!("{PROCESS}quorum_max 0 }}"),
+            "check",
+            "require /bin/sh -c [ $(ps -o state= -C backup | grep -cv Z) = 0 ]",
+        ),
         (&format!("{PROCESS}quorum_max 0 }}"), "check weight 0 reverse", "require process backup"),
         (
             &format!("{PROCESS}quorum 2\nquorum_max 3 }}"),
             "check",
-            "require /bin/sh -c n=$(pgrep -c -x backup); [ $n -ge 2 ] && [ $n -le 3 ]",
+            "require /bin/sh -c n=$(ps -o state= -C backup | grep -cv Z); [ $n -ge 2 ] && [ $n -le 3 ]",
         ),
         (&format!("{PROCESS}full_command }}"), "check", "require /bin/sh -c pgrep -f '^backup( |$)'"),
     ] {
@@ -789,6 +797,35 @@ fn weights_keep_their_order_whatever_their_sign() {
         let (text, _) = converted(&file, &[("beta", &file)], &mut Machine::default());
         let checks = checked(&text).groups.remove(0).services.checks;
         assert_eq!(Vec::from_iter(checks.iter().map(|check| check.weight.0)), expected, "{text}");
+    }
+}
+
+#[test]
+fn track_process_follows_the_source_of_keepalived() {
+    for (lines, output, report) in [
+        ("a b\nparam_match initial", "'^a b'", ":2: note: xbeat polls"),
+        ("a b\nparam_match partial", "'^a b( |$)'", ""),
+        ("a\nparam_match initial", "'^a( |$)'", ""),
+        ("a\nquorum 3\nquorum_max 2", "-ge 3 ]\"", ":4: note: this limit is out of range"),
+        ("a\nquorum_max 2\nfork_delay 5", "fall = 6", ":4: warning: with `quorum_max`"),
+        ("a\nquorum_max 0\nterminate_delay 5", "rise = 6", ""),
+        ("a\ndelay 5", "rise = 1", ""),
+        ("sixteen-letters-", "", ":2: warning: keepalived never found"),
+    ] {
+        let tracked = instance("track_process { p }");
+        expect(&format!("vrrp_track_process p {{\nprocess {lines}\n}}\n{tracked}"), output, report);
+    }
+}
+
+#[test]
+fn mail_depends_on_the_smtp_server() {
+    for (server, report) in [
+        ("smtp_server 192.0.2.25 587", ":2: warning: xbeat does not connect to 192.0.2.25"),
+        ("smtp_server localhost", ":2: note: xbeat does not connect to localhost"),
+        ("", ":3: note: without `smtp_server`"),
+    ] {
+        let globals = format!("global_defs {{\n{server}\nsmtp_alert\nnotification_email {{ a@b.org }}\n}}\n");
+        expect(&(globals + PAIR), "[[notice]]", report);
     }
 }
 

@@ -3,7 +3,8 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::command::{Command, basename, hidden_script};
+use super::command::{Command, hidden_script, shell};
+use super::process::{self, Quorum};
 use super::statement::{Statement, seconds};
 use crate::import::{Diagnostics, Location};
 use crate::services::{self, CheckMode, CheckSettings, OnNodes, Probe, Thresholds};
@@ -120,17 +121,10 @@ impl Tracker {
         process: &Statement,
         diagnostics: &mut Diagnostics,
     ) -> Self {
-        // The first and the last of n polls are n - 1 seconds apart.
-        let [rise, fall] = ["fork_delay", "terminate_delay"].map(|key| {
-            let line = block.block.iter().rfind(|line| [key, "delay"].contains(&line.key()));
-            line.map_or(1, |line| {
-                let delay = seconds(line.value()).unwrap_or_default();
-                threshold(delay.as_millis().div_ceil(INTERVAL.as_millis()) + 1, line, diagnostics)
-            })
-        });
-        let (running, missing) = process_probes(process, block, diagnostics);
+        let quorum = Quorum::read(block, diagnostics);
+        let (running, missing) = process::probes(process, block, quorum, diagnostics);
         Self {
-            thresholds: Thresholds { rise, fall },
+            thresholds: process_thresholds(block, quorum, diagnostics),
             ..Self::from_block(block, Subject::Process { running, missing })
         }
     }
@@ -224,53 +218,37 @@ fn threshold(count: u128, line: &Statement, diagnostics: &mut Diagnostics) -> u3
     count.clamp(1, Thresholds::MAX)
 }
 
-/// Returns a probe that passes while the process count is within `quorum` and `quorum_max`, and its inverse.
-fn process_probes(process: &Statement, block: &Statement, diagnostics: &mut Diagnostics) -> (Probe, Probe) {
-    let (pattern, running) = if let Some(end) = end_of_command(process, block) {
-        let pattern = format!("-f '^{}{end}'", literal(&process.values().join(" ")));
-        let running = shell(format!("pgrep {pattern}"));
-        (pattern, running)
-    } else {
-        let name = basename(process.value());
-        if name != process.value() {
-            let text =
-                format!("without `full_command`, keepalived never found this path; xbeat looks for {name}");
-            diagnostics.warning_at(&process.location, text);
+/// Converts the delays of a `vrrp_track_process`. `fork_delay` applies only when a tracked process forks: a
+/// program that is started counts at once.
+fn process_thresholds(block: &Statement, quorum: Quorum, diagnostics: &mut Diagnostics) -> Thresholds {
+    let lines = ["fork_delay", "terminate_delay"]
+        .map(|key| block.block.iter().rfind(|line| [key, "delay"].contains(&line.key())));
+    let [fork, exit] = lines.map(|line| line.map_or(1, |line| polls(line, diagnostics)));
+    let [fork_line, exit_line] = lines;
+    match quorum {
+        Quorum { max: Some(0), .. } => Thresholds { rise: exit, fall: 1 },
+        Quorum { min: 1, max: None } => Thresholds { rise: 1, fall: exit },
+        Quorum { max: None, .. } => {
+            if let Some(line) = fork_line {
+                diagnostics
+                    .note_at(&line.location, "xbeat also waits this long for processes that were not forked");
+            }
+            Thresholds { rise: fork, fall: exit }
         }
-        (format!("-x {}", shell_word(name)), Probe::Process { name: name.to_owned() })
-    };
-    let none_runs = shell(format!("! pgrep {pattern}"));
-    let [min, max] = ["quorum", "quorum_max"].map(|key| block.find_last(key)?.value().parse::<u16>().ok());
-    match (min.unwrap_or(1), max) {
-        (_, Some(0)) => (none_runs, running),
-        (0 | 1, None) => (running, none_runs),
-        (min, max) => {
-            let max = max.map_or_else(String::new, |max| format!(" && [ $n -le {max} ]"));
-            let count = format!("n=$(pgrep -c {pattern}); [ $n -ge {min} ]{max}");
-            let opposite = shell(format!("! {{ {count}; }}"));
-            (shell(count), opposite)
+        Quorum { max: Some(_), .. } => {
+            if let Some(line) = fork_line.or(exit_line) {
+                diagnostics.warning_at(
+                    &line.location,
+                    "with `quorum_max`, the longer delay applies to every failure and recovery",
+                );
+            }
+            Thresholds { rise: fork.max(exit), fall: fork.max(exit) }
         }
     }
 }
 
-/// Returns the pattern for what may follow the tracked command line, or `None` if only a name is tracked.
-fn end_of_command(process: &Statement, block: &Statement) -> Option<&'static str> {
-    const MORE_ARGUMENTS: &str = "( |$)";
-    match block.find_last("param_match").map(Statement::value) {
-        Some("partial") => Some(""),
-        Some("initial") => Some(MORE_ARGUMENTS),
-        None if process.values().len() <= 1 => block.find("full_command").map(|_| MORE_ARGUMENTS),
-        Some(_) | None => Some("$"),
-    }
-}
-
-/// Returns a pattern that matches the text. Characters that are special to `pgrep` or the shell become dots.
-fn literal(text: &str) -> String {
-    text.chars()
-        .map(|c| if c.is_alphanumeric() || matches!(c, ' ' | '/' | '-' | '_') { c } else { '.' })
-        .collect()
-}
-
-fn shell(command: String) -> Probe {
-    Probe::Exec { run: PathBuf::from("/bin/sh"), arguments: vec!["-c".to_owned(), command], user: None }
+/// Returns the number of polls that span the delay of a line.
+fn polls(line: &Statement, diagnostics: &mut Diagnostics) -> u32 {
+    let delay = seconds(line.value()).unwrap_or_default();
+    threshold(delay.as_millis().div_ceil(INTERVAL.as_millis()) + 1, line, diagnostics)
 }

@@ -4,11 +4,13 @@ use std::time::Duration;
 
 use agent_tests::lab::clock;
 use agent_tests::lab::machines::NODES;
+use agent_tests::lab::postgresql::ADDRESS;
 use agent_tests::privileged;
 use anyhow::{Context as _, Result, ensure};
 
 use super::case::{Action, Case, Step};
 use super::cluster::{Cluster, Observation, XBEAT};
+use crate::scenarios::tcp::{Server, TcpClient};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Minimum duration of the expected state. It exceeds a check's interval plus a deadtime, and xbeat's `reachtime`.
@@ -27,7 +29,7 @@ pub(super) fn run(case: &Case) -> Result<()> {
         let is_equal = step.xbeat.is_none() && step.only_xbeat.is_empty() && step.only_original.is_empty();
         ensure!(is_equal || !case.named.is_empty(), "step {number} differs silently");
         println!("step {number}: {} {:?} {}", step.on, step.act, step.run);
-        run_step(&mut clusters, step)
+        run_with_clients(&mut clusters, step)
             .inspect_err(|_| clusters.iter().for_each(|cluster| cluster.machines.print_logs(40)))
             .with_context(|| format!("step {number}"))?;
     }
@@ -43,6 +45,24 @@ fn steps(case: &Case) -> Vec<Step> {
         ..Step::default()
     });
     starts.chain(case.steps.iter().cloned()).collect()
+}
+
+/// Runs a step, and counts each product's failed requests if the step limits them.
+fn run_with_clients(clusters: &mut [Cluster<'_>], step: &Step) -> Result<()> {
+    let Some(lost_max) = step.lost_max else { return run_step(clusters, step) };
+    let server = Server::Http((ADDRESS, 80).into());
+    let mut clients = Vec::new();
+    for cluster in &*clusters {
+        clients.push((cluster.unit, TcpClient::with_new_connections(cluster.machines.client()?, server)?));
+    }
+    let result = run_step(clusters, step);
+    for (unit, client) in clients {
+        let requests = client.requests();
+        let lost = requests.iter().filter(|request| request.answered_ns.is_none()).count();
+        println!("{unit} lost {lost} of {} requests", requests.len());
+        ensure!(lost <= lost_max && lost < requests.len(), "{unit} lost too many requests");
+    }
+    result
 }
 
 fn run_step(clusters: &mut [Cluster<'_>], step: &Step) -> Result<()> {

@@ -35,10 +35,10 @@ cases! {
         script_arguments script_pitfalls script_users script_security rise_fall_timeout single_failure
         pgrep_full reverse restarting_check weights positive_weight track_process tcp_redirection
         virtual_server notify notify_fault_check notify_fault_carrier notify_after_crash notify_in_foreground
-        sync_group sync_group_weights;
+        sync_group sync_group_weights restarting_notify smtp_alert;
     public:
         file_server api_server self_stopping cloud_proxy redis service_on_master control_plane pi_hole
-        two_masters active_active;
+        two_masters active_active small_weight default_weight;
     heartbeat:
         auto_failback_on auto_failback_off auto_failback_legacy ipfail ping_without_ipfail resource_scripts
         rtprio_logfile_apiauth;
