@@ -25,7 +25,7 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(3);
 /// Time for the last answers and events to arrive.
 const DRAIN: Duration = Duration::from_millis(500);
 
-/// Count false failovers and the clients' lost time under packet loss; about eight minutes
+/// Count false failovers and the clients' lost time under packet loss; about ten minutes
 #[derive(clap::Args)]
 pub struct Args {
     /// Measure keepalived, corosync and bfdd too, where they are installed
@@ -105,7 +105,15 @@ pub fn run(args: &Args) -> Result<Report> {
     let mut rows = Vec::new();
     for condition in conditions {
         progress.set_message(condition.label());
-        rows.push(measure(args, &subjects, condition, &stalls).with_context(|| condition.label())?);
+        let row = measure(args, &subjects, condition, &stalls).with_context(|| condition.label())?;
+        for (subject, _) in subjects.iter().zip(&row.outcomes).filter(|(_, outcome)| outcome.is_none()) {
+            report.skipped.push(format!(
+                "{} cannot have the timing of {}",
+                subject.label(),
+                condition.label()
+            ));
+        }
+        rows.push(row);
         progress.step();
     }
     let labels: Vec<&str> = subjects.iter().map(|subject| subject.label()).collect();
@@ -191,6 +199,7 @@ fn measure(args: &Args, subjects: &[Subject], condition: Condition, stalls: &Sta
     let duration = Duration::from_secs(args.seconds);
     let (period, frames) = channel::run(&mut channels, condition.pattern, condition.percent, duration)?;
     drop(channels);
+    rigs.iter().for_each(|(_, rig)| rig.cluster.client().set_paused(true));
     clock::pause(DRAIN)?;
     let mut outcomes = vec![None; subjects.len()];
     for ((column, rig), frames) in rigs.iter_mut().zip(frames) {

@@ -83,6 +83,15 @@ pub(super) const COMPARISONS: &[Comparison] = &[
         unit: Unit::Count,
     },
     Comparison {
+        what: "10 % packet loss in bursts, with a witness: lost time",
+        region: "loss",
+        table: "The client's lost time",
+        ours: Cell { row: &["10 % bursts"], column: "xbeat, witness" },
+        theirs: Cell { row: &["10 % bursts"], column: "keepalived" },
+        peer: "keepalived",
+        unit: Unit::Milliseconds { resolution: 3.0 },
+    },
+    Comparison {
         what: "50 % packet loss towards the holder, witness down: lost time",
         region: "loss",
         table: "The client's lost time",
