@@ -80,6 +80,10 @@ trait Manager {
     /// Returns whether both nodes are up and no transition is in progress.
     fn is_stable(&self, testbed: &Testbed) -> Result<bool>;
     fn switch_over(&self, testbed: &Testbed, node: usize) -> Result<()>;
+    /// Returns whether one run would affect the next, even after [`Manager::clean_up`].
+    fn needs_fresh_pair(&self) -> bool {
+        false
+    }
     /// Makes a node eligible again after a case that it has survived.
     fn clean_up(&self, testbed: &Testbed, node: usize, case: Case) -> Result<()>;
     /// Returns when the software detected the fault: on the other node if the machine died, otherwise on the
@@ -227,7 +231,7 @@ fn attempt(slot: &mut Option<Testbed>, manager: &dyn Manager, case: Case, number
         })
     })?;
     let run = measure(testbed, manager, case, holder, phase(number))?;
-    if case.is_fatal() {
+    if case.is_fatal() || manager.needs_fresh_pair() {
         // The machines share a kernel, so a rebooted one would find the disk in use by the new holder.
         *slot = None;
     } else {

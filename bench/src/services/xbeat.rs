@@ -81,10 +81,13 @@ impl Manager for Xbeat {
         testbed.machine(1 - node)?.exec(&["xbeat", "takeover", "service"]).map(drop)
     }
 
+    /// Returns true for the hot standby, since xbeat delays the failovers of a check that keeps failing.
+    fn needs_fresh_pair(&self) -> bool {
+        *self == Self::HotStandby
+    }
+
     fn clean_up(&self, testbed: &Testbed, node: usize, case: Case) -> Result<()> {
-        if *self == Self::HotStandby {
-            testbed.machine(node)?.exec(&["systemctl", "start", "nginx"])?;
-        } else if case.uses_nginx() {
+        if case.uses_nginx() {
             testbed.machine(node)?.exec(&["xbeat", "cleanup", "service"])?;
         }
         Ok(())
