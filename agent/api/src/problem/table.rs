@@ -1,5 +1,5 @@
 //! The table of every problem that xbeat reports. `docs/problems.md` and `xbeat explain` are generated from
-//! it.
+//! it. The page omits the messages, so a doc comment must be clear without them.
 //!
 //! A message gives the cause, and a remedy ends with the command. A cause must precede the codes that it
 //! explains; problems of equal severity are listed in table order. Codes and field names never change.
@@ -160,21 +160,22 @@ problems! {
         .remedy("Run $(xbeat doctor) on {node}.")
         .shared().notifies_locally("interface {interface}").explains(&[CANNOT_RUN, &[Code::GateIncomplete]]);
 
-    /// Linux answers for a virtual IP on every interface, so each one needs the gate. The agent keeps trying;
-    /// with thousands of interfaces, the first pass takes about a minute.
+    /// Some interfaces lack the gate, and Linux answers for a virtual IP on all of them. The agent keeps
+    /// trying; with thousands of interfaces, the first pass takes about a minute.
     GateIncomplete = "gate_incomplete" { interface: String, count: u64 } =>
         warning("The gate is not attached to {interface} on {node} (interfaces affected: {count}). After a crash, a virtual IP may still answer there.")
         .remedy("List the interface in `gate_exclude`, or find the cause with $(journalctl -u xbeat) on {node}.")
         .shared();
 
-    /// The heartbeats are valid, but the link does not test the interface that it names. By default, Linux
-    /// answers ARP on every interface.
+    /// A link's heartbeats arrive on another interface, so it does not test the one that it names. By
+    /// default, Linux answers ARP on every interface.
     HeartbeatsRerouted = "heartbeats_rerouted" { link: String, interface: String } =>
         info("Heartbeats for {link} reach {node} on a different interface, {interface}.")
         .remedy("If both interfaces are in one subnet, run $(sysctl -w net.ipv4.conf.all.arp_ignore=1 net.ipv4.conf.all.rp_filter=2) on {node}.")
         .shared();
 
-    /// Before Linux 6.6, the gate needs a `clsact` qdisc, which cannot coexist with an `ingress` qdisc.
+    /// An `ingress` qdisc keeps the gate from attaching completely. Before Linux 6.6, the gate needs a
+    /// `clsact` qdisc in its place.
     IngressQdisc = "ingress_qdisc" { interface: String } =>
         warning("An ingress qdisc on {interface} of {node} prevents the gate from attaching completely.")
         .remedy("Move its filters to a clsact qdisc, then run $(systemctl restart xbeat) on {node}.")
@@ -263,8 +264,8 @@ problems! {
         warning("{node} is powered off, according to its fence device.").remedy("Power it on.")
         .notifies().costs(Membership).explains(&[&[Code::NoRedundancy]]);
 
-    /// With `tie_break = "always"` or `"ping"`, two nodes cannot distinguish a dead peer from a broken link.
-    /// A witness prevents split brain.
+    /// The peer is silent, and may be serving too: with `tie_break = "always"` or `"ping"`, two nodes cannot
+    /// distinguish a dead peer from a broken link. A witness prevents that.
     SplitBrainPossible = "split_brain_possible" { silent_ms: Option<Duration> } =>
         warning("{node} is down or unreachable< ({silent_ms})>. If it is still running, both nodes serve (split brain).")
         .remedy("Check the link and the machine, then run $(systemctl status xbeat) on {node}.")
@@ -300,8 +301,8 @@ problems! {
         .remedy("Check its switch port, VLAN, uplink and firewall: see $(xbeat doctor) on {node}.")
         .notifies().explains(&[CANNOT_RUN, &[Code::VipUnreachable, Code::PortUnreachable]]);
 
-    /// The node loses far more heartbeats there than the other nodes do. A database or an exclusive group does not
-    /// move for that.
+    /// The node loses far more packets on the clients' network than the others do. A database or an exclusive
+    /// group does not move for that.
     ClientNetworkLossy = "client_network_lossy" {} =>
         warning("{node} keeps losing packets on the network of the clients of {group}.")
         .remedy("Check its cable, switch port and load: see $(ip -s link) on {node}.")
@@ -345,13 +346,13 @@ problems! {
         .remedy("Test the device and its `[[fence]]` with $(xbeat check).< Only if you have verified that {down} is powered off, run $(xbeat confirm-down {down}).>")
         .notifies().explains(&[&[Code::GroupUnserved, Code::NoRedundancy]]);
 
-    /// A node must register with shared storage before it runs exclusive services.
+    /// The node cannot register with its shared storage, and so cannot run exclusive services.
     UnfencingFailed = "unfencing_failed" { agent: String, reason: String } =>
         warning("{agent} cannot unfence {node}, so it has no access to its shared storage: {reason}.")
         .remedy("Check the storage, then run $(xbeat check) on {node}.")
         .shared().notifies_locally("disks").explains(&[CANNOT_RUN]);
 
-    /// With `tie_break = "etcd"`, etcd has the deciding vote.
+    /// The node cannot reach etcd, whose vote a failover needs.
     EtcdDown = "etcd_down" { reason: String } =>
         warning("{node} cannot reach etcd, which a failover needs: {reason}.")
         .remedy("Check etcd and the network to it, then run $(xbeat check) on {node}.")
@@ -359,17 +360,18 @@ problems! {
 
     // The agent and its machine
 
-    /// The executor runs services and checks. Without it, services keep running unmonitored.
+    /// The executor does not respond. Services keep running, but are not monitored.
     ExecutorDown = "executor_down" { reason: Sentence } =>
         warning("Services are not monitored on {node}: {reason}.")
         .shared().notifies_locally("executor").explains(&[CANNOT_RUN, &[Code::GroupUnchecked]]);
 
-    /// An upgrade replaced only one of the two processes. Services keep running while they restart.
+    /// An upgrade replaced only one of the agent and the executor. Services keep running while those restart.
     ExecutorOutdated = "executor_outdated" { executor: String, agent: String } =>
         warning("Version mismatch on {node}: the executor runs xbeat {executor}, but the agent runs {agent}.")
         .remedy("Run $(xbeat restart && systemctl restart xbeat-executor) on {node}.").shared();
 
-    /// The agent tests `state_dir` every 30 s. Without it, votes for maintenance mode and for database promotions stall.
+    /// Votes for maintenance mode and for database promotions stall until `state_dir` is writable. The agent
+    /// tests it every 30 s.
     StateDirUnwritable = "state_dir_unwritable" { reason: String } =>
         warning("{node} cannot write to its state directory {reason}.")
         .remedy("Free disk space, or remount it read-write. If it was deleted, run $(systemctl restart xbeat) on {node}.")
@@ -426,13 +428,13 @@ problems! {
         .remedy("Make the hook check whether its daemon is already running: see $(systemd-cgls -u xbeat-executor) on {node}.")
         .shared();
 
-    /// Notifications are queued and retried. This problem triggers none, because it could not be delivered
-    /// either.
+    /// Notifications cannot be delivered, and are queued and retried.
     NoticeUndelivered = "notice_undelivered" { to: String, waiting: u64, failing_ms: Option<Duration>, reason: String } =>
         warning("{node} cannot deliver notifications to {to}< (for {failing_ms})>, and has queued {waiting}: {reason}.")
         .remedy("Fix the cause, then run $(xbeat notice --test) on {node}.").shared();
 
-    /// After a failover, clients beyond the limit get no TCP reset, and wait for their own timeout.
+    /// There are too many client connections to track. After a failover, the newest get no TCP reset, and
+    /// wait for their own timeout.
     ConnectionTableFull = "connection_table_full" { limit: u64 } =>
         warning("The connection table is full ({limit} connections or more). After a failover, the newest connections get no TCP reset, and must time out.");
 
@@ -448,7 +450,8 @@ problems! {
         warning("<{group} on {node}: >{program} is not executable.").remedy("Run $(chmod +x {program}).")
         .shared().notifies().explains(&[CANNOT_RUN]);
 
-    /// The kernel takes the carriage return as part of the interpreter's name.
+    /// A script has Windows line endings. The kernel takes the carriage return as part of the interpreter's
+    /// name.
     ProgramHasCrlf = "program_has_crlf" { program: String } =>
         warning("<{group} on {node}: >{program} has Windows line endings.").remedy("Run $(sed -i 's/\\r$//' {program}).")
         .shared().notifies().explains(&[CANNOT_RUN]);
@@ -473,7 +476,8 @@ problems! {
         warning("<{group} on {node}: >{unit} is masked.").remedy("Run $(systemctl unmask {unit}).")
         .shared().notifies().explains(&[CANNOT_RUN]);
 
-    /// xbeat would treat the unit as failed as soon as its program exits.
+    /// A unit has `Type=oneshot` without `RemainAfterExit=yes`, so it counts as failed once its program
+    /// exits.
     UnitOneshot = "unit_oneshot" { unit: String } =>
         warning("<{group} on {node}: >{unit} has Type=oneshot, so it counts as stopped once its program exits.")
         .remedy("Add RemainAfterExit=yes to its `[Service]` section: $(systemctl edit {unit}).")
@@ -493,7 +497,8 @@ problems! {
     AgentNeedsPacemaker = "agent_needs_pacemaker" { agent: String, reason: String, alternative: String } =>
         warning("<{group} on {node}: >{agent} {reason}.").remedy("Instead, {alternative}.").shared();
 
-    /// The promotable OCF agent relies on Pacemaker's notifications or promotion scores.
+    /// The promotable OCF agent relies on Pacemaker's notifications or promotion scores, so a switchover may
+    /// lose data.
     AgentPromotionUnsafe = "agent_promotion_unsafe" { agent: String, needs: Vec<String>, alternative: String } =>
         warning("<{group} on {node}: >{agent} relies on Pacemaker ({needs}), so a switchover may lose data.")
         .remedy("Instead, {alternative}.").shared();
@@ -510,7 +515,7 @@ problems! {
 
     // Settings of database servers. `xbeat check` reports these too.
 
-    /// Replicas connect with a dedicated role.
+    /// The role with which replicas connect does not exist.
     PostgresqlRoleMissing = "postgresql_role_missing" { role: String, create: Shell, password: Shell, passfile: String, user: String } =>
         warning("PostgreSQL has no role {role}, which replicas need.")
         .remedy("On each node, {passfile} needs the line `*:*:*:{role}:PASSWORD`, owner {user} and mode 0600. \
@@ -520,28 +525,31 @@ problems! {
     PostgresqlRoleUnprivileged = "postgresql_role_unprivileged" { role: String, grant: Shell } =>
         warning("The PostgreSQL role {role} lacks privileges that replicas need.").remedy("Run $({grant}).");
 
-    /// These settings take effect only after a server restart, which xbeat does not trigger.
+    /// The server's settings do not allow replication. Changing them needs a restart, which xbeat does not
+    /// trigger.
     PostgresqlNotReplicable = "postgresql_not_replicable" { settings: Vec<String>, alter: Shell, unit: Option<String> } =>
         warning("Replicas cannot connect to PostgreSQL without {settings}.")
         .remedy("Run $({alter}), then restart the server<: $(systemctl restart {unit})>.");
 
-    /// `pg_rewind` needs `wal_log_hints` or data checksums.
+    /// `pg_rewind` needs `wal_log_hints` or data checksums. Without them, each failover costs a full base
+    /// backup.
     PostgresqlCannotRewind = "postgresql_cannot_rewind" { alter: Shell, unit: Option<String> } =>
         warning("Without `wal_log_hints`, an old primary needs a full base backup after each failover.")
         .remedy("Run $({alter}), then restart the server<: $(systemctl restart {unit})>.");
 
-    /// Channel binding needs TLS and a SCRAM password on the primary.
+    /// The primary lacks TLS or a SCRAM password, so a host that spoofs its address could obtain the
+    /// replication password.
     PostgresqlNoChannelBinding = "postgresql_no_channel_binding" { primary: String, role: String, reason: String, fix: Shell } =>
         warning("<{group} on {node}: >PostgreSQL on {primary} {reason}, so a machine that spoofs its address could obtain the password of {role}.")
         .remedy("Set `channel_binding = \"disable\"` next to `directory`, or run $({fix}) on {primary}.").shared();
 
-    /// The primary tests its own replication login on the replicas every minute. It needs that login only after a
-    /// switchover or failover.
+    /// A replica rejects the primary's replication login, which is tested every minute. The primary needs it
+    /// after a switchover or failover.
     PostgresqlCannotRejoin = "postgresql_cannot_rejoin" { replica: String, reason: String, passfile: String } =>
         warning("<{group} on {node}: >PostgreSQL could not rejoin as a replica, because {replica} rejects its login: {reason}.")
         .remedy("Check the password in {passfile}< on {node}>, and pg_hba.conf on {replica}.").shared();
 
-    /// PostgreSQL's own setting decides whether a commit waits for a standby.
+    /// The server's `synchronous_commit` overrides `synchronous = true`, so a failover may lose rows.
     PostgresqlCommitsAsync = "postgresql_commits_async" { level: String, alter: Shell } =>
         warning("<{group} on {node}: >`synchronous = true` has no effect, because synchronous_commit is {level}. A failover may lose rows.")
         .remedy("Run $({alter}).").shared();
@@ -551,16 +559,17 @@ problems! {
         warning("<{group} on {node}: >some databases or roles have synchronous_commit = off or local. A failover may lose their newest rows.")
         .remedy("List them with `\\drds` in psql.").shared();
 
-    /// Clients cannot write, although the server is the primary.
+    /// Clients cannot write to the primary, because `default_transaction_read_only` is on.
     PostgresqlReadOnly = "postgresql_read_only" {} =>
         warning("<{group} on {node}: >PostgreSQL is read-only, because default_transaction_read_only is on.").shared();
 
-    /// An upgrade of the operating system has changed the sort order of text.
+    /// An upgrade of the operating system has changed the sort order of text, so indexes may miss rows.
     PostgresqlCollationChanged = "postgresql_collation_changed" { database: String, reindex: Shell, refresh: Shell } =>
         warning("<{group} on {node}: >the collation version of database {database} has changed, so its indexes may miss rows.")
         .remedy("Run $({reindex}), then $({refresh}).").shared();
 
-    /// Queries that need the extension fail while this node is the primary.
+    /// The node lacks an extension that a database uses. Queries that need it fail while this node is the
+    /// primary.
     PostgresqlExtensionMissing = "postgresql_extension_missing" { extension: String, database: String } =>
         warning("<{group} on {node}: >extension {extension} is not installed, but database {database} uses it.")
         .remedy("Install its package, as on the other nodes.").shared();
@@ -603,12 +612,12 @@ problems! {
     MysqlLoginUnusable = "mysql_login_unusable" { reason: String, file: String } =>
         warning("<{group} on {node}: >{reason}.").remedy("Correct {file} on both nodes, and the account on the primary.").shared();
 
-    /// MySQL, and MariaDB with `require_secure_transport`, replicate only over TLS.
+    /// `ssl-ca` is not set, but MySQL, and MariaDB with `require_secure_transport`, replicate only over TLS.
     MysqlCaMissing = "mysql_ca_missing" { file: String } =>
         warning("<{group} on {node}: >the servers require TLS, but no certificate authority is configured.")
         .remedy("Set `ssl-ca` in {file}.").shared();
 
-    /// xbeat connects over the Unix socket, as the server's own user.
+    /// The server rejects xbeat, which connects over the Unix socket as the server's own user.
     MysqlAccessDenied = "mysql_access_denied" { error: String, statements: Statements } =>
         warning("<{group} on {node}: >the server denies xbeat access ({error}).")
         .remedy("As root of the primary, run: {statements}").shared();
@@ -623,7 +632,7 @@ problems! {
         info("<{group} on {node}: >server version {version} is untested with xbeat.")
         .remedy("Test a failover and a clone, or install {tested}.").shared();
 
-    /// The replication account can read all data.
+    /// Every local user can read the password of the replication account, which can read all data.
     MysqlLoginExposed = "mysql_login_exposed" { file: String, user: String } =>
         warning("<{group} on {node}: >every local user can read the password in {file}.")
         .remedy("Run $(chgrp {user} {file}) and $(chmod 640 {file}), and change the password.").shared();
@@ -634,13 +643,14 @@ problems! {
         warning("<{group} on {node}: >TLS to the server at {address} failed: {reason}.")
         .remedy("Create a certificate for `ssl_cert` of both servers: $({sign})").shared();
 
-    /// A MariaDB replica requires TLS only if it also verifies the name in the certificate. xbeat's own
-    /// connections and clones always require it.
+    /// The certificate does not name the primary's address, so a MariaDB replica would also log in without
+    /// TLS. xbeat's own connections and clones always require it.
     MysqlTlsNotEnforced = "mysql_tls_not_enforced" { address: String, sign: Shell } =>
         warning("<{group} on {node}: >the server's certificate does not name {address}, so a replica cannot verify it, and would also log in without TLS.")
         .remedy("Create a certificate for `ssl_cert` of both servers: $({sign})").shared();
 
-    /// A MySQL replica still requires TLS and a certificate from the authority in `ssl-ca`.
+    /// The certificate does not name the primary's address, so a MySQL replica accepts any from the authority
+    /// in `ssl-ca`. It still requires TLS.
     MysqlCertificateUnnamed = "mysql_certificate_unnamed" { address: String } =>
         info("<{group} on {node}: >the server's certificate does not name {address}, so any certificate of its authority is accepted.")
         .remedy("Use that authority only for this pair.").shared();
@@ -651,7 +661,8 @@ problems! {
         info("<{group} on {node}: >the server runs without `{option}`, which it needs as a replica.")
         .remedy("xbeat restarts it when it becomes a replica.").shared();
 
-    /// By default, a replica acknowledges a commit before it is on disk.
+    /// Without `sync_relay_log = 1`, a replica acknowledges commits before they are on disk, so a power loss
+    /// of both nodes can lose them.
     MysqlRelayLogUnsynced = "mysql_relay_log_unsynced" {} =>
         info("<{group} on {node}: >a power loss of both nodes can lose the last acknowledged rows.")
         .remedy("`sync_relay_log = 1` prevents that, at the cost of about five disk flushes for each commit.").shared();
@@ -666,23 +677,25 @@ problems! {
     MysqlPersistedVariables = "mysql_persisted_variables" { count: u64, statements: Statements } =>
         warning("<{group} on {node}: >`SET PERSIST` overrides settings of xbeat ({count}).").remedy("Run: {statements}").shared();
 
-    /// The remedy names ten tables at a time.
+    /// MEMORY tables are empty after a restart of the replica, which stops replication. The remedy names ten
+    /// tables at a time.
     MysqlMemoryTables = "mysql_memory_tables" { count: u64, statements: Statements } =>
         warning("<{group} on {node}: >MEMORY tables ({count}) are empty after a restart of the replica, which stops replication.")
         .remedy("Run: {statements}").shared();
 
-    /// MariaDB makes writes to these tables visible before the replica has them. MySQL's clone plugin leaves
-    /// them empty, so no replica is cloned.
+    /// Some tables do not use InnoDB. MariaDB makes writes to them visible before the replica has them.
+    /// MySQL's clone plugin leaves them empty, so no replica is cloned.
     MysqlNonTransactionalTables = "mysql_non_transactional_tables" { count: u64, statements: Statements } =>
         warning("<{group} on {node}: >non-InnoDB tables, such as MyISAM or Aria ({count}), may lose writes in a failover or a clone.")
         .remedy("Run: {statements}").shared();
 
-    /// The replica scans the whole table for each changed row.
+    /// Without a unique key, the replica scans the whole table for each changed row, and a failover waits for
+    /// it.
     MysqlTablesWithoutKey = "mysql_tables_without_key" { count: u64, statements: Statements } =>
         warning("<{group} on {node}: >tables without a unique key ({count}) slow the replica down, and a failover waits for it.")
         .remedy("Run: {statements}").shared();
 
-    /// A write on the replica stops replication.
+    /// Some users may write on the read-only replica, which would stop replication.
     MysqlReplicaWriters = "mysql_replica_writers" { count: u64, statements: Statements } =>
         warning("<{group} on {node}: >some users ({count}) may write on a read-only replica.").remedy("Run: {statements}").shared();
 
@@ -696,7 +709,8 @@ problems! {
         warning("<{group} on {node}: >another server acknowledges commits instead of the replica, which therefore cannot take over.")
         .remedy("Turn `{variable}` off on that server.").shared();
 
-    /// The relay log grows. A promotion first applies all of it.
+    /// The replica applies rows more slowly than clients write them. A promotion must first apply the
+    /// backlog.
     MysqlApplySlow = "mysql_apply_slow" {} =>
         warning("<{group} on {node}: >the replica applies rows more slowly than clients write them, and a failover would wait for it.")
         .remedy("Check its disk and its load.").shared();
@@ -744,8 +758,7 @@ problems! {
         warning("Database {database} of {group} on {node}< ({cause})>: {reason}.")
         .shared().notifies().explains(&[NOT_REPLICATING, CANNOT_RUN, &[Code::ServiceFailed]]);
 
-    /// The group's services cannot start on this node, for a reason that has no code of its own. Nodes of
-    /// release 0.3.0 report all causes this way.
+    /// The group's services cannot start on this node, for a reason that has no code of its own.
     ServicesBlocked = "services_blocked" { reason: Sentence } =>
         warning("{group} on {node}: {reason}.")
         .shared().notifies().explains(&[CANNOT_RUN, &[Code::ResourceInUse, Code::SwitchoverFailed, Code::GroupStuck]]);
@@ -806,7 +819,7 @@ problems! {
         warning("{service} of {group} was started outside xbeat on {node}, which does not serve the group.")
         .remedy("Run $(systemctl stop {unit}) on {node}.").shared().explains(&[&[Code::ResourceInUse]]);
 
-    /// The service is busy or is waiting for another service, so xbeat does not restart it.
+    /// Connections are queued at a service that is busy or waits for another one. xbeat does not restart it.
     ServiceNotAccepting = "service_not_accepting" { service: String, address: String, waited_ms: Duration } =>
         warning("{service} of {group} on {node} has accepted no connection on {address} for {waited_ms}.")
         .remedy("Check its log to see what it is waiting for.").shared();
@@ -815,7 +828,7 @@ problems! {
     CheckSuspect = "check_suspect" { checks: Vec<String>, reason: Sentence } =>
         warning("Check {checks} of {group} on {node}: {reason}.").shared();
 
-    /// A warning without a code, from an executor or a node of release 0.3.0.
+    /// An executor or a peer sent a warning without a code.
     ServiceWarning = "service_warning" { text: Sentence } =>
         warning("{group} on {node}: {text}.").shared();
 
@@ -851,7 +864,7 @@ problems! {
 
     // Groups that wait
 
-    /// No other node may take over, because it could lose committed writes.
+    /// Only one node has the newest data. No other may take over, because that could lose committed writes.
     GroupReserved = "group_reserved" { newest_write_ms: Option<Duration>, peer: Option<String> } =>
         warning("{group} is reserved for {node}, the only node with its newest data.< The newest write on this node is {newest_write_ms} old.>")
         .remedy("<If $(xbeat status) on {peer} shows it as up, only this node's network is broken. >Start {node}. \
@@ -930,7 +943,8 @@ problems! {
         warning("{node} cannot see {addresses} of {group} on {interface}, although {holder} serves it. After a failover, clients may not reach {node}.")
         .remedy("Compare the VLANs and the switch ports of both nodes.").shared();
 
-    /// Clients have connected since the probes began to fail. The other nodes then stop reporting these ports.
+    /// Clients connect to ports that the other nodes' probes cannot reach, so those probes are no longer
+    /// reported.
     PortsAdmitOnlyClients = "ports_admit_only_clients" {} =>
         info("The ports of {group} on {node} are open to clients, but not to the other nodes.").shared();
 
@@ -940,7 +954,7 @@ problems! {
         .remedy("Check the firewall of {node}, or switch over: $(xbeat standby {group}) on {node}.").shared().notifies()
         .explains(&[&[Code::GroupUnreachable]]);
 
-    /// A node of release 0.3.0 reports the result of its probe as text.
+    /// A peer reports a failed reachability probe without a code.
     ProbeFailed = "probe_failed" { text: Sentence } =>
         warning("As seen from {reporters}, {text}.").notifies();
 
@@ -958,7 +972,7 @@ problems! {
         .remedy("See $(xbeat status) on {node}.").notifies().costs(Service)
         .explains(&[&[Code::GroupFailing, Code::GroupOnStandby]]);
 
-    /// No other node starts the group while its services may still run.
+    /// The holder's services do not stop, and no other node starts the group while they may still run.
     GroupStuck = "group_stuck" {} =>
         critical("{group} is not served: its services do not stop on {node}.")
         .remedy("See $(xbeat status) on {node}.").notifies().costs(Service);
@@ -991,8 +1005,9 @@ problems! {
         warning("{group} fails on {node}, which now serves it only as a last resort.")
         .remedy("See $(xbeat status) on {node}.").notifies().costs(Standby).explains(&[&[Code::NoRedundancy]]);
 
-    /// The fault may have come with the group, as overload does. The probation lasts 5 s, and doubles with each
-    /// repetition up to ten minutes. The node still takes over from a holder that dies or has a worse fault.
+    /// The node gave the group up for a fault that has cleared, but may return with the group, as overload
+    /// does. It ranks lower for 5 s, doubling with each repetition up to ten minutes. It still takes over
+    /// from a holder that dies or has a worse fault.
     GroupOnProbation = "group_on_probation" {} =>
         warning("{node} gave {group} up for a fault that has cleared, and ranks lower until its probation ends.")
         .remedy("If you have fixed the cause, run $(xbeat cleanup {group}) on {node}.")
@@ -1003,7 +1018,7 @@ problems! {
         warning("{node} serves {group} as the last resort, although it is on standby.")
         .remedy("<Run $(xbeat takeover {group}) on {ready} to switch over. >To keep it there, run $(xbeat takeover {group}) on {node}.");
 
-    /// An operator ran `xbeat standby`. A node of release 0.1.0 also reports a failure this way.
+    /// An operator ran `xbeat standby`, so the node serves the group only as a last resort.
     GroupOnStandby = "group_on_standby" {} =>
         warning("{node} is on standby for {group}, and serves it only as a last resort.")
         .remedy("To fail back, run $(xbeat takeover {group}) on {node}.");
