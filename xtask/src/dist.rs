@@ -1,8 +1,10 @@
 //! `cargo xtask dist`: builds a .deb, an .rpm, a tarball and a container image. All contain the same files,
 //! which are first staged in one directory in their installed layout.
 
+mod build_paths;
 mod deb;
 mod image;
+pub(crate) mod linker;
 mod repository;
 mod rpm;
 mod tar;
@@ -15,7 +17,7 @@ use std::{
 
 use anyhow::{Context as _, Result, anyhow};
 
-use self::deb::Compression;
+use self::{build_paths::BuildPaths, deb::Compression};
 use crate::{arch::Arch, binaries, build_ebpf, progress, setup::StaticTarget, shell, workspace::Workspace};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -23,10 +25,6 @@ const VERSION: &str = env!("CARGO_PKG_VERSION");
 const DOCUMENTS: [&str; 6] =
     ["README.md", "CHANGELOG.md", "SECURITY.md", "LICENSE-APACHE", "LICENSE-MIT", "LICENSE-GPL-2.0"];
 
-/// Stops LLVM from merging identical functions across crates under an arbitrary one of their names.
-/// `agent/cli/build.rs` uses the names to decide what to lock in memory, and could miss a function that a
-/// realtime thread runs.
-const NO_MERGING: &str = "-Cllvm-args=-opt-disable=mergefunc";
 /// Stores relocations in the compact RELR format, which saves 450 kB. Linkers that lack it ignore the option.
 const PACKED_RELOCATIONS: &str = "-Clink-args=-z pack-relative-relocs";
 
@@ -129,9 +127,14 @@ pub(crate) fn build_packed(workspace: &Workspace, arch: Arch) -> Result<PathBuf>
     let mut command = workspace.cargo();
     command.args(["rustc", "--package", "xbeat", "--bin", "xbeat", "--profile", "static"]);
     target.apply(&mut command);
-    command.args(["--", NO_MERGING, PACKED_RELOCATIONS]);
+    let paths = BuildPaths::locate(workspace)?;
+    paths.remap(&mut command);
+    command.args(["--", PACKED_RELOCATIONS]);
+    linker::wrap(&mut command, &target)?;
     progress::step("building a static xbeat", &mut command)?;
-    Ok(workspace.target().join(target.name).join("static/xbeat"))
+    let binary = workspace.target().join(target.name).join("static/xbeat");
+    paths.verify_absent(&binary)?;
+    Ok(binary)
 }
 
 /// Stages the files in one directory, in their installed layout.

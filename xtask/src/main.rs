@@ -28,7 +28,7 @@ mod test;
 mod vm;
 mod workspace;
 
-use std::{ffi::OsString, process::ExitCode};
+use std::{env, ffi::OsString, process::ExitCode};
 
 use anyhow::Result;
 use clap::{Parser, Subcommand};
@@ -98,7 +98,11 @@ const SIM_HELP: &str = "Options of the simulator; `cargo xtask sim -- --help` ha
   --mutations  Break one rule at a time, and show which seed detects it";
 
 fn main() -> ExitCode {
-    match run(Cli::parse().verb) {
+    let outcome = match env::var_os(dist::linker::REAL_LINKER) {
+        Some(linker) => dist::linker::run(&linker),
+        None => run(Cli::parse().verb),
+    };
+    match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("error: {error:#}");

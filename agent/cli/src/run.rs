@@ -3,11 +3,15 @@
 use std::path::{Path, PathBuf};
 
 use agent_daemon::handover::process::Invocation;
-use agent_kernel::log;
+use agent_kernel::{cold, log};
 
 use crate::print::{Exit, Failure};
 
 pub(super) fn run(path: &Path, socket: Option<PathBuf>, log_refused: bool) -> Result<Exit, Failure> {
+    cold::enter_daemon(|| run_daemon(path, socket, log_refused))
+}
+
+fn run_daemon(path: &Path, socket: Option<PathBuf>, log_refused: bool) -> Result<Exit, Failure> {
     let binary = std::env::current_exe().map_err(|error| {
         let text = format!("cannot find this program's own file: {error} (is /proc mounted?)");
         Failure::new(Exit::Failed, text)

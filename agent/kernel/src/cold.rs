@@ -1,8 +1,8 @@
 //! Unlocks the cold sections of the binary: code and data that the daemon never uses, such as the other
 //! commands and TLS.
 //!
-//! `agent/cli/build.rs` makes the linker place them between the markers below. If the linker cannot do that,
-//! the markers are adjacent.
+//! In the packaged binary, `xtask/src/dist/linker.rs` places them between the markers below. In other builds
+//! the markers are adjacent, so the whole binary stays locked.
 
 use std::hint::black_box;
 use std::ops::Range;
@@ -21,6 +21,17 @@ static CODE_END: u8 = 0;
 static DATA: u8 = 0;
 #[unsafe(link_section = "xbeat_cold_data_end")]
 static DATA_END: u8 = 0;
+
+/// Runs the daemon. Everything that `daemon` can reach stays locked, and the rest of the binary is cold.
+///
+/// Code that runs earlier must leave the daemon no callback, trait object or reference to a constant, such as
+/// a global logger: only references from here on are followed.
+#[inline(never)]
+// SAFETY: the linker treats the section like any other code.
+#[unsafe(link_section = ".text.xbeat_daemon")]
+pub fn enter_daemon<T>(daemon: impl FnOnce() -> T) -> T {
+    daemon()
+}
 
 /// Unlocks the cold sections and evicts their pages from this process.
 pub(crate) fn release() -> Result<(), Errno> {

@@ -4,7 +4,7 @@
 pub mod account;
 pub mod cgroup;
 pub mod clock;
-mod cold;
+pub mod cold;
 pub mod command_socket;
 pub mod connections;
 pub mod file_limit;

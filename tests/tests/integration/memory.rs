@@ -1,5 +1,5 @@
 //! Checks that realtime threads never wait for a disk: all that they use is locked in memory, including what
-//! only a failover needs. The cold parts of the binary are not locked, and the agent never touches them.
+//! only a failover needs. The cold parts of the packaged binary are not locked, and no thread touches them.
 
 use std::fs;
 use std::path::Path;
@@ -21,9 +21,9 @@ fn faults_since(pid: u32, before: &[Faults]) -> Result<Vec<Faults>> {
     Ok(faults)
 }
 
-/// Checks that a good part of the binary is neither locked nor ever used, and that all of the agent's own
-/// memory is locked.
-fn expect_only_cold_parts_unlocked(pid: u32, binary: &Path) -> Result<()> {
+/// Checks that all of the agent's own memory is locked, that at most `locked_percent` of its code are, and that
+/// the rest of the binary was never used.
+fn expect_only_cold_parts_unlocked(pid: u32, binary: &Path, locked_percent: u64) -> Result<()> {
     let mappings = process::mappings(pid)?;
     let loose: Vec<_> =
         mappings.iter().filter(|mapping| mapping.is_private_data() && !mapping.is_locked()).collect();
@@ -34,30 +34,30 @@ fn expect_only_cold_parts_unlocked(pid: u32, binary: &Path) -> Result<()> {
         .into_iter()
         .filter(|mapping| Path::new(&mapping.name) == binary)
         .partition(Mapping::is_locked);
-    let absent: Vec<_> = locked
-        .iter()
-        .filter(|mapping| mapping.is_code() && mapping.resident_kib < mapping.size_kib)
-        .collect();
-    ensure!(absent.is_empty(), "this code is locked, and not in memory: {absent:#?}");
+    let absent: Vec<_> = locked.iter().filter(|mapping| mapping.resident_kib < mapping.size_kib).collect();
+    ensure!(absent.is_empty(), "this is locked, and not in memory: {absent:#?}");
     let code_kib = |parts: &[Mapping]| {
         parts.iter().filter(|mapping| mapping.is_code()).map(|mapping| mapping.size_kib).sum::<u64>()
     };
     let (locked_kib, cold_kib) = (code_kib(&locked), code_kib(&cold));
     println!("{locked_kib} KiB of code are locked, {cold_kib} KiB are not");
-    ensure!(cold_kib > locked_kib / 10, "the linker has not gathered the cold code: see agent/cli/build.rs");
+    ensure!(
+        locked_kib * 100 <= (locked_kib + cold_kib) * locked_percent,
+        "the daemon reaches too much code, or the linker has not gathered the rest: see xtask/src/dist/linker.rs"
+    );
     ensure!(
         cold.iter().all(|mapping| mapping.resident_kib == 0),
-        "the agent uses what agent/cli/build.rs calls cold: {cold:#?}"
+        "the agent uses a cold part of its binary: {cold:#?}"
     );
     Ok(())
 }
 
 #[test]
 fn a_failover_causes_no_page_faults() -> Result<()> {
-    fail_over_with(&xbeat_binary()?, "built")
+    fail_over_with(&xbeat_binary()?, "built", 100)
 }
 
-fn fail_over_with(original: &Path, name: &str) -> Result<()> {
+fn fail_over_with(original: &Path, name: &str, locked_percent: u64) -> Result<()> {
     // Use a private copy on disk: pages on tmpfs, or shared with another process, would stay in memory.
     let binaries =
         [0, 1].map(|node| Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("xbeat-{name}-{node}")));
@@ -82,21 +82,26 @@ fn fail_over_with(original: &Path, name: &str) -> Result<()> {
         })?;
 
         let pid = cluster.agent(1)?.pid()?;
-        expect_only_cold_parts_unlocked(pid, &binaries[1])?;
+        expect_only_cold_parts_unlocked(pid, &binaries[1], locked_percent)?;
         process::page_out(pid)?;
         let before = process::faults(pid)?;
         cluster.kill_agent(0)?;
         cluster.wait_service_from(1, TIMEOUT)?;
         let mut faults = faults_since(pid, &before)?;
-        faults.retain(|thread| thread.is_realtime);
+        // `links` waits at realtime priority, but does its periodic work without. musl maps fresh anonymous pages
+        // for that, which need no disk. The check of the mappings below covers this thread too.
+        faults.retain(|thread| thread.is_realtime && thread.thread != "links");
         ensure!(faults.len() >= 2, "there is no realtime thread");
         ensure!(faults.iter().all(|thread| thread.count == 0), "{faults:?}");
 
         // Exercise the other threads, too.
-        for command in ["status", "why", "events", "reload"] {
-            cluster.agent(1)?.cli(&[command])?;
+        cluster.start_agent(0)?;
+        cluster.wait_healthy()?;
+        for command in ["status", "why", "events", "tune", "reload", "maintenance on", "maintenance off"] {
+            cluster.agent(1)?.cli(&Vec::from_iter(command.split(' ')))?;
         }
-        expect_only_cold_parts_unlocked(pid, &binaries[1])
+        cluster.count(1, "xbeat_heartbeats_received_total", &[])?;
+        expect_only_cold_parts_unlocked(pid, &binaries[1], locked_percent)
     });
     for binary in binaries {
         // There is none if the test was skipped.
@@ -109,9 +114,9 @@ fn fail_over_with(original: &Path, name: &str) -> Result<()> {
 mod released {
     use super::*;
 
-    /// It has another C library and another linker.
+    /// Only it has cold parts. It also has another C library.
     #[test]
     fn a_failover_causes_no_page_faults_in_the_release_binary() -> Result<()> {
-        fail_over_with(&installation::released_binary()?, "packed")
+        fail_over_with(&installation::released_binary()?, "packed", 50)
     }
 }

@@ -39,14 +39,19 @@ impl StaticTarget {
         Ok(Self { name, is_foreign })
     }
 
+    /// Returns the linker, and its flavor for rustc.
+    pub(crate) const fn linker(&self) -> (&'static str, &'static str) {
+        // Debian has no musl for other architectures. Rust ships one, and a linker.
+        if self.is_foreign { ("rust-lld", "ld.lld") } else { ("cc", "gcc") }
+    }
+
     /// Makes a cargo command build for this target.
     pub(crate) fn apply(&self, command: &mut Command) {
         command.args(["--target", &self.name]);
         if self.is_foreign {
             let name = self.name.replace('-', "_");
             command.env(format!("CC_{name}"), ARM64_COMPILER);
-            // Debian has no musl for other architectures. Rust ships one, and a linker.
-            command.env(format!("CARGO_TARGET_{}_LINKER", name.to_uppercase()), "rust-lld");
+            command.env(format!("CARGO_TARGET_{}_LINKER", name.to_uppercase()), self.linker().0);
         }
     }
 }

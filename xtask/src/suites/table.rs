@@ -902,7 +902,7 @@ pub(crate) static SUITES: &[Suite] = &[
         tier: Tier::All,
         work: Tests(Percent(70), &["integration::memory::released", "integration::package::released"]),
         needs: &[Root, Installed(NetTools), Installed(Packagers), Installed(Musl), Agent, Dist],
-        guards: &["xtask/src/dist", "agent/cli/build.rs", "Cargo.toml", "Cargo.lock"],
+        guards: &["xtask/src/dist", "agent/kernel/src/cold.rs", "Cargo.toml", "Cargo.lock"],
         seconds: 600,
     },
     Suite {

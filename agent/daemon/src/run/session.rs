@@ -52,8 +52,6 @@ enum HandoverError {
 }
 
 /// Runs the daemon until it exits.
-// The caller is not locked in memory, so none of this code may be inlined into it.
-#[inline(never)]
 pub fn run(settings: Settings, invocation: Invocation) -> Result<(), RunError> {
     sched::limit_arenas();
     if handover::exists(&settings.runtime.state_dir) {
