@@ -13,6 +13,7 @@ use nix::sys::socket::getsockopt;
 use nix::sys::socket::sockopt::PeerCredentials;
 use nix::unistd::Pid;
 use thiserror::Error;
+use tokio::time::{MissedTickBehavior, interval};
 
 use crate::procfs::Status;
 
@@ -107,8 +108,11 @@ impl CommandSocket {
 
     /// Waits until the path has been removed or replaced, so that clients can no longer connect.
     pub async fn removed(&self) {
+        // Unlike a sleep, this does not drift, and so shares its wake-ups with the thread's other timers.
+        let mut checks = interval(CHECK_INTERVAL);
+        checks.set_missed_tick_behavior(MissedTickBehavior::Skip);
         while inode(&self.path) == self.inode {
-            tokio::time::sleep(CHECK_INTERVAL).await;
+            checks.tick().await;
         }
     }
 }

@@ -135,10 +135,10 @@ pub fn run(
         let backlogs = BacklogMonitor::new(hung_after, event_sender.clone());
         let mut executor =
             Executor::new(version, &state_file::path(path), cgroup, event_sender, failures, backlogs, &changed);
-        let mut ticks = interval(ALIVE_INTERVAL);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut keepalive_task: Option<JoinHandle<()>> = None;
         on_ready();
+        let mut ticks = interval(ALIVE_INTERVAL);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
+        let mut keepalive_task: Option<JoinHandle<()>> = None;
         loop {
             let wake = executor.step();
             let timeout = Duration::from_nanos(wake.0.saturating_sub(clock::now().0));

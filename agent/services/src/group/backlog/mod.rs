@@ -38,6 +38,8 @@ pub(crate) struct BacklogMonitor {
     interval: Duration,
     events: EventSender,
     polled_at: Instant,
+    /// Set if the last poll had services. One more poll follows, which discards their state.
+    had_services: bool,
     sockets: Rc<RefCell<PollState>>,
 }
 
@@ -52,7 +54,14 @@ impl BacklogMonitor {
     pub(crate) fn new(timeout: Duration, events: EventSender) -> Self {
         let state = PollState { sockets: Some(Sockets::new(timeout)), has_failed: false };
         let interval = timeout.min(FAILOVER_DELAY) / POLLS_PER_TIMEOUT;
-        Self { timeout, interval, events, polled_at: Instant::ZERO, sockets: Rc::new(RefCell::new(state)) }
+        Self {
+            timeout,
+            interval,
+            events,
+            polled_at: Instant::ZERO,
+            had_services: false,
+            sockets: Rc::new(RefCell::new(state)),
+        }
     }
 
     /// Starts a poll of these services if one is due. Returns when the next one is due.
@@ -61,13 +70,17 @@ impl BacklogMonitor {
         if now < due {
             return due;
         }
+        let running: Vec<Running> = running.collect();
+        if running.is_empty() && !self.had_services {
+            return Instant::NEVER;
+        }
         let elapsed = now.since(self.polled_at).min(self.interval);
         self.polled_at = now;
         // The previous poll may still be in progress.
         let sockets = self.sockets.borrow_mut().sockets.take();
         if let Some(sockets) = sockets {
             let state = Rc::clone(&self.sockets);
-            let running: Vec<Running> = running.collect();
+            self.had_services = !running.is_empty();
             let services = running.iter().map(|service| self.service(service)).collect();
             spawn_local(run_poll(state, sockets, running, services, elapsed, self.events.clone()));
         }
