@@ -12,7 +12,7 @@ use aya::{
     programs::{SchedClassifier, TcAttachType, TestRunOptions},
 };
 
-use crate::kernel::{Kernel, NEXT, SHOT, XDP, has_network_header};
+use crate::kernel::{Kernel, NEXT, SHOT, XDP, has_network_header, run_repeatedly};
 
 /// The length of `struct __sk_buff` up to `ifindex`, and the position of `ingress_ifindex` in it.
 const CONTEXT_LEN: usize = 44;
@@ -132,8 +132,8 @@ impl GateKernel {
 
     /// Runs a gate program `repeat` times, and returns the mean duration in nanoseconds.
     pub fn time(&self, direction: Direction, packet: &[u8], repeat: u32) -> Result<u64> {
-        let options = TestRunOptions { data_in: Some(packet), repeat, ..TestRunOptions::new() };
-        let result = classifier(&self.kernel, program(direction))?.test_run(options)?;
+        let classifier = classifier(&self.kernel, program(direction))?;
+        let result = run_repeatedly(packet, repeat, |options| Ok(classifier.test_run(options)?))?;
         Ok(result.duration.as_nanos() as u64)
     }
 }

@@ -4,6 +4,7 @@
 //! their counters, slots and ring buffers.
 
 use std::env;
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use agent_common::{
@@ -162,8 +163,7 @@ impl Kernel {
         if self.program == INGRESS && !has_network_header(packet) {
             return Ok((PASS, 0));
         }
-        let options = TestRunOptions { data_in: Some(packet), repeat, ..TestRunOptions::new() };
-        let result = self.test_run(options)?;
+        let result = run_repeatedly(packet, repeat, |options| self.test_run(options))?;
         Ok((self.verdict(result.return_value)?, result.duration.as_nanos() as u64))
     }
 
@@ -295,4 +295,25 @@ pub fn has_network_header(packet: &[u8]) -> bool {
         Some(_) => network > 0,
         None => false,
     }
+}
+
+/// Runs a program `repeat` times through `test_run`, and starts over after EINTR. The kernel abandons the
+/// repetitions when the thread has a pending signal, is stopped or is frozen, regardless of `SA_RESTART`.
+pub(crate) fn run_repeatedly(
+    packet: &[u8],
+    repeat: u32,
+    test_run: impl Fn(TestRunOptions<'_>) -> Result<TestRunResult>,
+) -> Result<TestRunResult> {
+    const INTERRUPTIONS_MAX: usize = 100;
+    for _ in 0..INTERRUPTIONS_MAX {
+        let result = test_run(TestRunOptions { data_in: Some(packet), repeat, ..TestRunOptions::new() });
+        if !result.as_ref().is_err_and(is_interrupted) {
+            return result;
+        }
+    }
+    anyhow::bail!("BPF_PROG_TEST_RUN was interrupted {INTERRUPTIONS_MAX} times in a row")
+}
+
+fn is_interrupted(error: &anyhow::Error) -> bool {
+    matches!(error.downcast_ref(), Some(ProgramError::SyscallError(call)) if call.io_error.kind() == ErrorKind::Interrupted)
 }
