@@ -18,6 +18,7 @@ const NATIVE_DRIVERS: &str = "veth virtio_net tun ixgbe ixgbevf i40e iavf ice ig
 pub enum ModeReason {
     #[default]
     Configured,
+    /// Reported only by agents of 0.4.0.
     Veth,
     Default,
     Inherited,
@@ -48,7 +49,7 @@ impl ModeReason {
         match self {
             Self::Configured => "as configured",
             Self::Veth => "XDP does not reset a veth",
-            Self::Default => "the default: XDP could reset the link",
+            Self::Default => "the default: XDP could reset or slow the link",
             Self::Inherited => "kept until the next boot: detaching could reset the link",
             Self::Occupied => "another XDP program is attached",
             Self::Refused => "the driver or the kernel refused the preferred mode",
@@ -111,7 +112,8 @@ pub fn runs_xdp(driver: &str) -> bool {
 
 /// Returns the mode to try first. If XDP fails, the agent uses TC; if that fails, a socket.
 ///
-/// Attaching or detaching native XDP resets most server NICs, limits the MTU and changes offloads. Generic XDP turns GRO off.
+/// Attaching or detaching native XDP resets most server NICs, limits the MTU and changes offloads. On a veth, it
+/// turns the peer's segmentation offload off. Generic XDP turns GRO off.
 pub fn choose(setting: XdpSetting, nic: Nic<'_>) -> (ReceiveMode, ModeReason) {
     let delegates = nic.driver.is_some_and(|driver| DELEGATING_DRIVERS.contains(&driver));
     match setting {
@@ -122,9 +124,9 @@ pub fn choose(setting: XdpSetting, nic: Nic<'_>) -> (ReceiveMode, ModeReason) {
         XdpSetting::Native if delegates => (ReceiveMode::Tcx, ModeReason::Refused),
         XdpSetting::Native => (ReceiveMode::Native, ModeReason::Configured),
         XdpSetting::Auto => match (nic.driver, nic.attached) {
-            (Some("veth"), None | Some(ReceiveMode::Native)) => (ReceiveMode::Native, ModeReason::Veth),
+            // 0.4.0 chose native XDP for a veth. Detaching it resets nothing, and restores the peer's offloads.
+            (_, None) | (Some("veth"), Some(ReceiveMode::Native)) => (ReceiveMode::Tcx, ModeReason::Default),
             (_, Some(mode)) => (mode, ModeReason::Inherited),
-            (_, None) => (ReceiveMode::Tcx, ModeReason::Default),
         },
     }
 }
@@ -135,9 +137,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_veth_or_an_explicit_setting_gets_new_xdp() {
+    fn only_an_explicit_setting_gets_new_xdp() {
         for (setting, driver, attached, expected) in [
-            (XdpSetting::Auto, "veth", None, (Native, ModeReason::Veth)),
+            (XdpSetting::Auto, "veth", None, (Tcx, ModeReason::Default)),
+            (XdpSetting::Auto, "veth", Some(Native), (Tcx, ModeReason::Default)),
+            (XdpSetting::Native, "veth", None, (Native, ModeReason::Configured)),
             (XdpSetting::Auto, "veth", Some(Generic), (Generic, ModeReason::Inherited)),
             (XdpSetting::Auto, "igb", None, (Tcx, ModeReason::Default)),
             (XdpSetting::Auto, "bonding", None, (Tcx, ModeReason::Default)),

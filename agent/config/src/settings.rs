@@ -600,7 +600,7 @@ pub enum Scheduling {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum XdpSetting {
-    /// Native XDP where attaching it is harmless, otherwise TC: see [`crate::receive_mode::choose`].
+    /// TC, unless an earlier agent has left an XDP program: see [`crate::receive_mode::choose`].
     #[default]
     Auto,
     Native,

@@ -90,7 +90,7 @@ pub enum Cast {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Xdp {
-    /// The best mode that the interface supports.
+    /// The default, which is TC.
     Auto,
     Native,
     Generic,

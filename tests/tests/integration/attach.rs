@@ -30,7 +30,7 @@ fn expect_coexistence(
     foreign: impl FnOnce(&Cluster) -> Result<ForeignProgram>,
     words: &[&str],
 ) -> Result<()> {
-    scenario(Spec::default(), |cluster| {
+    scenario(Spec { xdp: Xdp::Native, ..Spec::default() }, |cluster| {
         let foreign = foreign(cluster)?;
         cluster.start()?;
         assert_eq!((mode(cluster, 0)?.as_str(), mode(cluster, 1)?.as_str()), ("native", "tcx"));
@@ -93,7 +93,7 @@ fn the_receive_mode_changes_between_two_starts() -> Result<()> {
         // The agent is killed, so its pins still exist when the next one starts.
         for (xdp, expected, left) in [
             ("native", "native", &["gate_in", "gate_out", "xdp"][..]),
-            ("tcx", "tcx", &["gate_in", "gate_out", "tcx"]),
+            ("auto", "tcx", &["gate_in", "gate_out", "tcx"]),
             ("tcx", "tcx", &["gate_in", "gate_out", "tcx"]),
             ("generic", "generic", &["gate_in", "gate_out", "xdp"]),
             ("off", "socket", &[]),

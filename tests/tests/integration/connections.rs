@@ -228,7 +228,8 @@ fn expect_usable(connection: &mut TcpStream, duration: Duration) -> Result<()> {
 /// Covers each kind of link, with some messages lost.
 #[test]
 fn connections_are_synchronized_over_any_kind_of_link() -> Result<()> {
-    for (cast, xdp) in [(Cast::Broadcast, Xdp::Auto), (Cast::Multicast, Xdp::Off), (Cast::Unicast, Xdp::Off)]
+    for (cast, xdp) in
+        [(Cast::Broadcast, Xdp::Native), (Cast::Multicast, Xdp::Off), (Cast::Unicast, Xdp::Off)]
     {
         let links = vec![LinkSpec { cast, ..LinkSpec::default() }];
         let body = |cluster: &mut Cluster| {

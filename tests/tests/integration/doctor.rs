@@ -4,7 +4,7 @@
 use agent_tests::lab::agent::xbeat_binary;
 use agent_tests::lab::config::PingSpec;
 use agent_tests::lab::foreign_bpf::ForeignProgram;
-use agent_tests::lab::{Cluster, Spec, scenario};
+use agent_tests::lab::{Cluster, Spec, Xdp, scenario};
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 use std::path::Path;
@@ -54,7 +54,7 @@ impl Report {
 
 fn spec() -> Spec {
     let ping = PingSpec { bridge: 0, ipv6: false, deadtime: Duration::from_secs(2) };
-    Spec { pings: vec![ping], ..Spec::default() }
+    Spec { pings: vec![ping], xdp: Xdp::Native, ..Spec::default() }
 }
 
 #[test]

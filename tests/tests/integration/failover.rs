@@ -54,7 +54,7 @@ fn fail_and_heal(xdp: Xdp, kill: Kill) -> Result<()> {
 
 #[test]
 fn fails_over_after_a_crash_with_link_loss() -> Result<()> {
-    fail_and_heal(Xdp::Auto, Kill::Both)
+    fail_and_heal(Xdp::Native, Kill::Both)
 }
 
 #[test]

@@ -72,15 +72,15 @@ pub(crate) fn use_macvlan(cluster: &Cluster, node: usize) -> Result<()> {
 }
 
 #[test]
-fn by_default_only_a_veth_gets_xdp_and_a_link_may_choose_otherwise() -> Result<()> {
+fn by_default_no_interface_gets_xdp_and_a_link_may_choose_otherwise() -> Result<()> {
     scenario(Spec { links: LinkSpec::on(&[0, 1, 2]), ..unwatched() }, |cluster| {
-        use_macvlan(cluster, ALPHA)?;
         edit_all(cluster, |text| {
-            text.replace("interface = \"eth2\"\n", "interface = \"eth2\"\nxdp = \"off\"\n")
+            text.replace("interface = \"eth1\"\n", "interface = \"eth1\"\nxdp = \"native\"\n")
+                .replace("interface = \"eth2\"\n", "interface = \"eth2\"\nxdp = \"off\"\n")
         })?;
         cluster.start()?;
         for (index, expected) in
-            [["tcx", "default"], ["native", "veth"], ["socket", "configured"]].into_iter().enumerate()
+            [["tcx", "default"], ["native", "configured"], ["socket", "configured"]].into_iter().enumerate()
         {
             let interface = cluster.interface(ALPHA, &format!("eth{index}"))?;
             assert_eq!([&interface["receives"], &interface["receives_reason"]], expected);

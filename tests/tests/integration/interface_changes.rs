@@ -62,7 +62,7 @@ fn expect_links_recover(xdp: Xdp, mode: &str) -> Result<()> {
 
 #[test]
 fn links_recover_with_native_xdp() -> Result<()> {
-    expect_links_recover(Xdp::Auto, "native")
+    expect_links_recover(Xdp::Native, "native")
 }
 
 #[test]
@@ -136,7 +136,7 @@ fn expect_stale_attachments_removed(xdp: Xdp) -> Result<()> {
 
 #[test]
 fn stale_xdp_attachments_of_a_killed_agent_are_removed() -> Result<()> {
-    expect_stale_attachments_removed(Xdp::Auto)
+    expect_stale_attachments_removed(Xdp::Native)
 }
 
 #[test]
@@ -262,7 +262,7 @@ fn interfaces_are_tracked_by_name() -> Result<()> {
         ensure!(cluster.interface(holder, "eth1")?["state"] == "gone");
         host.ip("link set old1 name eth1\nlink set eth1 up\n")?;
         cluster.wait_link(nodes, 1, "up")?;
-        ensure!(cluster.interface(holder, "eth1")?["receives"] == "native");
+        ensure!(cluster.interface(holder, "eth1")?["receives"] == "tcx");
 
         host.ip("link set eth0 down\nlink set eth0 name old0\nlink set old0 up\n")?;
         clock::wait_for("the address to be withdrawn from an interface that is renamed", TIMEOUT, || {
@@ -381,7 +381,7 @@ fn late_interfaces_are_gated_before_use() -> Result<()> {
             cluster.network().replug(*port, &mac)?;
         }
         cluster.wait_link([0, 1], 1, "up")?;
-        ensure!(cluster.interface(0, "eth2")?["receives"] == "native");
+        ensure!(cluster.interface(0, "eth2")?["receives"] == "tcx");
         fail_back(cluster, 1, 0)?;
         ensure!(cluster.interface(0, "eth0")?["gate"] == "kernel");
         Ok(())

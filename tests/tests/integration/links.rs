@@ -39,7 +39,7 @@ fn every_kind_of_link(xdp: Xdp, mode: &str) -> Result<()> {
 
 #[test]
 fn every_kind_of_link_works_with_native_xdp() -> Result<()> {
-    every_kind_of_link(Xdp::Auto, "native")
+    every_kind_of_link(Xdp::Native, "native")
 }
 
 #[test]
@@ -242,7 +242,7 @@ fn frames_count_once_and_on_their_own_link(xdp: Xdp) -> Result<()> {
 
 #[test]
 fn native_xdp_counts_frames_once_and_on_their_own_link() -> Result<()> {
-    frames_count_once_and_on_their_own_link(Xdp::Auto)
+    frames_count_once_and_on_their_own_link(Xdp::Native)
 }
 
 #[test]

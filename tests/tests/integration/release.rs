@@ -165,7 +165,13 @@ fn upgrade_and_downgrade(
 fn three_nodes_are_upgraded_without_downtime_and_downgraded() -> Result<()> {
     released(Spec::with_witness(), |cluster, releases| {
         let holder = cluster.start()?;
-        upgrade_and_downgrade(cluster, releases, holder, |_| Ok(()))
+        upgrade_and_downgrade(cluster, releases, holder, |cluster| {
+            // 0.4.0 attaches native XDP to a veth, which costs its peer the segmentation offload.
+            assert_eq!(cluster.interface(holder, "eth0")?["receives"], "tcx");
+            let link = cluster.host(holder)?.ip_output(&["link", "show", "eth0"])?;
+            ensure!(!link.contains("xdp"), "XDP is still attached: {link}");
+            Ok(())
+        })
     })
 }
 

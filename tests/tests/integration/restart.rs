@@ -165,7 +165,7 @@ fn start_copies(cluster: &mut Cluster) -> Result<(std::path::PathBuf, usize)> {
 /// The new version's program replaces the old one through the pinned link.
 #[test]
 fn an_ebpf_program_upgrade_loses_no_request() -> Result<()> {
-    scenario(three(), |cluster| {
+    scenario(Spec { xdp: Xdp::Native, ..three() }, |cluster| {
         let (binary, holder) = start_copies(cluster)?;
         let links = |cluster: &Cluster| -> Result<Vec<Attachment>> {
             let pins = cluster.pins(holder, "-eth0");

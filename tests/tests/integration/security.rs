@@ -108,7 +108,7 @@ fn expect_forgeries_rejected(xdp: Xdp) -> Result<()> {
 
 #[test]
 fn forged_and_replayed_frames_change_only_counters() -> Result<()> {
-    expect_forgeries_rejected(Xdp::Auto)
+    expect_forgeries_rejected(Xdp::Native)
 }
 
 #[test]

@@ -46,7 +46,7 @@ fn an_agent_in_the_unit_serves_restarts_in_place_and_survives_crashes() -> Resul
     install(&systemd, &[ALONE, WEB].concat())?;
     systemd.exec(&["systemctl", "start", "xbeat"])?;
     let status = wait_serving(&systemd)?;
-    ensure!(status["gate"] == "kernel" && status["xdp"]["eth0"] == "native", "{status}");
+    ensure!(status["gate"] == "kernel" && status["xdp"]["eth0"] == "tcx", "{status}");
     ensure!(status["realtime"]["scheduling"] == "deadline", "{status}");
     ensure!(status["realtime"]["memory_locked"] == true, "{status}");
 

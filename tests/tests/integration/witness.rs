@@ -191,7 +191,7 @@ fn a_witness_switches_to_ebpf_when_its_address_appears() -> Result<()> {
         };
         receives("socket")?;
         cluster.host(WITNESS)?.ip(&format!("addr add {own}/24 dev eth0"))?;
-        receives("native")?;
+        receives("tcx")?;
         cluster.wait_healthy().map(drop)
     })
 }

@@ -307,7 +307,7 @@ fn interfaces() {
 fn attachment() {
     assert_finding(|_| (), "xdp", Ok, "will receive by tcx (the default");
     assert_finding(|facts| interface(facts).is_dedicated = true, "xdp", Ok, "in its [[link]] is recommended");
-    assert_finding(|facts| device(facts).driver = text("veth"), "xdp", Ok, "will receive by native");
+    assert_finding(|facts| device(facts).driver = text("veth"), "xdp", Ok, "will receive by tcx");
     assert_finding(|facts| device(facts).is_tunnel = true, "xdp", Ok, "no Ethernet headers");
     let word = |setting| move |facts: &mut Facts| interface(facts).xdp = setting;
     assert_finding(word(XdpSetting::Generic), "xdp", Ok, "by generic (as configured)");
@@ -319,7 +319,7 @@ fn attachment() {
     assert_finding(native, "xdp", Ok, "the agent receives by tcx");
     let program = |name: &'static str| {
         move |facts: &mut Facts| {
-            device(facts).driver = text("veth");
+            interface(facts).xdp = XdpSetting::Native;
             device(facts).foreign_xdp = text(name);
         }
     };

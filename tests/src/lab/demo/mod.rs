@@ -77,7 +77,7 @@ fn spec(options: &Options) -> Spec {
         deadtime: options.deadtime,
         initdead: options.initdead(),
         probe_interval: client::MEDIUM,
-        xdp: if options.unprivileged { Xdp::Off } else { Xdp::Auto },
+        xdp: if options.unprivileged { Xdp::Off } else { Xdp::Native },
         ..Spec::default()
     }
 }
