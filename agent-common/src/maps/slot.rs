@@ -26,13 +26,22 @@ pub fn end_write(writes: &mut WriteCounters) {
     put(&mut writes.ended, ended);
 }
 
-/// Copies a slot into `out`. Returns `None`, and leaves `out` invalid, if every attempt raced with a write.
+/// Copies a slot into `out`, without the unused end of its body. Returns `None`, and leaves `out` invalid, if
+/// every attempt raced with a write.
 ///
 /// # Safety
 /// `slot` must be aligned to eight bytes and readable for the whole call. It may be written concurrently.
 pub unsafe fn read_slot(slot: *const PeerSlot, out: &mut PeerSlot) -> Option<()> {
-    // SAFETY: guaranteed by the caller.
-    unsafe { read_consistent(slot, out) }
+    const BODY: usize = offset_of!(PeerSlot, body);
+    let copy = || {
+        // SAFETY: guaranteed by the caller, and a slot has only integers.
+        unsafe { copy_words(slot, out, 0, BODY) };
+        let end = BODY + out.body().len();
+        // SAFETY: as above. Even with a torn length, the body ends inside the slot.
+        unsafe { copy_words(slot, out, BODY, end) };
+    };
+    // SAFETY: guaranteed by the caller, and a slot begins with its counters.
+    unsafe { read_consistent(slot.cast(), copy) }
 }
 
 /// Copies an entry of the duplicate-node map. Returns `None` if every attempt raced with a write.
@@ -41,20 +50,39 @@ pub unsafe fn read_slot(slot: *const PeerSlot, out: &mut PeerSlot) -> Option<()>
 /// As [`read_slot`].
 pub unsafe fn read_duplicate(entry: *const DuplicateNode) -> Option<DuplicateNode> {
     let mut out = DuplicateNode::default();
-    // SAFETY: guaranteed by the caller.
-    unsafe { read_consistent(entry, &mut out) }.map(|()| out)
+    // SAFETY: guaranteed by the caller, and an entry has only integers.
+    let copy = || unsafe { copy_words(entry, &mut out, 0, size_of::<DuplicateNode>()) };
+    // SAFETY: guaranteed by the caller, and an entry begins with its counters.
+    unsafe { read_consistent(entry.cast(), copy) }.map(|()| out)
 }
 
+/// Copies the words that contain the bytes from `start` to `end`. A volatile read of the whole value would
+/// compile to one instruction for each byte of its arrays.
+///
 /// # Safety
-/// As [`read_slot`], and `T` must begin with [`WriteCounters`].
-unsafe fn read_consistent<T: Copy>(value: *const T, out: &mut T) -> Option<()> {
-    let writes = value.cast::<WriteCounters>();
+/// As [`read_slot`]. `T` must consist of integers without padding, and have at least `end` bytes.
+unsafe fn copy_words<T>(from: *const T, to: &mut T, start: usize, end: usize) {
+    const WORD: usize = size_of::<u64>();
+    const { assert!(align_of::<T>() >= align_of::<u64>() && size_of::<T>().is_multiple_of(WORD)) };
+    let to = core::ptr::from_mut(to).cast::<u64>();
+    for index in start / WORD..end.div_ceil(WORD) {
+        // SAFETY: guaranteed by the caller.
+        let word = unsafe { from.cast::<u64>().wrapping_add(index).read_volatile() };
+        // SAFETY: the word lies inside `to`, for which any bits are valid.
+        unsafe { to.wrapping_add(index).write(word) };
+    }
+}
+
+/// Repeats `copy` until no write has overlapped it.
+///
+/// # Safety
+/// As [`read_slot`].
+unsafe fn read_consistent(writes: *const WriteCounters, mut copy: impl FnMut()) -> Option<()> {
     for _ in 0..READ_TRIES {
         // SAFETY: guaranteed by the caller.
         let before = unsafe { writes.read_volatile() };
         fence(Ordering::Acquire);
-        // SAFETY: guaranteed by the caller. A torn copy is discarded below.
-        *out = unsafe { value.read_volatile() };
+        copy();
         fence(Ordering::Acquire);
         // SAFETY: guaranteed by the caller.
         let after = unsafe { writes.read_volatile() };
@@ -71,6 +99,21 @@ const _: () = assert!(offset_of!(PeerSlot, writes) == 0 && offset_of!(DuplicateN
 #[cfg(test)]
 mod tests {
     use super::{PeerSlot, WriteCounters, read_slot};
+
+    #[test]
+    fn a_body_of_any_length_is_copied_up_to_its_last_word() {
+        let mut slot = PeerSlot::EMPTY;
+        slot.body.fill(7);
+        let full = slot.body.len();
+        for (length, copied) in [(0, 0), (119, 120), (full - 1, full), (full + 1, 0), (usize::MAX, 0)] {
+            slot.body_len = length as u64;
+            let mut out = PeerSlot::EMPTY;
+            // SAFETY: a reference is readable and aligned.
+            assert!(unsafe { read_slot(&slot, &mut out) }.is_some());
+            assert_eq!(out.body(), slot.body());
+            assert_eq!(out.body.iter().filter(|byte| **byte == 7).count(), copied);
+        }
+    }
 
     #[test]
     fn a_slot_is_copied_once_no_writer_is_inside() {

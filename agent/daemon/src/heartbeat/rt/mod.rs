@@ -428,21 +428,30 @@ impl Rt {
 
     /// Receives pending frames, and returns the time up to which every received heartbeat is in a slot.
     fn receive_frames(&mut self) -> Instant {
-        let parts = &mut self.parts;
-        if let Some(kernel) = &mut parts.kernel {
+        if let Some(kernel) = &mut self.parts.kernel {
             let mut taken = 0;
             while taken < NOTIFICATIONS_MAX && kernel.updates.next().is_some() {
                 taken += 1;
             }
         }
         let now = clock::now();
-        let soon = now.after(parts.config.timing.deadtime / 3);
-        let mut peers = NodeId::all().take(parts.config.nodes.len());
-        let is_overdue = peers.any(|peer| self.node.peer_deadline(peer).is_some_and(|at| at <= soon));
+        let is_overdue = (0..self.slot_reader.len()).any(|index| self.is_overdue(index, now));
+        let parts = &mut self.parts;
         let complete = parts.receiver.read_sockets(&mut parts.sockets, is_overdue, now, &parts.stats);
         let lines = parts.serial.as_mut();
         let read = lines.map_or(now, |serial| serial.receive(&mut parts.receiver, now, &parts.stats));
         now.min(complete).min(read)
+    }
+
+    /// Returns whether a peer's heartbeats must be searched on the fallback sockets. That is the case before
+    /// every verdict. If the eBPF program has received nothing new, it is also the case shortly before, so
+    /// that no lease lapses meanwhile.
+    fn is_overdue(&self, index: usize, now: Instant) -> bool {
+        let Some(sample) = self.slot_reader.get(index) else { return false };
+        let has_news =
+            self.parts.kernel.as_ref().is_some_and(|kernel| self.slot_reader.has_news(index, &kernel.slots));
+        let horizon = if has_news { now } else { now.after(self.parts.config.timing.deadtime / 3) };
+        self.node.peer_deadline(sample.beat.node).is_some_and(|deadline| deadline <= horizon)
     }
 
     /// Passes every changed slot to the core, and every unchanged one whose peer is about to be declared

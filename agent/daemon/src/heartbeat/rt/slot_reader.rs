@@ -77,6 +77,13 @@ impl SlotReader {
         self.peers.get(index).map(|peer| &peer.sample)
     }
 
+    /// Returns whether the kernel has written the peer's slot since it was last read.
+    pub(super) fn has_news(&self, index: usize, slots: &MappedSlots) -> bool {
+        self.peers
+            .get(index)
+            .is_some_and(|peer| slots.writes(peer.sample.beat.node) != peer.kernel.writes.ended)
+    }
+
     /// Returns a node's last receive times in the kernel and on the sockets, as of the latest sample.
     pub(super) fn received_ns(&self, node: u32) -> [u64; 2] {
         let peer = self.peers.iter().find(|peer| u32::from(peer.sample.beat.node.raw()) == node);
