@@ -122,9 +122,11 @@ pub(crate) fn guard(workspace: &Workspace) -> Result<()> {
 /// Builds the guard with the test profile. Only the core is built for release, as its instructions are
 /// counted.
 fn guard_command(workspace: &Workspace) -> Result<Command> {
-    binaries::debug(workspace, &[(BENCH, BENCH)])?;
-    if let Err(error) = setup::ensure(workspace, &[Need::Valgrind]) {
-        progress::warn("valgrind", &format!("{error:#}"));
+    binaries::debug(workspace, &[("xbeat", "xbeat"), (BENCH, BENCH)])?;
+    for need in [Need::Valgrind, Need::Strace, Need::NetTools] {
+        if let Err(error) = setup::ensure(workspace, &[need]) {
+            progress::warn(&need.name(), &format!("{error:#}"));
+        }
     }
     binaries::release(workspace, &[(SUBJECT, SUBJECT)])?;
     let mut command = privilege().command_or_user(&workspace.debug_binary(BENCH));

@@ -20,8 +20,8 @@ use crate::{
 };
 
 /// Tools that the checks other than the tests need.
-const TOOLS: [Need; 6] =
-    [Need::Valgrind, Need::Deny, Need::Mdbook, Need::Promtool, Need::Actionlint, Need::Ansible];
+const TOOLS: [Need; 7] =
+    [Need::Valgrind, Need::Strace, Need::Deny, Need::Mdbook, Need::Promtool, Need::Actionlint, Need::Ansible];
 
 #[derive(clap::Args)]
 pub(crate) struct Args {

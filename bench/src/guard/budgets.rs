@@ -96,7 +96,8 @@ mod tests {
 
     const HEAD: &str = "# A remark.\n[tolerance]\nverified = { above = 3, below = 10, other_kernel = 40 } # why\n\
         translated = { above = 3, below = 10 }\njited = { above = 3, below = 10 }\nratio = { above = 60.5, below = 60 }\n\
-        callgrind = { above = 3, below = 10 }\n\n";
+        callgrind = { above = 3, below = 10 }\n\
+        round = { above = 0, below = 0 }\nbackground = { above = 3, below = 10 }\n\n";
     const TAIL: &str = "# ---- measured ----\n[baseline]\narch = \"x86_64\"\nkernel = \"6.18\"\n\
         [budget.verified]\nxbeat = 100\ngone = 3\n[budget.callgrind]\n\"tick, 2 nodes\" = 7\n";
 

@@ -115,6 +115,7 @@ mod tests {
     const BUDGETS: &str = "[tolerance]\nverified = { above = 3, below = 10, other_kernel = 40 }\n\
         translated = { above = 3, below = 10 }\njited = { above = 3, below = 10, other_kernel = 40 }\n\
         ratio = { above = 3, below = 10 }\ncallgrind = { above = 3, below = 10 }\n\
+        round = { above = 0, below = 0 }\nbackground = { above = 3, below = 10 }\n\
         [baseline]\narch = \"x86_64\"\nkernel = \"6.18\"\n\
         [budget]\nverified = { item = 100 }\njited = { item = 100 }\nratio = { item = 100 }\ncallgrind = { item = 100 }\n";
 

@@ -1,10 +1,11 @@
 //! `cargo xtask bench guard`: detects performance regressions. It compares figures that hardly depend on
 //! machine load with `bench/budgets.toml`: the verifier's statistics, frame times relative to a reference
-//! program, and the core's instruction counts from valgrind.
+//! program, the core's instruction counts from valgrind, and an idle agent's system calls from strace.
 
 mod budgets;
 mod callgrind;
 mod compare;
+mod system_calls;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -29,7 +30,7 @@ const BETWEEN_ATTEMPTS: Duration = Duration::from_secs(2);
 const BATCHES: usize = 200;
 const REPEAT: u32 = 500;
 
-/// Check sizes, instruction counts and times against bench/budgets.toml
+/// Check sizes, instruction counts, system calls and times against bench/budgets.toml
 #[derive(clap::Args)]
 pub struct Args {
     /// Write the measured figures to the file, keeping tolerances and comments
@@ -60,10 +61,22 @@ pub enum Class {
     Ratio,
     /// Instructions of the core.
     Callgrind,
+    /// System calls and wake-ups of the realtime thread, per heartbeat that it sends.
+    Round,
+    /// System calls and wake-ups of the other threads, per second.
+    Background,
 }
 
 impl Class {
-    const ALL: [Self; 5] = [Self::Verified, Self::Translated, Self::Jited, Self::Ratio, Self::Callgrind];
+    const ALL: [Self; 7] = [
+        Self::Verified,
+        Self::Translated,
+        Self::Jited,
+        Self::Ratio,
+        Self::Callgrind,
+        Self::Round,
+        Self::Background,
+    ];
 
     /// Returns the key in the budgets file.
     fn key(self) -> String {
@@ -77,12 +90,19 @@ impl Class {
             Self::Jited => "bytes of machine code",
             Self::Ratio => "time / reference",
             Self::Callgrind => "instructions of the core",
+            Self::Round => "realtime thread's count per round",
+            Self::Background => "other threads' count per second",
         }
     }
 
     const fn digits(self) -> usize {
         match self {
-            Self::Verified | Self::Translated | Self::Jited | Self::Callgrind => 0,
+            Self::Verified
+            | Self::Translated
+            | Self::Jited
+            | Self::Callgrind
+            | Self::Round
+            | Self::Background => 0,
             Self::Ratio => 3,
         }
     }
@@ -90,8 +110,8 @@ impl Class {
     /// Returns whether the figures for the same program vary between kernels.
     const fn depends_on_kernel(self) -> bool {
         match self {
-            Self::Verified | Self::Translated | Self::Jited => true,
-            Self::Ratio | Self::Callgrind => false,
+            Self::Verified | Self::Translated | Self::Jited | Self::Background => true,
+            Self::Ratio | Self::Callgrind | Self::Round => false,
         }
     }
 }
@@ -170,7 +190,7 @@ fn tables(report: &mut Report, findings: &[Finding]) {
 /// figures.
 fn measure(args: &Args, budgets: &Budgets, platform: &Platform) -> Result<Measured> {
     let mut measured = Measured::default();
-    let mut progress = Progress::new("guard", 3);
+    let mut progress = Progress::new("guard", 4);
     if privileged::missing().is_none() {
         progress.set_message("programs");
         load_programs(&mut measured)?;
@@ -181,6 +201,14 @@ fn measure(args: &Args, budgets: &Budgets, platform: &Platform) -> Result<Measur
     } else {
         let classes = [Class::Verified, Class::Translated, Class::Jited, Class::Ratio];
         measured.skip(&classes, "needs root, and a kernel that loads XDP programs");
+    }
+    if privileged::missing().is_none() && system_calls::is_installed() {
+        progress.set_message("system calls");
+        system_calls::measure(&mut measured)?;
+        progress.step();
+    } else {
+        measured
+            .skip(&[Class::Round, Class::Background], "needs root, and strace (cargo xtask setup strace)");
     }
     if callgrind::is_installed() {
         callgrind::measure(&mut measured, &args.subject, |item| progress.set_message(item))?;

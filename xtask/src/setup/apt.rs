@@ -34,6 +34,7 @@ pub(super) const PACKAGERS: Programs = &[("rpmbuild", "rpm")];
 /// Makes and signs repositories.
 pub(super) const REPOSITORIES: Programs =
     &[("dpkg-deb", "dpkg"), ("gpg", "gnupg"), ("createrepo_c", "createrepo-c"), ("rpmsign", "rpm")];
+pub(super) const STRACE: Programs = &[("strace", "strace")];
 pub(super) const VALGRIND: Programs = &[("valgrind", "valgrind")];
 
 /// Returns the packages of the programs that this machine lacks.

@@ -49,6 +49,8 @@ pub(crate) enum Need {
     Repositories,
     /// Counts the core's instructions
     Valgrind,
+    /// Counts the system calls of an idle agent
+    Strace,
     /// The cluster software that benchmarks compare xbeat with
     Peers,
     /// BIRD, FRR and keepalived, for routed virtual IPs; their services stay off
@@ -123,6 +125,7 @@ impl Need {
             Self::Pgbackrest => Source::Debian(apt::PGBACKREST),
             Self::Packagers => Source::Debian(apt::PACKAGERS),
             Self::Repositories => Source::Debian(apt::REPOSITORIES),
+            Self::Strace => Source::Debian(apt::STRACE),
             Self::Valgrind => Source::Debian(apt::VALGRIND),
             Self::Peers => Source::Peers,
             Self::Routers => Source::Routers,
