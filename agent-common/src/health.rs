@@ -127,7 +127,7 @@ impl PartialOrd for Health {
     }
 }
 
-/// How well the gateways of a group's client interfaces answer a node. It is no part of that node's health, but
+/// The quality of the answers that a node gets from the gateways of a group. It is no part of that node's health, but
 /// the reference by which its peers judge their own.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]

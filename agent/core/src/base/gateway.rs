@@ -37,7 +37,7 @@ pub struct Silence {
     probed_at: Instant,
 }
 
-/// What the probes show about one client interface, or about all of a group. The default is that of no probes.
+/// The result of the probes for one client interface, or for all of a group. The default is that of no probes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct GatewayStatus {
     pub reach: GatewayReach,

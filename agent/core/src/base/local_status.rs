@@ -67,7 +67,7 @@ pub(crate) enum Carrier {
     Lost,
 }
 
-/// What heartbeats and gateway probes show about the interfaces through which a group's clients reach this node.
+/// The evidence of heartbeats and gateway probes on the interfaces through which a group's clients reach this node.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Reachability {
     /// The time of the last contact, if one of them is cut off.

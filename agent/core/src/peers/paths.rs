@@ -32,7 +32,7 @@ const SILENT_TIME: Duration = Duration::from_secs(1);
 /// The number of heartbeats that still report a link after its fault, so that the peers learn of the recovery.
 const FINAL_REPORTS: u8 = 8;
 
-/// What is known about this node's port on one link.
+/// The known state of this node's port on one link.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Verdict {
     /// The time of the last contact, if the node is cut off.
