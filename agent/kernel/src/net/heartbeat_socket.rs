@@ -140,6 +140,12 @@ impl HeartbeatSocket {
     pub fn send(&self, frame: &[u8], to: &SockAddr) -> io::Result<()> {
         self.socket.send_to(frame, to).map(drop)
     }
+
+    /// Like [`Self::send`], and confirms that the next hop is reachable (RFC 4861, section 7.3.1). Otherwise the
+    /// kernel probes it periodically, and after three lost probes holds all frames until one succeeds.
+    pub fn send_confirmed(&self, frame: &[u8], to: &SockAddr) -> io::Result<()> {
+        self.socket.send_to_with_flags(frame, to, libc::MSG_CONFIRM).map(drop)
+    }
 }
 
 impl AsFd for HeartbeatSocket {

@@ -22,7 +22,7 @@ pub(super) fn is_answered(address: IpAddr, timeout: Duration) -> io::Result<bool
     let nonce = getrandom::u64().map_err(|error| io::Error::other(error.to_string()))?;
     let identity = Identity { nonce, id: nonce as u16 };
     let request = identity.request(address, Echo { group: 0, target: 0, sequence: 0 });
-    socket.send(&PingTarget { address, interface: None }, &request)?;
+    socket.send(&PingTarget { address, interface: None }, &request, false)?;
     let waker = Waker::new()?;
     let deadline = clock::now().after(timeout);
     let mut buffer = [0; BUFFER_LEN];

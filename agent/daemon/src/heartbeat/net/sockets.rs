@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use std::sync::atomic::Ordering;
 
 use agent_common::ids::MAX_LINKS;
-use agent_common::{Addresses, LinkId, LinkSet, NodeId};
+use agent_common::{Addresses, LinkId, LinkSet, NodeId, NodeSet};
 use agent_config::settings::{Cast, NetworkLink, ReceiveMode, Settings};
 use agent_core::Instant;
 use agent_kernel::net::address::LOOPBACK;
@@ -20,6 +20,8 @@ use crate::channels::stats::Stats;
 struct SendPath {
     socket: usize,
     to: Vec<Destination>,
+    /// The peers that have reported since the last heartbeat that they receive this node on this link.
+    confirmed: NodeSet,
 }
 
 struct Destination {
@@ -159,7 +161,7 @@ impl InterfaceSockets {
         }
         opened.arrivals.push(arrival.clone());
         if let Some(path) = self.paths.get_mut(arrival.link.index()) {
-            *path = Some(SendPath { socket, to });
+            *path = Some(SendPath { socket, to, confirmed: NodeSet::EMPTY });
         }
         Ok(())
     }
@@ -177,15 +179,10 @@ impl InterfaceSockets {
         self.paths.get(link.index()).is_some_and(Option::is_some)
     }
 
-    fn path(&self, link: LinkId) -> Option<(&SendPath, &Socket)> {
-        let path = self.paths.get(link.index())?.as_ref()?;
-        Some((path, self.sockets.get(path.socket)?))
-    }
-
-    fn path_mut(&mut self, link: LinkId) -> Option<(&mut SendPath, &BindAddress)> {
+    fn path_mut(&mut self, link: LinkId) -> Option<(&mut SendPath, &Socket)> {
         let path = self.paths.get_mut(link.index())?.as_mut()?;
         let socket = self.sockets.get(path.socket)?;
-        Some((path, &socket.binding))
+        Some((path, socket))
     }
 }
 
@@ -225,8 +222,7 @@ impl LinkSockets {
     pub fn update_peer_addresses(&mut self, node: NodeId, addresses: &Addresses) {
         for (link, address) in LinkId::all().zip(addresses) {
             let Some(address) = address else { continue };
-            let mut interfaces = self.interfaces.iter_mut().flatten();
-            if let Some((path, binding)) = interfaces.find_map(|interface| interface.path_mut(link)) {
+            if let Some((path, Socket { binding, .. })) = self.path_mut(link) {
                 let advertised = socket_address(*address, binding.port, binding.index);
                 let known = path.to.iter_mut().filter(|to| to.node == Some(node));
                 known.for_each(|to| to.moved_to = (to.address != advertised).then(|| advertised.clone()));
@@ -234,15 +230,31 @@ impl LinkSockets {
         }
     }
 
+    /// Records that `node` receives this node on `link`, so that the next heartbeat confirms its neighbour entry.
+    /// An acknowledgement is no such proof: another link may have carried the heartbeat, while this one sends
+    /// to an outdated MAC address.
+    pub fn confirm(&mut self, node: NodeId, link: LinkId) {
+        if let Some((path, _)) = self.path_mut(link) {
+            path.confirmed.insert(node);
+        }
+    }
+
+    fn path_mut(&mut self, link: LinkId) -> Option<(&mut SendPath, &Socket)> {
+        self.interfaces.iter_mut().flatten().find_map(|interface| interface.path_mut(link))
+    }
+
     /// Sends a frame to every destination of `link`. Returns whether at least one send succeeded.
-    pub fn send(&self, link: LinkId, frame: &[u8], stats: &Stats) -> bool {
-        let found = self.interfaces.iter().flatten().find_map(|interface| interface.path(link));
-        let Some((path, socket)) = found else { return false };
+    pub fn send(&mut self, link: LinkId, frame: &[u8], stats: &Stats) -> bool {
+        let Some((path, socket)) = self.path_mut(link) else { return false };
+        let confirmed = std::mem::take(&mut path.confirmed);
         let (mut sent, mut failed, mut errno) = (0, 0, 0);
         for to in &path.to {
             let channel = to.sender.as_ref().unwrap_or(&socket.channel);
+            // Of two addresses, it is unknown which one works.
+            let is_confirmed = to.moved_to.is_none() && to.node.is_some_and(|node| confirmed.contains(node));
+            let send = if is_confirmed { HeartbeatSocket::send_confirmed } else { HeartbeatSocket::send };
             for address in to.addresses() {
-                match channel.send(frame, address) {
+                match send(channel, frame, address) {
                     Ok(()) => sent += 1,
                     Err(error) => {
                         failed += 1;

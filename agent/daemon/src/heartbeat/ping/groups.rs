@@ -127,6 +127,12 @@ impl PingGroups {
         })
     }
 
+    /// Returns whether the target has replied since the last request.
+    pub fn was_answered(&self, id: TargetId) -> bool {
+        let target = self.groups.get(id.group).and_then(|group| group.targets.get(id.target));
+        target.is_some_and(|target| target.view.state == PingState::Up && target.unanswered.is_none())
+    }
+
     /// Records that a request is sent to the target now, and returns its sequence number. After a stall the
     /// schedule continues from now, without a burst.
     pub fn start_request(&mut self, id: TargetId, now: Instant) -> u64 {

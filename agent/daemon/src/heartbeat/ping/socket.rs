@@ -11,6 +11,7 @@ use etherparse::{icmpv4, icmpv6};
 use nix::errno::Errno;
 use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, setsockopt, socket, sockopt};
 use nix::{setsockopt_impl, sockopt_impl};
+use socket2::SockRef;
 
 use crate::heartbeat::ping::packet::without_ip_header;
 
@@ -92,12 +93,15 @@ impl Socket {
             .or_else(|_| setsockopt(&self.socket, sockopt::SndBuf, &size))
     }
 
-    pub fn send(&self, target: &PingTarget, message: &[u8]) -> io::Result<()> {
+    /// Sends a request. If the last one `was_answered`, it confirms the next hop as ping(8) does, so that lost ARP
+    /// probes cannot hold up the requests.
+    pub fn send(&self, target: &PingTarget, message: &[u8], was_answered: bool) -> io::Result<()> {
         let to: SocketAddr = match target.address {
             IpAddr::V4(v4) => (v4, 0).into(),
             IpAddr::V6(v6) => SocketAddrV6::new(v6, 0, 0, scope(target)?).into(),
         };
-        self.socket.send_to(message, to).map(drop)
+        let flags = if was_answered { libc::MSG_CONFIRM } else { 0 };
+        SockRef::from(&self.socket).send_to_with_flags(message, &to.into(), flags).map(drop)
     }
 
     /// Returns the next ICMP message and its sender, or `None` if there is none.
@@ -167,7 +171,7 @@ mod tests {
         let target = PingTarget { address, interface: None };
         let identity = Identity { nonce: 7, id: 0x7777 };
         let echo = Echo { group: 1, target: 2, sequence: 3 };
-        if let Err(error) = socket.send(&target, &identity.request(address, echo)) {
+        if let Err(error) = socket.send(&target, &identity.request(address, echo), false) {
             return test_support::skip(format_args!("{address}: {error}"));
         }
         let mut buffer = [0; 128];

@@ -111,6 +111,7 @@ impl Pinger {
             let Some(id) = self.groups.due(now) else { return };
             let target = self.settings.pings.get(id.group).and_then(|ping| ping.targets.get(id.target));
             let Some(target) = target else { return };
+            let was_answered = self.groups.was_answered(id);
             // Read the clock before sending: a reply proves that the target was reachable at this time or
             // later.
             let sequence = self.groups.start_request(id, clock::now());
@@ -118,7 +119,8 @@ impl Pinger {
             let request = self.identity.request(target.address, echo);
             let socket =
                 self.sockets.iter().find(|socket| socket.family == Family::from_address(target.address));
-            self.groups.sent(id, socket.is_some_and(|socket| socket.send(target, &request).is_ok()));
+            self.groups
+                .sent(id, socket.is_some_and(|socket| socket.send(target, &request, was_answered).is_ok()));
         }
     }
 

@@ -130,7 +130,13 @@ impl Rt {
             return links;
         }
         let parts = &mut self.parts;
-        parts.sender.send(self.node.outgoing(), links, &parts.sockets, parts.serial.as_mut(), &parts.stats)
+        parts.sender.send(
+            self.node.outgoing(),
+            links,
+            &mut parts.sockets,
+            parts.serial.as_mut(),
+            &parts.stats,
+        )
     }
 
     /// Queues a job for the `takeover` thread. The queue has capacity for all addresses. If it is full

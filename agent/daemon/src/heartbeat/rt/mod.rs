@@ -477,6 +477,11 @@ impl Rt {
     fn forward_peer_data(&mut self, index: usize, now: Instant) {
         if let Some(sample) = self.slot_reader.get(index) {
             self.parts.sockets.update_peer_addresses(sample.beat.node, &sample.beat.addresses);
+            if let Some(echo) = sample.beat.echo.as_ref().filter(|_| sample.valid_at.is_some())
+                && echo.nodes.contains(self.parts.config.me)
+            {
+                self.parts.sockets.confirm(sample.beat.node, echo.link);
+            }
             self.parts.routes.iter_mut().for_each(|routes| routes.record_peer(sample));
         }
         if let Some((node, name, release)) = self.slot_reader.take_identity(index) {

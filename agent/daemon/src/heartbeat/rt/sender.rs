@@ -47,7 +47,7 @@ impl HeartbeatSender {
         &mut self,
         beat: &Beat,
         links: LinkSet,
-        sockets: &LinkSockets,
+        sockets: &mut LinkSockets,
         mut serial: Option<&mut SerialLinks>,
         stats: &Stats,
     ) -> LinkSet {
