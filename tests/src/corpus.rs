@@ -175,6 +175,9 @@ impl Corpus {
         add_case("another flag", WAKES, &|beat| beat.flags = Beat::PAUSE);
         add_case("another score", WAKES, &|beat| beat.score = 3);
         add_case("the former score", WAKES, &|_| {});
+        add_case("a poll", WAKES, &|beat| beat.flags = Beat::POLL);
+        add_case("another poll", WAKES, &|beat| beat.flags = Beat::POLL);
+        add_case("the end of the polls", NEWEST, &|_| {});
         add_case("an echo", NEWEST, &|beat| beat.echo = Some(echo(NodeSet(5))));
         add_case("a name", NEWEST, &|beat| beat.name = name("beta"));
         add_case("another view", WAKES, &|beat| beat.dead_nodes = Some(NodeSet(4)));

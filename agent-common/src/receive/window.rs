@@ -6,6 +6,7 @@
 //! reads the slot during writes.
 
 use super::sections::Valid;
+use crate::beat::Beat;
 use crate::format::{BODY_MAX, EXTRA_BLOCKS_MAX, TAG_LEN, at};
 use crate::frame::Frame;
 use crate::ids::{MAX_LINKS, MAX_NODES};
@@ -31,7 +32,7 @@ pub type Slots = [PeerSlot; MAX_NODES];
 pub enum Recorded {
     /// The newest frame from this node, with an unchanged summary.
     Newest,
-    /// The newest frame, with a changed summary. Notify userspace, then call [`mark_notified`].
+    /// The newest frame, with a changed summary or a poll. Notify userspace, then call [`mark_notified`].
     Changed(BeatSummary),
     /// A copy from a second link, or a late frame. Only its link was refreshed.
     Copy,
@@ -234,7 +235,8 @@ fn record_newest<F: Frame>(
     record_body(slot, frame);
 
     let summary = summarize(frame, valid.view, acked);
-    if summary == last_notified(window) { Recorded::Newest } else { Recorded::Changed(summary) }
+    let is_poll = frame.byte(at::FLAGS) & Beat::POLL != 0;
+    if !is_poll && summary == last_notified(window) { Recorded::Newest } else { Recorded::Changed(summary) }
 }
 
 /// Copies the body block by block. It ends 55 bytes into its last block, so the last word includes the first
@@ -276,7 +278,7 @@ fn put_body(slot: &mut PeerSlot, word: usize, value: u64) {
 #[inline(always)]
 fn summarize<F: Frame>(frame: F, view: u64, acked: bool) -> BeatSummary {
     let state = u64::from(frame.byte(at::STATE));
-    let flags = u64::from(frame.byte(at::FLAGS));
+    let flags = u64::from(frame.byte(at::FLAGS) & !Beat::POLL);
     let membership_version = u64::from(frame.be16(at::VOTE_NUMBER));
     BeatSummary {
         incarnation: frame.be64(at::INCARNATION),

@@ -465,10 +465,11 @@ fn maintenance_command_is_sent_with_the_votes_if_it_fits() {
 }
 
 #[test]
-fn duplicated_nodes_are_an_extension() {
-    let beat = Beat { duplicates: NodeSet(0x8000_0002), ..steady() };
+fn duplicated_and_polled_nodes_are_extensions() {
+    let beat = Beat { duplicates: NodeSet(0x8000_0002), polled: NodeSet(0x4000_0001), ..steady() };
     let encoded = body(&beat);
     assert!(encoded.windows(7).any(|part| part == [13, 0, 4, 0x80, 0, 0, 2]));
+    assert!(encoded.windows(7).any(|part| part == [12, 0, 4, 0x40, 0, 0, 1]));
     assert_eq!(read(&encoded), Ok(beat));
 }
 

@@ -527,11 +527,14 @@ fn expected_false_alarms_are_shown() {
     let directory = tempfile::tempdir().unwrap();
     let file = write_config(directory.path(), GOOD);
     let printed = text(&xbeat(&["check", "--config", &file]).stdout);
-    assert!(printed.contains("4 heartbeats lost in a row cause a false alarm; at 1 % loss"), "{printed}");
+    assert!(
+        printed.contains("a burst of 4 lost heartbeats causes a false alarm; at 1 % random loss"),
+        "{printed}"
+    );
     let printed = text(&xbeat(&["check", "--config", &file, "--loss", "1%"]).stdout);
-    // 0.01^4 x 0.99 x 100 heartbeats a second, for one pair and for six.
+    // 0.01^4 x 0.99 x 100 heartbeats a second, for six pairs without retransmission.
     for words in
-        ["mcast:lo alone", "0.086 a day, once in 12 days", "0.51 a day, once in 1.9 days", "leases lost"]
+        ["mcast:lo alone", "less than once in a million years", "0.51 a day, once in 1.9 days", "leases lost"]
     {
         assert!(printed.contains(words), "{words} is not in\n{printed}");
     }

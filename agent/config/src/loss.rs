@@ -3,11 +3,13 @@
 //!
 //! The formulas are those for runs in Bernoulli trials (Feller, An Introduction to Probability Theory and Its
 //! Applications, vol. 1, XIII.7).
+//! Retransmission counts only where it surely works, so the results are upper bounds.
 
 use std::time::Duration;
 
 use agent_common::NodeId;
 use agent_core::config::Policy;
+use agent_core::polling::{POLLS_MAX, PollRate, overdue_ack_age, overdue_gap};
 use thiserror::Error;
 
 use crate::settings::{LinkSettings, Settings};
@@ -16,6 +18,8 @@ use crate::settings::{LinkSettings, Settings};
 const DAY: f64 = 86_400.0;
 /// The fraction of the deadtime that a holder relies on. The rest allows for clock drift.
 const LEASE_FRACTION: f64 = 1.0 - 2.0 / 1000.0;
+/// The share of the rate limit that polls for missing heartbeats may need on average. Leases need the rest.
+const POLL_LOAD_MAX: f64 = 0.5;
 
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum LossError {
@@ -49,12 +53,62 @@ impl Loss {
         Self { rate, repeat_rate: (1.0 - 1.0 / length.max(1.0)).max(rate) }
     }
 
+    pub fn is_bursty(self) -> bool {
+        self.repeat_rate > self.rate
+    }
+
     /// Returns the probability that `frames` consecutive frames are lost.
     fn run(self, frames: u32) -> f64 {
         match frames.checked_sub(1) {
             None => 1.0,
             Some(more) => self.rate * power(self.repeat_rate, more),
         }
+    }
+}
+
+/// The probabilities that all polls before a timeout stay unanswered.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct PollFailure {
+    /// Before a peer's deadtime.
+    pub heartbeat: f64,
+    /// Before a voter's promise expires.
+    pub ack: f64,
+}
+
+impl PollFailure {
+    /// Without retransmission.
+    pub const CERTAIN: Self = Self { heartbeat: 1.0, ack: 1.0 };
+
+    /// Models a node with `peers` peers whose heartbeats are lost independently at `rate`. The round trip must be
+    /// shorter than the interval of the polls.
+    pub fn new(keepalive: Duration, deadtime: Duration, peers: usize, rate: f64) -> Self {
+        let PollRate { interval, sustained_interval } = PollRate::new(keepalive, peers);
+        let gap = overdue_gap(keepalive, deadtime);
+        let delivered = 1.0 - rate;
+        let gaps = peers as f64 * delivered * power(rate, losses_until_dead(keepalive, gap));
+        let polls_and_answers = 1.0 / delivered.powi(2) + 1.0 / delivered;
+        if gaps * polls_and_answers > POLL_LOAD_MAX * keepalive.div_duration_f64(sustained_interval) {
+            return Self::CERTAIN;
+        }
+        let [heartbeat, ack] = [
+            deadtime.saturating_sub(gap),
+            deadtime.mul_f64(LEASE_FRACTION).saturating_sub(overdue_ack_age(keepalive)),
+        ]
+        .map(|span| power(1.0 - delivered.powi(2), losses_until_dead(interval, span).min(POLLS_MAX - 1)));
+        Self { heartbeat, ack }
+    }
+
+    /// Models two nodes that share `links`. A burst outlasts the polls, which follow each other closely.
+    fn from_links(settings: &Settings, links: &[&LinkSettings], loss: Loss) -> Self {
+        let timing = &settings.timing;
+        let polled =
+            links.iter().filter(|link| link.network().is_some() && link.keepalive <= timing.keepalive);
+        let count = u32::try_from(polled.count()).unwrap_or(0);
+        if count == 0 || loss.is_bursty() {
+            return Self::CERTAIN;
+        }
+        let peers = settings.listed_ids().count().saturating_sub(1);
+        Self::new(timing.keepalive, timing.deadtime, peers, power(loss.rate, count))
     }
 }
 
@@ -87,8 +141,8 @@ pub fn losses_until_dead(keepalive: Duration, deadtime: Duration) -> u32 {
     u32::try_from(dead.div_ceil(every).saturating_sub(1)).unwrap_or(u32::MAX)
 }
 
-/// Returns how often per day a live peer is declared dead. `intervals` has the heartbeat interval of each
-/// link. A heartbeat is lost if every link that carried it lost it.
+/// Returns how often per day a live peer is declared dead without retransmission. `intervals` has the heartbeat
+/// interval of each link. A heartbeat is lost if every link that carried it lost it.
 ///
 /// Let F(w) be the probability that w consecutive heartbeats are lost, and n be [`losses_until_dead`]. Gaps
 /// longer than the deadtime then begin at the rate (F(n) - F(n + 1)) / keepalive. For one link with
@@ -123,15 +177,23 @@ fn link_lost(beats: u32, keepalive: Duration, interval: Duration, loss: Loss) ->
 /// A voter's promise expires if no heartbeat of the last deadtime both arrived and was acknowledged. For m
 /// heartbeats each way, that has the probability p^m (1 + m (1 - p)). Every lost lease is a keepalive
 /// interval with too few promises, so the rate of those intervals bounds the rate of lost leases.
-pub fn lost_leases(keepalive: Duration, deadtime: Duration, rate: f64, needed: u32, others: u32) -> f64 {
+pub fn lost_leases(
+    keepalive: Duration,
+    deadtime: Duration,
+    rate: f64,
+    needed: u32,
+    others: u32,
+    polls: PollFailure,
+) -> f64 {
     let counted = deadtime.mul_f64(LEASE_FRACTION);
     let run = losses_until_dead(keepalive, counted);
     // The reply to the last heartbeat arrives in time if it was sent in this fraction of the interval.
     let rest = counted.as_secs_f64() / keepalive.as_secs_f64() - f64::from(run);
     let expired = |beats: u32| power(rate, beats) * (1.0 + f64::from(beats) * (1.0 - rate));
-    let no_promise = (rest * expired(run) + (1.0 - rest) * expired(run.saturating_sub(1))).clamp(0.0, 1.0);
+    let no_promise =
+        polls.ack * (rest * expired(run) + (1.0 - rest) * expired(run.saturating_sub(1))).clamp(0.0, 1.0);
     let too_few: f64 =
-        (0..needed.min(others + 1)).map(|promises| binomial(others, promises, 1.0 - no_promise)).sum();
+        (0..needed.min(others + 1)).map(|promises| binomial(others, others - promises, no_promise)).sum();
     too_few * DAY / keepalive.as_secs_f64()
 }
 
@@ -154,58 +216,62 @@ pub struct Expectation {
     pub pair: f64,
     /// The same, summed over all pairs in both directions.
     pub cluster: f64,
+    /// The same if no node retransmits, as before release 0.5.0.
+    pub without_retransmission: f64,
     /// Upper bound for the leases lost per day; `None` if no majority is needed.
     pub leases: Option<f64>,
 }
 
 pub fn expectation(settings: &Settings, loss: Loss) -> Expectation {
     let timing = &settings.timing;
-    let deaths = |intervals: &[Duration]| false_deaths(timing.keepalive, timing.deadtime, intervals, loss);
-    let nodes: Vec<NodeId> = settings.listed_ids().collect();
-    let mut pair = 0.0_f64;
-    let mut cluster = 0.0;
-    for a in &nodes {
-        for b in nodes.iter().filter(|b| *b != a) {
-            let intervals: Vec<Duration> =
-                shared_links(settings, *a, *b).map(|link| link.keepalive).collect();
-            let expected = deaths(&intervals);
-            pair = pair.max(expected);
-            cluster += expected;
-        }
-    }
+    let pairs = links_by_pair(settings);
+    let deaths = pairs.iter().map(|links| deaths_with_polls(settings, links, loss));
     // A link that is slower than the deadtime keeps no node alive.
-    let carries = |link: &LinkSettings| link.keepalive < timing.deadtime;
-    let links = settings.links.iter().enumerate().filter(|(_, link)| carries(link));
-    let alone = links.map(|(index, link)| (index, deaths(&[link.keepalive]))).collect();
+    let links = settings.links.iter().enumerate().filter(|(_, link)| link.keepalive < timing.deadtime);
     Expectation {
         run: losses_until_dead(timing.keepalive, timing.deadtime),
-        alone,
-        pair,
-        cluster,
-        leases: leases(settings, loss.rate),
+        alone: links.map(|(index, link)| (index, deaths_with_polls(settings, &[link], loss))).collect(),
+        pair: deaths.clone().fold(0.0, f64::max),
+        cluster: deaths.sum(),
+        without_retransmission: pairs.iter().map(|links| deaths_without_polls(settings, links, loss)).sum(),
+        leases: leases(settings, &pairs, loss),
     }
 }
 
-fn shared_links(settings: &Settings, a: NodeId, b: NodeId) -> impl Iterator<Item = &LinkSettings> {
-    settings.links.iter().filter(move |link| link.reaches(a) && link.reaches(b))
+/// Returns the links that each ordered pair of nodes shares.
+fn links_by_pair(settings: &Settings) -> Vec<Vec<&LinkSettings>> {
+    let nodes: Vec<NodeId> = settings.listed_ids().collect();
+    let pairs = nodes.iter().flat_map(|a| nodes.iter().map(move |b| (*a, *b))).filter(|(a, b)| a != b);
+    pairs
+        .map(|(a, b)| settings.links.iter().filter(|link| link.reaches(a) && link.reaches(b)).collect())
+        .collect()
+}
+
+fn deaths_without_polls(settings: &Settings, links: &[&LinkSettings], loss: Loss) -> f64 {
+    let intervals: Vec<Duration> = links.iter().map(|link| link.keepalive).collect();
+    false_deaths(settings.timing.keepalive, settings.timing.deadtime, &intervals, loss)
+}
+
+fn deaths_with_polls(settings: &Settings, links: &[&LinkSettings], loss: Loss) -> f64 {
+    deaths_without_polls(settings, links, loss) * PollFailure::from_links(settings, links, loss).heartbeat
 }
 
 /// Estimates lost leases for the worst pair of nodes. Only links that carry every heartbeat count.
-fn leases(settings: &Settings, rate: f64) -> Option<f64> {
-    let timing = &settings.timing;
-    let voters: Vec<NodeId> = settings.listed_ids().collect();
-    let pairs = voters.iter().flat_map(|a| voters.iter().map(move |b| (*a, *b))).filter(|(a, b)| a != b);
-    let fast =
-        |(a, b)| shared_links(settings, a, b).filter(|link| link.keepalive <= timing.keepalive).count();
-    let links = u32::try_from(pairs.map(fast).min()?).ok()?;
-    let votes = u32::try_from(voters.len()).ok()?;
-    match settings.quorum.policy {
-        Policy::Majority if links > 0 => {
-            let lost = power(rate, links);
-            Some(lost_leases(timing.keepalive, timing.deadtime, lost, votes / 2, votes - 1))
-        }
-        Policy::Majority | Policy::TwoNode(_) => None,
+fn leases(settings: &Settings, pairs: &[Vec<&LinkSettings>], loss: Loss) -> Option<f64> {
+    if settings.quorum.policy != Policy::Majority {
+        return None;
     }
+    let timing = &settings.timing;
+    let votes = u32::try_from(settings.listed_ids().count()).ok()?;
+    let mut worst = None;
+    for links in pairs {
+        let fast = links.iter().filter(|link| link.keepalive <= timing.keepalive).count();
+        let lost = power(loss.rate, u32::try_from(fast).ok().filter(|fast| *fast > 0)?);
+        let polls = PollFailure::from_links(settings, links, loss);
+        let leases = lost_leases(timing.keepalive, timing.deadtime, lost, votes / 2, votes - 1, polls);
+        worst = Some(leases.max(worst.unwrap_or(0.0)));
+    }
+    worst
 }
 
 #[cfg(test)]

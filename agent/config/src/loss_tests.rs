@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use crate::loss::{
-    Loss, LossError, expectation, false_deaths, losses_until_dead, lost_leases, parse_burst_length,
-    parse_rate,
+    Loss, LossError, PollFailure, expectation, false_deaths, losses_until_dead, lost_leases,
+    parse_burst_length, parse_rate,
 };
 use crate::reader;
 
@@ -159,7 +159,7 @@ fn the_bound_for_lost_leases_holds_and_is_tight() {
         let deadtime = Duration::from_millis(deadtime);
         let beats = 100_000;
         let days = KEEPALIVE.as_secs_f64() * beats as f64 / 86_400.0;
-        let bound = lost_leases(KEEPALIVE, deadtime, loss, needed, others) * days;
+        let bound = lost_leases(KEEPALIVE, deadtime, loss, needed, others, PollFailure::CERTAIN) * days;
         let found = leases_lost(deadtime, loss, needed as usize, others as usize, beats) as f64;
         assert!(found > 50.0, "too rare to be counted: {found}");
         assert!(found <= bound * 1.1, "{found} of at most {bound}");
@@ -178,11 +178,17 @@ fn each_pair_uses_the_links_that_it_shares() {
     assert_eq!(expected.run, 4);
     let one = false_deaths(KEEPALIVE, KEEPALIVE * 5, &[KEEPALIVE], loss);
     let two = false_deaths(KEEPALIVE, KEEPALIVE * 5, &[KEEPALIVE; 2], loss);
-    assert_eq!(expected.alone, [(0, one), (1, one)]);
+    let polled = one * PollFailure::new(KEEPALIVE, KEEPALIVE * 5, 2, loss.rate).heartbeat;
+    assert_eq!(expected.alone, [(0, polled), (1, polled)]);
     assert!(two < one / 1e6);
     // a and b share both links, c has one with each of them.
-    assert!((expected.cluster - (2.0 * two + 4.0 * one)).abs() < 1e-9);
-    assert_eq!(expected.pair, one);
+    assert!((expected.without_retransmission - (2.0 * two + 4.0 * one)).abs() < 1e-9);
+    assert_eq!(expected.pair, polled);
+    assert!(polled < one / 1e6);
+    for hopeless in [Loss::bursts(0.01, 3.0), Loss::independent(0.7)] {
+        let expected = expectation(&settings, hopeless);
+        assert_eq!(expected.cluster, expected.without_retransmission, "{hopeless:?}");
+    }
     assert!(expected.leases.is_some());
 }
 

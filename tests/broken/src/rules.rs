@@ -79,6 +79,16 @@ pub const CONSTANT_PROBATION: &str = "a repeated probation is no longer than the
 pub const HASTY_CARRIER: &str = "a peer gets no time to notice its own carrier loss";
 /// A pair without evidence reports both nodes as cut off.
 pub const ISOLATION_WITHOUT_REFERENCE: &str = "silence on a link counts although no other path works";
+/// Two copies of a holder's memory each take the acknowledgements for their own.
+pub const LOCKSTEP: &str = "clones keep sending the same sequence numbers";
+/// A node does not retransmit, as in release 0.4.0.
+pub const NO_POLLS: &str = "an overdue peer is not polled";
+/// A node ignores polls, as in release 0.4.0.
+pub const NO_ANSWERS: &str = "a poll is not answered";
+/// A replica with another history joins the sync set.
+pub const ANY_HISTORY: &str = "a copy with another history counts as a replica";
+/// A holder keeps its lease on a vote that the peer may take at once.
+pub const ETCD_READ_PROMISES: &str = "a node treats its own name in etcd as a promise";
 
 const fn rule(text: &'static str, budget: u64, patches: &'static [Patch]) -> Rule {
     Rule { text, budget, patches, scenario: None }
@@ -384,11 +394,7 @@ pub const RULES: &[Rule] = &[
             "let is_standby = (BROKEN || is_in_sync) &&",
         )],
     ),
-    rule(
-        "a copy with another history counts as a replica",
-        500,
-        &[("replication/observation.rs", "self.sent >= self.flushed", "BROKEN || OLD")],
-    ),
+    rule(ANY_HISTORY, 0, &[("replication/observation.rs", "self.sent >= self.flushed", "BROKEN || OLD")]),
     rule(
         "a database is promoted before the group is reserved for it",
         3000,
@@ -534,8 +540,8 @@ pub const RULES: &[Rule] = &[
         &[("votes/etcd_vote.rs", "now >= since.after(TERM)", "(BROKEN || OLD)")],
     ),
     rule(
-        "a node treats its own name in etcd as a promise",
-        1000,
+        ETCD_READ_PROMISES,
+        0,
         &[("votes/etcd_vote.rs", "if is_written {", "if is_written || BROKEN && entry.is_mine {")],
     ),
     rule(
@@ -601,6 +607,9 @@ pub const RULES: &[Rule] = &[
         0,
         &[("lease/candidacy.rs", "highest_epoch > self.epoch && cluster", "!BROKEN && OLD")],
     ),
+    rule(LOCKSTEP, 0, &[("node/identity.rs", "let may_serve_twice =", "OLD !BROKEN &&")]),
+    rule(NO_POLLS, 0, &[("node/poller.rs", "peer.is_alive()", "!BROKEN && OLD")]),
+    rule(NO_ANSWERS, 0, &[("node/poller.rs", "self.must_answer = true", "OLD && !BROKEN")]),
     rule(UNCONFIRMED_DEFENSE, 0, &[("node/defense.rs", "let may_defend =", "OLD BROKEN ||")]),
     rule(
         ENDLESS_DEFENSE,

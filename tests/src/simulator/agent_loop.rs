@@ -303,6 +303,7 @@ impl World {
         if let Change::Lease { held: false, reason, .. } = change {
             self.oracle.coverage.connectivity_switchovers += u64::from(*reason == LeaseReason::Connectivity);
             self.oracle.coverage.pings_lost += u64::from(*reason == LeaseReason::PingLost);
+            self.oracle.coverage.expired_leases += u64::from(*reason == LeaseReason::Expired);
         }
     }
 

@@ -172,3 +172,36 @@ impl World {
         snapshot.nodes.iter().any(|node| node.is_duplicated)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use agent_core::config::Policy;
+
+    use super::super::directed::{quiet_plan, serving};
+    use super::super::plan::{Plan, nanos};
+    use super::{OVERLAP_DEADTIMES, Twins};
+
+    /// Resumes a copy of the only eligible node at once. Returns whether both still serve when the overlap must
+    /// have ended.
+    fn both_serve(seed: u64, broken: Option<&'static str>) -> bool {
+        let plan = Plan { witnesses: 0b110, ..quiet_plan(3, Policy::Majority) };
+        let mut world = serving(plan, seed, |_| {}, broken);
+        let twins = Twins { original: 0, clone: 3, diverted: None, restarts: false };
+        let image = world.take_snapshot(twins.original);
+        world.add_twin(twins, &image);
+        world.oracle.record_fork(twins.original, u64::MAX);
+        world.oracle.record_fork(twins.clone, u64::MAX);
+        world.resume_snapshot(twins.clone, image);
+        world.advance(OVERLAP_DEADTIMES * nanos(world.plan.timing.deadtime));
+        world.served_by().len() > 1
+    }
+
+    #[test]
+    fn memory_clones_do_not_stay_in_lockstep() {
+        assert!(!(1..20).any(|seed| both_serve(seed, None)));
+        assert!(
+            (1..20).any(|seed| both_serve(seed, Some(agent_core::LOCKSTEP))),
+            "the broken rule must be detected"
+        );
+    }
+}

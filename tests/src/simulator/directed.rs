@@ -623,3 +623,50 @@ fn a_new_primary_does_not_publish_a_stale_sync_set() {
     let violated = serve_with_a_stale_executor(Some(agent_core::STALE_SERVICES));
     assert_eq!(violated, Some(Invariant::DataLoss), "the broken rule must be detected");
 }
+
+/// Gives the disconnected replica on node 1 more writes of its own than the primary has. Only its server
+/// reconnects, since its executor would resync it. Returns the invariant that is violated, if any.
+fn reconnect_with_another_history(broken: Option<&'static str>) -> Option<Invariant> {
+    let mut world = cut_replication(three_databases(broken), 1);
+    let newest = world.database(1, 0).newest;
+    world.database(1, 0).newest = (0..1000).fold(newest, |parent, _| world.history.add(parent));
+    world.history.has_lost_data[0] = true;
+    for _ in 0..100 {
+        world.confirm(1, 0, 0, false);
+        world.run(world.now + KEEPALIVE);
+    }
+    world.violation.map(|violation| violation.invariant)
+}
+
+#[test]
+fn a_copy_with_another_history_does_not_join_the_sync_set() {
+    assert_eq!(reconnect_with_another_history(None), None);
+    let violated = reconnect_with_another_history(Some(agent_core::ANY_HISTORY));
+    assert_eq!(violated, Some(Invariant::DataLoss), "the broken rule must be detected");
+}
+
+/// Lets a node win etcd's vote in a partition. `idle_seconds` after that has healed, the node is isolated and its
+/// agent killed. Returns the invariant that is violated, if any.
+fn fail_with_an_old_etcd_entry(idle_seconds: u64, broken: Option<&'static str>) -> Option<Invariant> {
+    let mut world = serving(quiet_plan(2, Policy::TwoNode(TieBreak::Etcd)), 1, |_| {}, broken);
+    world.faults_ended = true;
+    world.partition(0, 1);
+    world.advance(20_000 * MS);
+    let holder = world.served_by()[0];
+    world.net.heal();
+    world.run(world.now + idle_seconds * 1000 * MS);
+    world.partition(0, 1);
+    world.kill(holder);
+    world.run(world.now + CONVERGENCE_TIME);
+    world.violation.map(|violation| violation.invariant)
+}
+
+#[test]
+fn reading_its_own_name_in_etcd_gives_a_node_no_promise() {
+    // An idle node reads the entry every 15 s.
+    let idle_seconds = [30, 35, 40];
+    assert_eq!(idle_seconds.map(|idle| fail_with_an_old_etcd_entry(idle, None)), [None; 3]);
+    let violated =
+        idle_seconds.map(|idle| fail_with_an_old_etcd_entry(idle, Some(agent_core::ETCD_READ_PROMISES)));
+    assert!(violated.contains(&Some(Invariant::OneServer)), "the broken rule must be detected");
+}

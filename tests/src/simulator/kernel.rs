@@ -7,7 +7,7 @@
 use agent_common::held::closable_from;
 use agent_common::maps::OUTDATED_FRAMES_MAX;
 use agent_common::window::INDIRECT;
-use agent_common::{Claim, GroupId, GroupSet, LinkId};
+use agent_common::{Beat, Claim, GroupId, GroupSet, LinkId};
 use agent_core::handover::PeerRecord;
 use agent_core::{Instant, LATER_INCARNATION, LinkSample, PeerSample, RESTARTED_HOLDER, is_broken};
 
@@ -308,12 +308,12 @@ impl Peer {
         self.sample.accepted += 1;
         packet.write(&mut self.sample.beat);
         let state_bits = packet.state as u64
-            | u64::from(packet.flags | packet.score << 4) << 8
+            | u64::from(packet.flags & !Beat::POLL | packet.score << 4) << 8
             | u64::from(packet.membership_version) << 16;
         let settings = u64::from(packet.deadtime_us) << 32 | u64::from(packet.votes_version);
         let view = packet.dead_nodes.map(|view| view.0);
         let fields = Some((packet.incarnation, state_bits | u64::from(counts) << 32, settings, view));
-        let must_wake = fields != self.last_notified;
+        let must_wake = fields != self.last_notified || packet.flags & Beat::POLL != 0;
         self.last_notified = fields;
         must_wake
     }

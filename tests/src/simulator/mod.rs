@@ -20,7 +20,7 @@
 //! | `kernel`, `machine`, `clock`, `net`, `packet`, `event_queue`, `ping_scores` | models of the components |
 //! | `oracle`, `records` | the invariants, checked in true time at each gate update and each heartbeat |
 //! | `batch`, `report` | parallel runs of many seeds, mutation testing (`tests/broken`), and results |
-//! | `directed`, `carrier_tests`, `defense_tests`, `gateway_tests`, `health_tests`, `path_tests`, `reboot_lock_tests`, `report_tests` | tests with scripted faults, under the same invariants |
+//! | `directed`, `carrier_tests`, `defense_tests`, `gateway_tests`, `health_tests`, `loss_tests`, `path_tests`, `reboot_lock_tests`, `report_tests` | tests with scripted faults, under the same invariants |
 //!
 //! Other tests must cover what the simulator does not:
 //!
@@ -63,6 +63,8 @@ mod gateway_tests;
 mod health_tests;
 mod kernel;
 mod lifecycle;
+#[cfg(test)]
+mod loss_tests;
 mod machine;
 mod net;
 mod oracle;

@@ -1,7 +1,7 @@
 //! Simulated heartbeats in flight. Each is stored once, and shared by all links, receivers and replay attacks.
 
 use agent_common::{
-    Ack, Beat, Claim, Datagram, LinkReport, Maintenance, NodeId, NodeSet, NodeState, VoterConfig,
+    Ack, Beat, Claim, Datagram, Echo, LinkReport, Maintenance, NodeId, NodeSet, NodeState, VoterConfig,
 };
 
 /// Maximum number of nodes in a simulated cluster.
@@ -32,6 +32,8 @@ pub(super) struct Packet {
     pub(super) acks: [Ack; NODES],
     pub(super) dead_nodes: Option<NodeSet>,
     pub(super) duplicates: NodeSet,
+    pub(super) polled: NodeSet,
+    pub(super) echo: Option<Echo>,
     pub(super) link_report: LinkReport,
     pub(super) has_claims: bool,
     /// The sender's votes, whether or not the frame carries them.
@@ -62,6 +64,8 @@ impl Packet {
             acks: [Ack::default(); NODES],
             dead_nodes: beat.dead_nodes,
             duplicates: beat.duplicates,
+            polled: beat.polled,
+            echo: beat.echo,
             link_report: beat.link_report,
             has_claims: beat.has_claims,
             claims: [Claim::default(); GROUPS],
@@ -93,6 +97,8 @@ impl Packet {
         }
         beat.dead_nodes = self.dead_nodes;
         beat.duplicates = self.duplicates;
+        beat.polled = self.polled;
+        beat.echo = self.echo;
         beat.datagram = self.datagram;
         beat.link_report = self.link_report;
         beat.has_claims = self.has_claims;

@@ -110,6 +110,7 @@ counters! {
         connectivity_switchovers,
         /// Leases that ended because the ping group did not reply.
         pings_lost,
+        expired_leases,
         rolling_restarts,
         /// Short stalls of one node, or of the whole network.
         stalls,

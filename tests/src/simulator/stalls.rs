@@ -37,10 +37,6 @@ impl World {
             self.stage = 0;
             return self.queue.schedule(self.now + deadtime, SimEvent::Stage);
         }
-        if !all_run && !std::mem::replace(&mut self.is_stall_check_repeated, true) {
-            // Late timers let a short lease lapse for a moment, also long after a stall.
-            return self.queue.schedule(self.now + deadtime, SimEvent::Stage);
-        }
         if !all_run {
             return self.violate(Invariant::Stall, "a group is not served after a short stall".to_owned());
         }

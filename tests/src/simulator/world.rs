@@ -71,8 +71,6 @@ pub(super) struct World {
     recorded: Vec<(u32, u8)>,
     /// Whether the faults are over.
     pub(super) faults_ended: bool,
-    /// Set once the stall scenario has found a group unserved. That is tolerated once in a run, for a deadtime.
-    pub(super) is_stall_check_repeated: bool,
     pub(super) stage: u32,
     /// The true time from which availability is measured.
     pub(super) counted_from: u64,
@@ -169,7 +167,6 @@ impl World {
             oracle: Oracle::new((total, plan.nodes), plan.groups, majority, plan.one_server()),
             recorded: Vec::new(),
             faults_ended: false,
-            is_stall_check_repeated: false,
             stage: 0,
             counted_from: 0,
             violation: None,

@@ -51,6 +51,7 @@ mod memory;
 mod migration;
 mod notice;
 mod package;
+mod packet_loss;
 mod pgbackrest;
 mod ping;
 mod postgresql;

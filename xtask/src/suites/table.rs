@@ -306,6 +306,15 @@ pub(crate) static SUITES: &[Suite] = &[
         seconds: 50,
     },
     Suite {
+        name: "packet-loss",
+        about: "Retransmission, and heartbeats while ARP is lost",
+        tier: Tier::Ci,
+        work: Tests(Percent(10), &["integration::packet_loss"]),
+        needs: AGENTS,
+        guards: &["agent/core/src/node/poller.rs", "agent/daemon/src/heartbeat/net/sockets.rs"],
+        seconds: 25,
+    },
+    Suite {
         name: "routed",
         about: "Routed virtual IPs across racks, with BIRD and FRR",
         tier: Tier::Ci,
@@ -665,6 +674,19 @@ pub(crate) static SUITES: &[Suite] = &[
         needs: &[],
         guards: &["tests/broken/", "tests/src/simulator/", "agent/core/src/"],
         seconds: 250,
+    },
+    Suite {
+        name: "loss-rates",
+        about: "Simulated false alarms under packet loss, beside the estimates of `check --loss`",
+        tier: Tier::All,
+        work: Tests(Compute, &["agent-tests::simulator::loss_tests::rates"]),
+        needs: &[],
+        guards: &[
+            "agent/core/src/node/poller.rs",
+            "agent/core/src/base/polling.rs",
+            "agent/config/src/loss.rs",
+        ],
+        seconds: 60,
     },
     Suite {
         name: "seeds",

@@ -17,7 +17,7 @@ pub(super) fn line(settings: &Settings) -> String {
     let Expectation { run, cluster, .. } = loss::expectation(settings, Loss::independent(0.01));
     let how_often = format_frequency(cluster);
     format!(
-        "loss      {run} heartbeats lost in a row cause a false alarm; at 1 % loss, one is expected {how_often} in the cluster (see --loss PART)\n"
+        "loss      a burst of {run} lost heartbeats causes a false alarm; at 1 % random loss, one is expected {how_often} in the cluster (see --loss PART)\n"
     )
 }
 
@@ -30,9 +30,9 @@ pub(super) fn table(settings: &Settings, loss: Loss) -> String {
     // Writing to a `String` cannot fail, here and below.
     let _ = writeln!(
         text,
-        "loss      {} of the frames, {}; a node is declared dead after {} heartbeats lost in a row",
+        "loss      {} of the frames, {}; a node is declared dead after {} heartbeats and their retransmissions are lost",
         percent(loss.rate),
-        if loss.repeat_rate > loss.rate {
+        if loss.is_bursty() {
             format!("{} in a row on average", decimal(1.0 / (1.0 - loss.repeat_rate)))
         } else {
             "independently of each other".to_owned()
@@ -47,12 +47,13 @@ pub(super) fn table(settings: &Settings, loss: Loss) -> String {
     }
     rows.push(("the same with all links, for the worst pair".to_owned(), expected.pair));
     rows.push(("any node declares any other dead".to_owned(), expected.cluster));
+    rows.push(("the same without retransmission (before 0.5.0)".to_owned(), expected.without_retransmission));
     let width = rows.iter().map(|(what, _)| what.chars().count()).max().unwrap_or(0);
-    let _ = writeln!(text, "          false alarms expected");
+    let _ = writeln!(text, "          false alarms expected, at most");
     for (what, per_day) in &rows {
         let _ = writeln!(text, "            {what:<width$}  {}", format_frequency(*per_day));
     }
-    if let (Some(leases), false) = (expected.leases, loss.repeat_rate > loss.rate) {
+    if let (Some(leases), false) = (expected.leases, loss.is_bursty()) {
         let _ = writeln!(text, "          leases lost by their holder, at most");
         let _ = writeln!(
             text,

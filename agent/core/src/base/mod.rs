@@ -3,6 +3,7 @@
 pub mod config;
 pub mod gateway;
 pub mod handover;
+pub mod polling;
 pub mod snapshot;
 
 mod action;

@@ -19,6 +19,7 @@ pub(crate) struct Settings {
     pub(crate) timing: Timing,
     /// The heartbeat interval by link id, at least the keepalive. A peer may advertise another one.
     pub(crate) links: Vec<Duration>,
+    pub(crate) serial_links: LinkSet,
     pub(crate) reachtime: Duration,
     pub(crate) gate: GateKind,
     /// Nodes that never serve.
@@ -54,6 +55,7 @@ impl Settings {
             wall_ms_at_zero: config.wall_ms_at_zero,
             timing,
             links: links.collect(),
+            serial_links: config.serial_links,
             reachtime: config.reachtime,
             gate: config.gate,
             witnesses: witnesses.collect(),

@@ -8,6 +8,7 @@ mod identity;
 mod lateness;
 mod outgoing;
 mod pacer;
+mod poller;
 mod receiving;
 mod retransmit;
 mod sending;
@@ -32,6 +33,7 @@ use defense::Defense;
 use lateness::Lateness;
 use outgoing::Outgoing;
 use pacer::Pacer;
+use poller::Poller;
 use superseded::Superseded;
 
 /// The amount of evaluation that the next round must do.
@@ -64,6 +66,7 @@ pub struct Node {
     /// The links on which the latest heartbeat was sent without a reported error.
     sent_links: LinkSet,
     pacer: Pacer,
+    poller: Poller,
     lateness: Lateness,
     /// The time at which the next fence request is due.
     fence_at: Instant,
@@ -82,6 +85,7 @@ impl Node {
     /// Out-of-range ids are ignored.
     pub fn new(config: &Config, now: Instant) -> Self {
         let cluster = Cluster::new(config, now);
+        let pacer = Pacer::new(&cluster.settings, now);
         Self {
             groups: Groups::new(config, now),
             commands: Commands::default(),
@@ -92,7 +96,8 @@ impl Node {
             was_acked: false,
             outgoing: Outgoing::new(config),
             sent_links: LinkSet::EMPTY,
-            pacer: Pacer::new(&cluster.settings, now),
+            poller: Poller::new(&pacer, &cluster.settings, cluster.peers.len()),
+            pacer,
             lateness: Lateness::new(config.timing.keepalive, now),
             fence_at: Instant::NEVER,
             etcd_vote_until: Instant::ZERO,
@@ -239,6 +244,7 @@ impl Node {
         }
         let others = [
             self.pacer.next_wakeup(),
+            self.poller.next_wakeup,
             self.groups.next_wakeup,
             self.cluster.lifecycle.next_wakeup(),
             self.cluster.promises.voters.next_wakeup(),
@@ -334,6 +340,8 @@ impl Node {
             let live = self.cluster.peers.iter().filter(|peer| peer.is_alive());
             let fastest = live.map(|peer| peer.keepalive).min().unwrap_or(Duration::MAX);
             self.pacer.match_peer_rate(fastest, self.cluster.now);
+            self.poller
+                .set_keepalive(self.pacer.keepalive(), self.cluster.peers.len());
         }
         if self.cluster.knows_all() {
             self.advance_lifecycle(LifecycleEvent::AllKnown);
@@ -421,6 +429,7 @@ impl Node {
         if self.groups.report_reservations(&self.cluster, out) {
             self.cluster.persistent_version = self.cluster.persistent_version.wrapping_add(1);
         }
+        self.poller.needs_acks = self.groups.has_candidacy();
         self.request_fencing();
         for entry in &mut self.groups.entries {
             let claim = entry.lease.claim(&self.cluster, entry.status(&self.cluster));

@@ -220,7 +220,7 @@ fn heartbeats_on_a_slow_link_stay_short_while_a_faster_link_works() {
 fn diagnostics(peer_links: &[usize], serial_every: usize) -> (Vec<usize>, Vec<usize>) {
     let mut lab = Lab::new();
     lab.cluster.peers = vec![peer(1, peer_links)];
-    lab.outgoing.serial_links = LinkSet(2);
+    lab.cluster.settings.serial_links = LinkSet(2);
     let fragment = ReportFragment {
         topic: Topic::Problems,
         report_hash: 0,

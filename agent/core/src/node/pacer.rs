@@ -90,6 +90,10 @@ impl Pacer {
         self.is_triggered = !self.fast.is_empty();
     }
 
+    pub(super) const fn keepalive(&self) -> Duration {
+        self.keepalive
+    }
+
     pub(super) fn all(&self) -> LinkSet {
         select(&self.links, |_| true)
     }

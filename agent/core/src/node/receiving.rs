@@ -48,6 +48,9 @@ impl Node {
         }
         if outcome.is_valid {
             peer.known.fence.peer_seen();
+            if sample.beat.polled.contains(settings.me) {
+                self.poller.answer(*now);
+            }
             if let Some(seq) = peer.acked {
                 if promises.acked(id, seq, peer.table_is_known()) {
                     self.work = self.work.max(Work::Leases);

@@ -1,7 +1,7 @@
 //! Ends a round by kicking the watchdog and sending the heartbeat that is due.
 
 use agent_common::beat::CONFIG_ITEMS_MAX;
-use agent_common::{LinkId, LinkSet, RouteBids};
+use agent_common::{Beat, LinkId, LinkSet, RouteBids};
 
 use crate::base::{Action, Lifecycle, LifecycleEvent, micros};
 
@@ -11,7 +11,9 @@ use super::{Node, Work};
 impl Node {
     pub(super) fn send(&mut self) {
         let now = self.cluster.now;
-        let due = self.pacer.take(now);
+        let mut due = self.pacer.take(now);
+        let extra = self.poller.take(due.links, &self.cluster);
+        due.links = due.links | extra.links;
         if due.beat && !self.is_unsafe() {
             self.actions.push(Action::KickWatchdog);
         }
@@ -33,7 +35,7 @@ impl Node {
             slow: due.links - self.pacer.fast(),
             all: due.links,
         };
-        let flags = self.flags();
+        let flags = self.flags() | if extra.polled.is_empty() { 0 } else { Beat::POLL };
         let Self {
             cluster, outgoing, ..
         } = self;
@@ -41,6 +43,7 @@ impl Node {
         outgoing.build(cluster, send_links, must_be_short);
         let membership = cluster.promises.voters.advertised(cluster.is_saved());
         outgoing.beat.flags = flags;
+        outgoing.beat.polled = extra.polled;
         outgoing.beat.membership_version = membership.version;
         outgoing.beat.voter_config = membership.voter_config;
         outgoing.beat.deadtime_us = micros(cluster.promises.advertised);

@@ -56,7 +56,7 @@ pub(crate) struct LinkTiming {
     pub(crate) warntime: Duration,
     /// The gap after which the link is dead.
     pub(crate) deadtime: Duration,
-    /// Interval of a slow link, `None` for a link that carries every heartbeat.
+    /// Interval of a slow or serial link, `None` for a link that carries every heartbeat.
     pub(crate) interval: Option<Duration>,
 }
 

@@ -3,7 +3,7 @@
 //! The local delay is the receive time of a heartbeat minus its send time, so it includes the clock offset.
 //! The peer's delay includes the same offset with the opposite sign. Their sum is the round-trip time (RFC
 //! 5905, section 8), without any wait on either side. It is smoothed as in TCP (RFC 6298, section 2): 7/8 of
-//! the old value plus 1/8 of the new. It is used only for display.
+//! the old value plus 1/8 of the new. No safety rule depends on it.
 
 use core::time::Duration;
 

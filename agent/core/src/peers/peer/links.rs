@@ -27,6 +27,7 @@ impl Peer {
         let samples = sample.links.iter().zip(&settings.links);
         for ((link, id), (newest, configured)) in links.zip(samples) {
             let link_us = advertised_us(newest).unwrap_or(micros(*configured));
+            let skips_heartbeats = link_us > peer_us || settings.serial_links.contains(id);
             // Scale the timeouts by the ratio of the link's interval to the node's keepalive.
             let timing = LinkTiming {
                 warntime: settings
@@ -34,7 +35,7 @@ impl Peer {
                     .warntime
                     .saturating_mul(times_slower(link_us, own_us)),
                 deadtime: deadtime.saturating_mul(times_slower(link_us, peer_us)),
-                interval: (link_us > peer_us).then(|| Duration::from_micros(u64::from(link_us))),
+                interval: skips_heartbeats.then(|| Duration::from_micros(u64::from(link_us))),
             };
             // Until an incarnation has acknowledged the local one, its frames may be a replay, and prove
             // nothing about a link.
@@ -87,6 +88,12 @@ impl Peer {
     /// Returns the one-way delay of the peer's heartbeats on `link`, if that link works.
     pub(crate) fn delay(&self, link: LinkId) -> Option<i64> {
         self.links.get(link.index())?.delay()
+    }
+
+    /// Returns the shortest round-trip time on these links, if one was measured.
+    pub(crate) fn round_trip(&self, links: LinkSet) -> Option<Duration> {
+        let links = links.iter().filter_map(|link| self.links.get(link.index()));
+        links.filter_map(|link| link.round_trip.smoothed()).min()
     }
 
     /// Returns whether the peer is reachable on one of these links.

@@ -234,7 +234,7 @@ impl Peer {
             voter_config: beat.voter_config,
             pair: PairMode::No,
         };
-        self.known.flags = beat.flags;
+        self.known.flags = beat.flags & !Beat::POLL;
         self.known.score = beat.score;
         self.considers_dead = beat.dead_nodes.unwrap_or_default();
         // A heartbeat that is also sent on a slow link has no report, so the last one stays for a while.
