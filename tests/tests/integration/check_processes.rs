@@ -138,7 +138,9 @@ fn start_slow_check(machine: &Systemd, name: &str) -> Result<(Executor, String)>
     let script = format!("echo $$ >/run/{name}.pid; until [ -e /run/finish ]; do sleep 0.1; done");
     let hour = json!({ "secs": 3600, "nanos": 0 });
     let probe = json!({ "exec": { "run": "/bin/sh", "arguments": ["-c", script] } });
-    let check = json!({ "probe": probe, "interval": hour, "timeout": hour, "mode": "prefer" });
+    let once = json!({ "rise": 1, "fall": 1 });
+    let check =
+        json!({ "probe": probe, "interval": hour, "timeout": hour, "mode": "prefer", "thresholds": once });
     executor
         .send(&json!({ "configure": { "node": "alpha", "groups": { "web": { "checks": [check] } } } }))?;
     let process = clock::wait_for("the check to start", clock::TIMEOUT, || {
@@ -158,10 +160,8 @@ fn executors_of_one_shell_leave_each_others_checks_alone() -> Result<()> {
     let executors = [start_slow_check(&machine, "first")?, start_slow_check(&machine, "second")?];
     machine.write("/run/finish", "")?;
     for (mut executor, _) in executors {
-        let report = executor.wait("web", "a result", |report| {
-            report["checks"][0]["passes"] == true || !report["checks"][0]["failure"].is_null()
-        })?;
-        ensure!(report["checks"][0]["failure"].is_null(), "{report}");
+        let report = executor.wait("web", "a result", |report| report["checks"][0]["passes"].is_boolean())?;
+        ensure!(report["checks"][0]["passes"] == true, "{report}");
     }
     Ok(())
 }

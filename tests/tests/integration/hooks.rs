@@ -4,7 +4,7 @@ use std::fs;
 use std::time::Duration;
 
 use agent_tests::lab::agent::xbeat_binary;
-use agent_tests::lab::installation::{ALONE, WEB, change_release, install};
+use agent_tests::lab::installation::{ALONE, SLEEPER, WEB, change_release, install, write_sleeper};
 use agent_tests::lab::machines::{Machines, NODES};
 use agent_tests::lab::network::Port;
 use agent_tests::lab::{Nodes as _, clock, upgrade};
@@ -41,6 +41,13 @@ fn with_pair(sections: &str, test: impl FnOnce(&Machines) -> Result<()>) -> Resu
     if privileged::skip() {
         return Ok(());
     }
+    let machines = start_pair(sections)?;
+    machines.move_all_to(0)?;
+    machines.wait_ready(0, 1)?;
+    test(&machines).inspect_err(|_| machines.print_logs(60))
+}
+
+fn start_pair(sections: &str) -> Result<Machines> {
     let machines = Machines::pair(None)?;
     let config = [ALONE, WEB, sections]
         .concat()
@@ -48,12 +55,11 @@ fn with_pair(sections: &str, test: impl FnOnce(&Machines) -> Result<()>) -> Resu
         .replace("initdead = \"2s\"", "initdead = \"6s\"");
     for (machine, name) in machines.running().zip(NODES) {
         install(machine, &config.replace("node = \"alpha\"", &format!("node = \"{name}\"")))?;
+        write_sleeper(machine)?;
         machine.write("/etc/xbeat/hook", SCRIPT)?;
         machine.exec(&["systemctl", "start", "xbeat"])?;
     }
-    machines.move_all_to(0)?;
-    machines.wait_ready(0, 1)?;
-    test(&machines).inspect_err(|_| machines.print_logs(60))
+    Ok(machines)
 }
 
 /// Returns the states that a hook has received, and verifies that each `from` is the previous `to`.
@@ -122,6 +128,28 @@ fn the_executor_reports_the_stop_for_a_hung_or_dead_agent() -> Result<()> {
         machines.get(1)?.signal("xbeat-executor", SIGKILL)?;
         wait_for_holder(machines, 0)
     })
+}
+
+#[test]
+fn the_stop_waits_for_the_grace_period() -> Result<()> {
+    /// The lease of a deadtime, the grace period of six deadtimes, and one more second.
+    const EARLIEST_MS: f64 = 8000.0;
+    if privileged::skip() {
+        return Ok(());
+    }
+    let machines = start_pair(&(SLEEPER.replace("exclusive = false", "exclusive = true") + HOOK))?;
+    let holder = machines.wait_status(0, "a holder", |status| {
+        let holder = status.groups.first()?.holder.clone()?;
+        NODES.iter().position(|name| *name == holder)
+    })?;
+    wait_for(&machines, holder, "group", "serving")?;
+    let hung_ns = machines.get(holder)?.signal("xbeat", SIGSTOP)?;
+    wait_for(&machines, holder, "group", "serving stopped")?;
+    let waited_ms = clock::ms_between(hung_ns, clock::now_ns());
+    println!("the stop came {waited_ms:.0} ms after the hang");
+    // The last renewal may be a keepalive late.
+    ensure!(waited_ms >= EARLIEST_MS - 100.0, "the stop came too early");
+    Ok(())
 }
 
 #[test]

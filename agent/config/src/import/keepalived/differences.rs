@@ -28,6 +28,7 @@ pub(super) fn report(conf: &Conf, diagnostics: &mut Diagnostics) {
     }
     for instance in &conf.instances {
         report_weights(instance, conf, diagnostics);
+        report_slow_script(instance, conf, diagnostics);
         for tracker in conf.trackers(instance) {
             report_check(tracker, instance, conf, diagnostics);
         }
@@ -79,6 +80,19 @@ fn report_weights(instance: &Instance, conf: &Conf, diagnostics: &mut Diagnostic
             );
             diagnostics.warning_at(&tracker.location, text);
         }
+    }
+}
+
+/// Reports a bug of keepalived 2.2 that xbeat does not share (acassen/keepalived#2304).
+fn report_slow_script(instance: &Instance, conf: &Conf, diagnostics: &mut Diagnostics) {
+    let mut required = conf.trackers(instance);
+    required.retain(|tracker| !tracker.is_weighted());
+    if let Some(slow) = required.iter().find(|slow| required.iter().any(|other| slow.may_outlast(other))) {
+        let text = format!(
+            "if another script fails and recovers before `{}` has its first result, keepalived 2.2 does not serve, but xbeat does",
+            slow.name
+        );
+        diagnostics.note_at(&slow.location, text);
     }
 }
 

@@ -138,6 +138,12 @@ impl Tracker {
         self.weight.value != 0
     }
 
+    /// Returns whether both are scripts, and `other` may run twice during one run of this one.
+    pub(super) fn may_outlast(&self, other: &Self) -> bool {
+        let are_scripts = self.executed_command().is_some() && other.command().is_some();
+        are_scripts && self.name != other.name && self.timeout > other.interval
+    }
+
     pub(super) const fn command(&self) -> Option<&Command> {
         match &self.subject {
             Subject::Script(command) => Some(command),

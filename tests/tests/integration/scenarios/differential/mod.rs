@@ -38,7 +38,7 @@ cases! {
         sync_group sync_group_weights restarting_notify smtp_alert;
     public:
         file_server api_server self_stopping cloud_proxy redis service_on_master control_plane pi_hole
-        two_masters active_active small_weight default_weight;
+        two_masters active_active small_weight slow_first_check default_weight;
     heartbeat:
         auto_failback_on auto_failback_off auto_failback_legacy ipfail ping_without_ipfail resource_scripts
         rtprio_logfile_apiauth;
