@@ -5,7 +5,7 @@ use agent_tests::simulator::batch::{detect_mutation, run_all};
 use agent_tests::simulator::{RunOptions, run};
 
 /// Regression seeds, each of which once found a bug.
-const FIXED: [u64; 9] = [1, 2, 3, 5, 8, 13, 21, 34, 1039];
+const FIXED: [u64; 10] = [1, 2, 3, 5, 8, 13, 21, 34, 1039, 2407];
 /// The length of a series of seeds. `cargo xtask sim` runs thousands.
 const SERIES: u64 = 60;
 /// Names the first seed of the series. Only runs whose passes are recorded change it.

@@ -17,9 +17,11 @@ impl Node {
     /// Returns the incarnation with which this node must restart now, because a peer has acknowledged a
     /// heartbeat that this host has not sent.
     pub fn required_incarnation(&self) -> Option<u64> {
-        self.superseded
-            .as_ref()?
-            .next_incarnation(&self.cluster.settings, self.cluster.now)
+        self.superseded.as_ref()?.next_incarnation(
+            &self.cluster.settings,
+            self.cluster.peers.len(),
+            self.cluster.now,
+        )
     }
 
     /// Returns whether the peers accept the heartbeats of another host with this ID, instead of this one's.
@@ -79,9 +81,9 @@ impl Node {
         let Some(peer) = index.and_then(|index| cluster.peers.get_mut(index)) else {
             return;
         };
-        if self.superseded.is_some() {
+        if let Some(superseded) = &mut self.superseded {
             // The peer's acks are for another host, and so prove nothing.
-            return;
+            return superseded.observe_outdated(beat);
         }
         peer.examine_outdated(beat, self.outgoing.next_seq(), &cluster.settings, cluster.now);
         for entry in &mut self.groups.entries {

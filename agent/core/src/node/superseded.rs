@@ -8,8 +8,10 @@
 //!   *reclaims* the ID at once, with a number that the clone's restarts do not reach.
 //! - Otherwise it waits until the other incarnation is dead. A reclaimed ID is never reclaimed again, so two
 //!   hosts cannot keep displacing each other.
+//! - If all peers are superseded too, as after a whole cluster was cloned, none can report that. Then silence for
+//!   `initdead` is enough.
 
-use agent_common::Ack;
+use agent_common::{Ack, Beat, NodeSet};
 
 use crate::base::{Instant, PeerSample, Settings};
 
@@ -33,6 +35,8 @@ pub(super) struct Superseded {
     received_at: Instant,
     /// The arrival of the latest heartbeat from a peer that considers this node dead.
     reported_dead_at: Instant,
+    /// The peers that have shown since `received_at` that they are superseded too.
+    superseded_peers: NodeSet,
 }
 
 impl Superseded {
@@ -45,6 +49,7 @@ impl Superseded {
             advanced_at: now,
             received_at: now,
             reported_dead_at: Instant::ZERO,
+            superseded_peers: NodeSet::EMPTY,
         }
     }
 
@@ -57,7 +62,10 @@ impl Superseded {
             self.highest = acked;
             self.advanced_at = now;
         }
-        self.received_at = self.received_at.max(sample.received_at);
+        if sample.received_at > self.received_at {
+            self.received_at = sample.received_at;
+            self.superseded_peers = NodeSet::EMPTY;
+        }
         if sample
             .beat
             .dead_nodes
@@ -67,20 +75,53 @@ impl Superseded {
         }
     }
 
+    /// Records a peer's heartbeat that the replay window has rejected.
+    pub(super) fn observe_outdated(&mut self, beat: &Beat) {
+        if beat.seq == 0 {
+            self.superseded_peers.insert(beat.node);
+        }
+    }
+
     /// Returns whether the peers have kept receiving heartbeats with this ID, which this host has not sent.
     pub(super) fn has_rival(&self, settings: &Settings) -> bool {
         self.advanced_at > self.since.after(settings.timing.deadtime)
     }
 
     /// Returns the incarnation with which to rejoin, once that is due.
-    pub(super) fn next_incarnation(&self, settings: &Settings, now: Instant) -> Option<u64> {
+    pub(super) fn next_incarnation(&self, settings: &Settings, peers: usize, now: Instant) -> Option<u64> {
         let (highest, _) = self.highest;
         if self.reclaims {
             return (highest / RECLAIM_STEP + 2).checked_mul(RECLAIM_STEP);
         }
         let is_other_dead = self.reported_dead_at > self.advanced_at.after(settings.timing.deadtime);
         // A rival with this host's address may be receiving the peers' heartbeats.
-        let is_alone = now > self.received_at.after(settings.timing.initdead) && !self.has_rival(settings);
+        let may_be_diverted = self.has_rival(settings) && self.superseded_peers.len() < peers;
+        let is_alone = now > self.received_at.after(settings.timing.initdead) && !may_be_diverted;
         highest.checked_add(1).filter(|_| is_other_dead || is_alone)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::{START, id, test_config};
+
+    #[test]
+    fn a_host_with_a_silent_rival_rejoins_once_all_peers_are_superseded_too() {
+        let settings = Settings::new(&test_config(3), START);
+        let mut host = Superseded {
+            highest: (9, 100),
+            advanced_at: START.after(2 * settings.timing.deadtime),
+            ..Superseded::new(&Ack::default(), 0, &settings, START)
+        };
+        let later = START.after(2 * settings.timing.initdead);
+        for (peer, seq, expected) in [(1, 0, None), (2, 7, None), (2, 0, Some(10))] {
+            host.observe_outdated(&Beat {
+                seq,
+                ..Beat::empty(id(peer))
+            });
+            assert_eq!(host.next_incarnation(&settings, 2, later), expected);
+        }
+        assert_eq!(host.next_incarnation(&settings, 2, START), None);
     }
 }
