@@ -208,6 +208,9 @@ fn event_length(owner: &Owner, file: &Path, offset: u64) -> io::Result<u64> {
 
 #[cfg(test)]
 mod tests {
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+
     use super::*;
 
     #[test]
@@ -261,5 +264,42 @@ mod tests {
             assert_eq!(unread_event(&Owner::current(), &file, Some(4)).unwrap(), expected, "{tail:?}");
         }
         assert_eq!(unread_event(&Owner::current(), &file, None).unwrap(), Some(4));
+    }
+
+    proptest! {
+        /// Users control the text of the statements, and a crash may end the log anywhere.
+        #[test]
+        fn only_complete_transactions_count_whatever_they_contain(
+            transactions in vec(vec("COMMIT|BEGIN GTID 0-1-99|.{0,40}", 0..4), 1..8),
+            applied in 0..8_u64,
+            written in 0..40_usize,
+        ) {
+            let mut events = Vec::new();
+            for (number, statements) in (1..).zip(transactions) {
+                events.push(("Gtid", format!("BEGIN GTID 0-1-{number}")));
+                events.extend(statements.into_iter().map(|text| ("Annotate_rows", text)));
+                events.push(("Xid", "COMMIT".to_owned()));
+            }
+            events.truncate(written);
+            let mut backlog = Backlog { applied, ..Backlog::default() };
+            events.iter().for_each(|(kind, info)| backlog.read_event("relay.000002", 4, kind, info));
+            let complete = events.iter().filter(|(kind, _)| *kind == "Xid").count() as u64;
+            prop_assert_eq!(backlog.last.map(|gtid| gtid.sequence), (complete > applied).then_some(complete));
+            prop_assert_eq!(backlog.gap, None);
+        }
+
+        #[test]
+        fn an_unread_event_lies_within_any_file(
+            bytes in vec(prop_oneof![3 => Just(0), 1 => any::<u8>()], 0..300),
+            last in proptest::option::of(0..300_u64),
+        ) {
+            let file = tempfile::NamedTempFile::new().unwrap();
+            std::fs::write(&file, &bytes).unwrap();
+            if let Some(offset) = unread_event(&Owner::current(), file.path(), last).unwrap() {
+                let event = &bytes[offset as usize..];
+                let length = u32::from_le_bytes(*event[EVENT_LEN_OFFSET as usize..].first_chunk().unwrap());
+                prop_assert!((1..=event.len()).contains(&(length as usize)));
+            }
+        }
     }
 }

@@ -567,6 +567,8 @@ impl<'a> Reader<'a> {
 
 #[cfg(test)]
 mod tests {
+    use proptest::collection::vec;
+    use proptest::prelude::*;
     use tokio::io::duplex;
 
     use super::*;
@@ -676,5 +678,45 @@ mod tests {
         let error =
             open(vec![greeting(), vec![AUTH_MORE_DATA, PERFORM_FULL_AUTHENTICATION]], "x").await.err();
         assert!(matches!(error, Some(WireError::CleartextPassword)), "{error:?}");
+    }
+
+    /// Returns a server's packets for a login and a result with one value in the column `name`.
+    fn conversation(value: &str) -> Vec<Vec<u8>> {
+        let ok = vec![OK_PACKET, 0, 0, 2, 0, 0, 0];
+        let end = vec![EOF_PACKET, 0, 0, 2, 0];
+        let length = match u16::try_from(value.len()).unwrap().to_le_bytes() {
+            [short @ ..=0xfa, 0] => vec![short],
+            [low, high] => vec![0xfc, low, high],
+        };
+        let row = [&length, value.as_bytes()].concat();
+        vec![greeting(), ok.clone(), ok, vec![1], column("name"), end.clone(), row, end]
+    }
+
+    fn query(packets: Vec<Vec<u8>>) -> Result<Vec<Row>> {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
+        runtime.unwrap().block_on(async { open(packets, "x").await?.rows("SELECT").await })
+    }
+
+    proptest! {
+        #[test]
+        fn a_truncated_packet_never_gives_another_value(value in ".{1,300}", packet in 0..8_usize, length in 0..16_usize) {
+            let mut packets = conversation(&value);
+            let rows = query(packets.clone()).unwrap();
+            prop_assert_eq!(rows[0].text("name"), &value);
+            packets[packet].truncate(length);
+            if let Ok(found) = query(packets) {
+                prop_assert_eq!(found, rows);
+            }
+        }
+
+        #[test]
+        fn any_packet_ends_in_an_error_or_a_bounded_result(
+            packet in 0..8_usize,
+            bytes in vec(prop_oneof![0..5_u8, 0xfa..=0xff_u8, any::<u8>()], 0..60),
+        ) {
+            let mut packets = conversation("value");
+            packets[packet] = bytes;
+            prop_assert!(query(packets).unwrap_or_default().len() <= 1);
+        }
     }
 }
