@@ -1,6 +1,8 @@
 //! Generates the manual pages and shell completions: `manual DIRECTORY` writes them to `DIRECTORY/usr/share`.
 //! They are derived from the command-line definition and from `docs/`, so they cannot get out of date.
 
+#![forbid(unsafe_code)]
+
 mod markdown;
 
 use std::fs::{self, File};

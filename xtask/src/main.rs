@@ -2,6 +2,8 @@
 //! locally and in CI. Each command has one module, and first finds or installs its prerequisites (see
 //! [`setup`]).
 
+#![forbid(unsafe_code)]
+
 mod arch;
 mod bench;
 mod binaries;

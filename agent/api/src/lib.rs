@@ -1,6 +1,8 @@
 //! The public API of a node: status, events, problems, control requests and the names of states. The daemon
 //! fills in these types, and the CLI prints them.
 
+#![forbid(unsafe_code)]
+
 pub mod bgp;
 pub mod clients;
 pub mod databases;

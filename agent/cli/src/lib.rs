@@ -1,6 +1,8 @@
 //! Defines the `xbeat` command line and dispatches to one module per command. Only `run`, `check`, `doctor`
 //! and `import` use the daemon's internals; the other commands read its files and use its control socket.
 
+#![forbid(unsafe_code)]
+
 pub mod client;
 mod doctor;
 pub mod help;

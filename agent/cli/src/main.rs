@@ -1,5 +1,7 @@
 //! Entry point of the `xbeat` binary.
 
+#![forbid(unsafe_code)]
+
 use std::process::ExitCode;
 
 use agent_kernel::heap::Heap;

@@ -2,6 +2,8 @@
 //! persistent state (joined hosts, voters, maintenance mode). It also generates configurations for
 //! `xbeat init` and `xbeat import`.
 
+#![forbid(unsafe_code)]
+
 pub mod addresses;
 pub mod bgp;
 pub mod consistency;

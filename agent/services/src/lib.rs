@@ -11,6 +11,7 @@
 //! util         child processes, blocking work and error descriptions
 //! ```
 
+#![forbid(unsafe_code)]
 // The futures of a database engine nest deeply.
 #![recursion_limit = "256"]
 

@@ -1,6 +1,8 @@
 //! Helpers for the tests of all packages: reporting skips, and comparing formats with those of earlier
 //! releases.
 
+#![forbid(unsafe_code)]
+
 pub mod vm_part;
 
 use std::fmt::Display;
