@@ -25,14 +25,14 @@ use crate::{
     time::now_ns,
 };
 
-const ETHERTYPE_IPV4: u16 = 0x0800;
-const ETHERTYPE_ARP: u16 = 0x0806;
+pub(crate) const ETHERTYPE_IPV4: u16 = 0x0800;
+pub(crate) const ETHERTYPE_ARP: u16 = 0x0806;
 const ETHERTYPE_IPV6: u16 = 0x86dd;
-const ARP_REQUEST: u16 = 1;
-const PROTOCOL_ICMPV6: u8 = 58;
-const NEIGHBOUR_SOLICITATION: u8 = 135;
+pub(crate) const ARP_REQUEST: u16 = 1;
+pub(crate) const PROTOCOL_ICMPV6: u8 = 58;
+pub(crate) const NEIGHBOUR_SOLICITATION: u8 = 135;
 const NEIGHBOUR_ADVERTISEMENT: u8 = 136;
-const IPV6_LEN: u32 = 40;
+pub(crate) const IPV6_LEN: u32 = 40;
 /// The identifier in a VLAN tag (IEEE 802.1Q); 0 is a tag without a VLAN.
 const VLAN_ID: u32 = 0xfff;
 const AF_INET: u8 = 2;
@@ -41,24 +41,31 @@ const AF_INET6: u8 = 10;
 /// Returns whether the packet is to or from an address behind a closed gate, and counts it if so.
 #[inline(always)]
 pub(crate) fn drops(ctx: &TcContext, direction: Direction) -> bool {
-    if passes_prefilter(ctx, direction).unwrap_or(false) {
+    if is_unrelated(ctx, direction) {
         return false;
     }
-    // A VLAN is an interface of its own, with its own gate.
-    if skb::vlan(ctx) & VLAN_ID != 0 {
-        return false;
-    }
-    let address = match direction {
-        Direction::Ingress => target(ctx),
-        Direction::Egress => source(ctx),
-    };
-    let Some(address) = address else { return false };
+    let Some(address) = own_address(ctx, direction) else { return false };
     let Some(GateAddress { group, index }) = gate_maps::address(&address) else { return false };
     if is_open(group) || is_forwarded(ctx, &address) {
         return false;
     }
     gate_maps::count(index, direction);
     true
+}
+
+/// Returns whether the packet needs no lookup. A VLAN is an interface of its own, with its own gate.
+#[inline(always)]
+pub(crate) fn is_unrelated(ctx: &TcContext, direction: Direction) -> bool {
+    passes_prefilter(ctx, direction).unwrap_or(false) || skb::vlan(ctx) & VLAN_ID != 0
+}
+
+/// Returns the address of this node's end of the packet.
+#[inline(always)]
+pub(crate) fn own_address(ctx: &TcContext, direction: Direction) -> Option<Address> {
+    match direction {
+        Direction::Ingress => target(ctx),
+        Direction::Egress => source(ctx),
+    }
 }
 
 /// Checks cheaply that a packet is unrelated, if its IP header is in the linear data. The program cannot tell
@@ -106,7 +113,7 @@ pub(crate) fn is_open(group: u32) -> bool {
 
 /// Returns whether this node only forwards the packet, because another node has the address.
 #[inline(always)]
-fn is_forwarded(ctx: &TcContext, address: &Address) -> bool {
+pub(crate) fn is_forwarded(ctx: &TcContext, address: &Address) -> bool {
     let ifindex = skb::arrived_on(ctx);
     // Only a received packet can be forwarded.
     if ifindex == 0 {

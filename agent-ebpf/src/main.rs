@@ -6,6 +6,7 @@
 
 mod connections;
 mod digest;
+mod drain;
 mod gate;
 mod gate_maps;
 mod heartbeat;
@@ -32,6 +33,8 @@ use crate::heartbeat::Verdict;
 const NEXT: i32 = -1;
 /// `TCX_DROP` and `TC_ACT_SHOT`.
 const SHOT: i32 = 2;
+/// `TCX_REDIRECT` and `TC_ACT_REDIRECT`.
+const REDIRECT: i32 = 7;
 /// The return value of a `sock_ops` program for success.
 const SOCK_OPS_OK: u32 = 1;
 
@@ -75,6 +78,22 @@ fn xbeat_gate_in(ctx: TcContext) -> i32 {
 #[classifier]
 fn xbeat_gate_out(ctx: TcContext) -> i32 {
     if gate::drops(&ctx, Direction::Egress) { SHOT } else { NEXT }
+}
+
+/// Replaces `xbeat_gate_in` on a node that has a group with `drain`.
+#[classifier]
+fn xbeat_drain_in(ctx: TcContext) -> i32 {
+    match drain::incoming(&ctx) {
+        drain::Verdict::Pass => NEXT,
+        drain::Verdict::Drop => SHOT,
+        drain::Verdict::Redirect => REDIRECT,
+    }
+}
+
+/// Replaces `xbeat_gate_out` on such a node.
+#[classifier]
+fn xbeat_drain_out(ctx: TcContext) -> i32 {
+    if drain::drops_outgoing(&ctx) { SHOT } else { NEXT }
 }
 
 /// Applies the gate to the sockets of probe ports. Returns the number of bytes to keep.

@@ -1,5 +1,5 @@
 //! Reads socket buffers in the TC programs. A program can directly access only a packet's linear data, so
-//! this module pulls the required bytes into it. The packet's content does not change.
+//! this module pulls the required bytes into it. Only a drain changes packets.
 
 use core::mem::MaybeUninit;
 
@@ -65,6 +65,34 @@ fn load<T: Copy>(ctx: &TcContext, offset: u32) -> Option<T> {
     };
     // SAFETY: the helper has written all of it, and callers read integers.
     (result == 0).then(|| unsafe { value.assume_init() })
+}
+
+/// Reads the value at `offset` in the frame, in memory order.
+#[inline(always)]
+pub(crate) fn read_frame<T: Copy>(ctx: &TcContext, offset: u32) -> Option<T> {
+    let mut value = MaybeUninit::<T>::uninit();
+    let (skb, to) = (ctx.skb.skb.cast(), value.as_mut_ptr().cast());
+    // SAFETY: the context is the kernel's, and the buffer has the requested size.
+    let result = unsafe { generated::bpf_skb_load_bytes(skb, offset, to, size_of::<T>() as u32) };
+    // SAFETY: the helper has written all of it, and callers read integers.
+    (result == 0).then(|| unsafe { value.assume_init() })
+}
+
+/// Writes a value at `offset` in the frame, without updating any checksum.
+#[inline(always)]
+pub(crate) fn write_frame<T: Copy>(ctx: &TcContext, offset: u32, value: &T) -> Option<()> {
+    let from = core::ptr::from_ref(value).cast();
+    // SAFETY: the context is the kernel's, and the value has the given size.
+    let result =
+        unsafe { generated::bpf_skb_store_bytes(ctx.skb.skb, offset, from, size_of::<T>() as u32, 0) };
+    (result == 0).then_some(())
+}
+
+/// Returns whether a received frame has this interface's MAC address as its destination.
+#[inline(always)]
+pub(crate) fn is_for_host(ctx: &TcContext) -> bool {
+    const PACKET_HOST: u32 = 0;
+    buffer(ctx).pkt_type == PACKET_HOST
 }
 
 /// Returns the EtherType of the network header, even on a device without Ethernet headers.

@@ -3,6 +3,7 @@
 
 mod address;
 pub mod connections;
+pub mod drain;
 mod gap;
 mod gate_filter;
 pub mod layout;
