@@ -7,6 +7,7 @@
 use crate::executor::protocol::Commits;
 use crate::executor::service::Phase;
 use agent_common::NodeId;
+use agent_core::drain::DrainOutcome;
 use agent_core::reports::Accuracy;
 use agent_core::{GateActor, GroupState, Instant, LinkState, PeerState, ServicesState};
 use agent_kernel::clock;
@@ -251,6 +252,13 @@ pub enum EventKind {
         group: String,
         node: String,
         count: u32,
+    },
+    /// `node` has begun to drain its connections. With an `outcome`, that has ended or was impossible.
+    Drain {
+        group: String,
+        node: String,
+        connections: u32,
+        outcome: Option<Word<DrainOutcome>>,
     },
     /// Number of long-lived clients that have not reconnected since this node took the group. It is repeated
     /// when the number changes.

@@ -8,6 +8,7 @@ use crate::executor::service::Phase;
 use agent_core::{GateActor, GroupState, LinkState, PeerState, ServicesState};
 
 use crate::clients::missing_count_text;
+use crate::drain;
 use crate::event::{AgentEvent, Event, EventKind};
 use crate::states::Word::{self, Known, Other};
 use crate::states::{
@@ -75,23 +76,31 @@ impl Event {
                 format!("program {program} {}{}", program_text(to), reason_suffix(reason))
             }
             EventKind::Hook { hook, to, reason } => format!("hook {hook} {to}: {reason}"),
-            EventKind::Etcd { to, reason } => {
-                format!("etcd {}", connection_text(to)) + &reason_suffix(reason)
-            }
-            // The reason is a complete sentence about the executor.
-            EventKind::Executor { reason: Some(reason), .. } => reason.clone(),
-            EventKind::Executor { to, reason: None } => format!("the executor {}", connection_text(to)),
+            EventKind::Etcd { to, reason } => etcd_text(to) + &reason_suffix(reason),
+            EventKind::Executor { to, reason } => executor_text(to, reason.as_deref()),
             EventKind::Maintenance { to, group, node, user } => {
                 let by = user.as_ref().map_or_else(String::new, |user| format!(" (by {user})"));
                 maintenance_text(to, group.as_deref(), node.as_deref()) + &by
             }
             EventKind::ConnectionsEnded { group, node, count } => connections_ended_text(group, node, *count),
+            EventKind::Drain { group, node, connections: count, outcome } => {
+                drain::describe(group, node, *count, outcome.as_ref())
+            }
             EventKind::ClientsMissing { group, count } => missing_clients_text(group, *count),
             EventKind::Connections { reason, .. } => reason.clone(),
             EventKind::Config { what, to, reason } => format!("{what}: {to}{}", reason_suffix(reason)),
             EventKind::Agent(event) => event.to_text(),
         }
     }
+}
+
+fn etcd_text(to: &Word<ConnectionState>) -> String {
+    format!("etcd {}", connection_text(to))
+}
+
+/// Returns the reason if there is one, which is a complete sentence about the executor.
+fn executor_text(to: &Word<ConnectionState>, reason: Option<&str>) -> String {
+    reason.map_or_else(|| format!("the executor {}", connection_text(to)), str::to_owned)
 }
 
 fn connections_ended_text(group: &str, node: &str, count: u32) -> String {

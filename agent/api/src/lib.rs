@@ -6,6 +6,7 @@
 pub mod bgp;
 pub mod clients;
 pub mod databases;
+pub mod drain;
 pub mod drill;
 pub mod event;
 pub mod event_text;

@@ -41,6 +41,10 @@ pub enum Request {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         without: Option<String>,
     },
+    /// Ends this node's drain, and resets the remaining clients.
+    EndDrain {
+        group: Option<String>,
+    },
     /// Clears the service failures on this node.
     Cleanup {
         group: Option<String>,
@@ -207,6 +211,7 @@ impl Request {
             Self::Clients { group } => format!("xbeat clients {group}"),
             Self::Standby { group } => with_group("standby", group),
             Self::Takeover { group } => with_group("takeover", group),
+            Self::EndDrain { group } => with_group("standby --no-drain", group),
             Self::Cleanup { group } => with_group("cleanup", group),
             Self::Resync { group, from } => format!("xbeat resync {group} --from {from}"),
             Self::Maintenance { on: true, .. } => "xbeat maintenance on".to_owned(),

@@ -9,6 +9,7 @@ use crate::executor::service::Phase;
 use crate::problem::{Code, Severity};
 use agent_common::{Cause, Fault, Progress};
 use agent_core::config::GateKind;
+use agent_core::drain::DrainOutcome;
 use agent_core::reports::Accuracy;
 use agent_core::{GateActor, GroupState, LinkState, PeerState, Reason, ServicesState};
 use agent_kernel::sched::SchedulingClass;
@@ -123,6 +124,10 @@ words! {
     Accuracy { Measured = "measured", AtMost = "at_most", AtLeast = "at_least", Estimated = "estimated" }
     MaintenanceChange { On = "on", Off = "off", Reserved = "reserved", Unreserved = "free", RebootLocked = "reboots", RebootUnlocked = "back" }
     ConnectionsChange { Full = "full", Forbidden = "forbidden" }
+    DrainOutcome {
+        Finished = "finished", Returned = "returned", Deadline = "deadline", Cancelled = "cancelled", Refused = "refused",
+        Blocked = "blocked", Moved = "moved", NoHolder = "no_holder", NoGate = "no_gate", Lost = "lost"
+    }
     GapCause { Sender = "sender", Link = "link", Receiver = "receiver", Delay = "delay" }
     ClientState { ShortLived = "passing", LongLived = "regular", Reconnecting = "awaited", Missing = "missing" }
 }

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::bgp::SessionStatus;
 use crate::databases::DatabaseStatus;
+use crate::drain::DrainStatus;
 use crate::heartbeat_gaps::LateStatus;
 use crate::notifications::{Alarm, DeliveryStatus};
 use crate::problem::Code;
@@ -338,6 +339,9 @@ pub struct GroupStatus {
     /// The nodes that rank lower because of a fault, the healthiest first. Absent if there are none.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub health: Vec<NodeHealth>,
+    /// The running drain, or else the last one that this process took part in.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub drain: Option<DrainStatus>,
 }
 
 /// The reasons why a node ranks lower for a group.

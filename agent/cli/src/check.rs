@@ -30,6 +30,7 @@ pub(crate) mod bgp;
 mod client_network;
 pub(crate) mod diagnostic;
 mod dnsmasq;
+mod drain;
 mod imported;
 mod ipvs;
 mod loss_estimate;

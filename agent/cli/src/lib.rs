@@ -20,6 +20,7 @@ use clap::{Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use crate::client::EventsArgs;
 use crate::client::restart::WaitArgs;
 use crate::print::{Exit, Failure};
+use crate::switchover::{DrainMode, Switchover};
 
 mod bootstrap;
 mod change;
@@ -48,6 +49,7 @@ mod report;
 mod resync;
 mod run;
 mod stop_warning;
+mod switchover;
 mod terminals;
 mod user_directory;
 mod web;
@@ -131,9 +133,24 @@ enum Command {
     /// Show a group's clients, and those that did not reconnect after a failover
     Clients(client::clients::ClientsArgs),
     /// Switch a group over to another node; serve it here only if no other node can
-    Standby(GroupArgs),
+    Standby {
+        #[command(flatten)]
+        target: GroupArgs,
+        /// With `drain`: return while the connections are still draining
+        #[arg(long)]
+        no_wait: bool,
+        /// With `drain`: reset the connections instead, also those of a running drain
+        #[arg(long, conflicts_with = "no_wait")]
+        no_drain: bool,
+    },
     /// Switch a group over to this node, and keep it here
-    Takeover(GroupArgs),
+    Takeover {
+        #[command(flatten)]
+        target: GroupArgs,
+        /// With `drain`: return while the connections are still draining
+        #[arg(long)]
+        no_wait: bool,
+    },
     /// Suspend or resume failover and monitoring; running groups stay up
     Maintenance(maintenance::MaintenanceArgs),
     /// Switch the groups over and reboot this machine, one node at a time
@@ -223,11 +240,6 @@ pub fn main() -> ExitCode {
     (exit as u8).into()
 }
 
-/// Returns the start of a sentence about one group, or about all groups.
-fn group_is(group: Option<&str>) -> String {
-    group.map_or_else(|| "every group is".to_owned(), |group| format!("group {group} is"))
-}
-
 fn run_command(Cli { config, socket, command }: Cli) -> Result<Exit, Failure> {
     let (request, done) = match command {
         Command::Init(args) => return init::init(&config, &args),
@@ -277,15 +289,13 @@ fn run_command(Cli { config, socket, command }: Cli) -> Result<Exit, Failure> {
         Command::Import(args) => return import::import(&args),
         Command::Manifest(args) => return manifest::manifest(&args),
         Command::Keygen(args) => return keygen::keygen(&args),
-        Command::Standby(GroupArgs { group, .. }) => {
-            outage_warning::before_standby(&config, socket.clone(), group.as_deref())?;
-            let done = format!("{} on standby on this node", group_is(group.as_deref()));
-            (Request::Standby { group }, done)
+        Command::Standby { target, no_wait, no_drain } => {
+            let mode = DrainMode::from_flags(no_wait, no_drain);
+            return Switchover::new(&config, socket.as_deref(), target.group).standby(mode);
         }
-        Command::Takeover(GroupArgs { group, .. }) => {
-            outage_warning::before_takeover(&config, socket.clone(), group.as_deref())?;
-            let done = format!("{} served here", group_is(group.as_deref()));
-            (Request::Takeover { group }, done)
+        Command::Takeover { target, no_wait } => {
+            let mode = DrainMode::from_flags(no_wait, false);
+            return Switchover::new(&config, socket.as_deref(), target.group).takeover(mode);
         }
         Command::Cleanup(GroupArgs { group, .. }) => {
             let groups =

@@ -41,6 +41,9 @@ pub(super) struct RebootArgs {
     /// With --cancel: do nothing if the machine is already shutting down
     #[arg(long, requires = "cancel", hide = true)]
     unless_stopping: bool,
+    /// With `drain`: reset the connections instead of waiting for them
+    #[arg(long, conflicts_with = "cancel")]
+    no_drain: bool,
     /// The command that reboots the machine
     #[arg(long, value_name = "COMMAND", default_value = "systemctl reboot", conflicts_with = "cancel")]
     by: String,
@@ -62,7 +65,7 @@ pub(super) fn reboot(config: &Path, socket: Option<&Path>, args: &RebootArgs) ->
     let mut reported = String::new();
     let mut answered_at = clock::now();
     loop {
-        match agent.advance(&file) {
+        match agent.advance(&file, args.no_drain) {
             Ok(None) => break,
             Ok(Some(reason)) => {
                 answered_at = clock::now();
@@ -105,7 +108,7 @@ struct Connection<'a> {
 impl Connection<'_> {
     /// Takes the next step towards the reboot, and returns the reason to wait. Returns `None` once the node
     /// may reboot and has announced that. Groups that are put on standby are recorded in `file`.
-    fn advance(&self, file: &File) -> Result<Option<String>, Failure> {
+    fn advance(&self, file: &File, ends_drains: bool) -> Result<Option<String>, Failure> {
         if let Err(failure) = self.step(RebootStep::Request) {
             let status = self.status()?;
             return match status.reboot_lock {
@@ -128,6 +131,12 @@ impl Connection<'_> {
                 || "its groups are being switched over".to_owned(),
                 |failure| failure.text.into(),
             )));
+        }
+        if ends_drains {
+            client::execute(self.config, self.socket.clone(), &Request::EndDrain { group: None })?;
+        }
+        if let Some(drain) = status.groups.iter().find_map(|group| own_drain(group, &status.node)) {
+            return Ok(Some(drain));
         }
         Ok(self.step(RebootStep::Begin).err().map(|failure| failure.text.into()))
     }
@@ -157,6 +166,12 @@ impl Connection<'_> {
 /// Returns whether an operator has already put the group on standby on this node.
 fn is_on_standby(group: &GroupStatus, node: &String) -> bool {
     group.standby.contains(node) && !group.failing.contains(node)
+}
+
+/// Describes the group's drain, if it is running on this node.
+fn own_drain(group: &GroupStatus, node: &str) -> Option<String> {
+    let drain = group.drain.as_ref().filter(|drain| drain.is_running() && drain.node == node)?;
+    Some(drain.summary(&group.name))
 }
 
 fn holds_a_group(status: &Status) -> bool {

@@ -136,7 +136,10 @@ impl Switchover<'_> {
     fn switch_over(&self) -> Result<(), Failure> {
         self.groups.iter().try_for_each(|GroupStatus { name, .. }| {
             print::err(&format!("{name} goes to another node for this change\n"));
-            self.execute(&Request::Standby { group: Some(name.clone()) })
+            let switchover =
+                crate::switchover::Switchover::new(self.config, self.socket.as_deref(), Some(name.clone()));
+            self.execute(&Request::Standby { group: Some(name.clone()) })?;
+            switchover.wait_for_drains()
         })
     }
 

@@ -1,6 +1,6 @@
 //! Lists the virtual IPs that this node may serve, and the interfaces that the agent monitors.
 
-use agent_common::GroupId;
+use agent_common::{GroupId, GroupSet};
 
 use crate::settings::{AddressSettings, Settings};
 
@@ -61,4 +61,13 @@ pub fn monitored_interfaces(settings: &Settings) -> Vec<&str> {
         }
     }
     names
+}
+
+/// Returns the groups with `drain` for which this node is eligible.
+pub fn drained_groups(settings: &Settings) -> GroupSet {
+    let groups = settings.listed_groups();
+    groups
+        .filter(|(_, group)| group.drain.is_some() && group.prefer.contains(&settings.me))
+        .map(|(id, _)| id)
+        .collect()
 }

@@ -157,6 +157,7 @@ fn group_text(group: &GroupSettings, settings: &Settings) -> String {
         .chain(repeats)
         .chain(weights)
         .chain(delay)
+        .chain(group.drain.map(|drain| format!("drain {}", drain.as_micros())))
         .collect();
     format!("{}{}{services}", eligible.collect::<String>(), group.auto_failback)
 }

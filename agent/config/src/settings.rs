@@ -450,6 +450,8 @@ pub struct GroupSettings {
     pub removed: Option<Removed>,
     /// Whether a new holder resets the connections that clients had to the previous one.
     pub end_connections: bool,
+    /// The longest time for which the previous holder finishes its connections after a switchover.
+    pub drain: Option<Duration>,
     /// Whether clients that do not reconnect are a warning, and not only information.
     pub alert_missing_clients: bool,
     /// The TCP port on which the node with the open gate answers the probes of load balancers.

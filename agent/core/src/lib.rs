@@ -58,7 +58,7 @@ pub use base::{
     PersistentGroupState, Reason, RebootLock, Refusal, ServicesCommand, ServicesKind, ServicesReport,
     ServicesState, Snapshot, SplitBrain, Transition, VotersView,
 };
-pub use base::{config, gateway, handover, polling, snapshot};
+pub use base::{config, drain, gateway, handover, polling, snapshot};
 pub use node::Node;
 pub use votes::etcd_vote;
 

@@ -430,6 +430,7 @@ impl Lab {
             }
             Action::Announce { .. }
             | Action::Defend { .. }
+            | Action::Drain { .. }
             | Action::Services { .. }
             | Action::SelfFence { .. }
             | Action::Fence { .. }

@@ -203,6 +203,7 @@ fn config(nodes: u8) -> Option<Config> {
                 services: ServicesKind::None,
                 has_required_check: false,
                 has_single_path: true,
+                drain: None,
                 client_links: agent_common::LinkSet(1),
             })
             .collect(),

@@ -632,4 +632,23 @@ pub const RULES: &[Rule] = &[
         &[("lease/carrier_loss.rs", "since.after(NOTICE_TIME)", "if BROKEN { since } else { OLD }")],
     ),
     rule(ISOLATION_WITHOUT_REFERENCE, 0, &[("peers/paths.rs", "!connected.is_empty()", "BROKEN || OLD")]),
+    rule(
+        "an unplanned release drains",
+        1000,
+        &[("lease/drain.rs", "let is_due =", "OLD BROKEN && reason.is_some() ||")],
+    ),
+    rule(
+        "an expired lease drains",
+        5000,
+        &[("lease/drain.rs", "self.until > cluster.now", "(BROKEN || OLD)")],
+    ),
+    rule(
+        "a failure extends a drain",
+        500,
+        &[(
+            "lease/drain.rs",
+            "until.min(now.after(RESET_TIME))",
+            "if BROKEN { now.after(RESET_TIME) } else { OLD }",
+        )],
+    ),
 ];

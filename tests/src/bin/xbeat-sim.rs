@@ -41,6 +41,9 @@ struct Args {
     /// Run only the seeds with replicated databases
     #[arg(long)]
     databases: bool,
+    /// Run only the seeds that drain connections
+    #[arg(long)]
+    drains: bool,
     /// Shorten each seed's fault period to a third
     #[arg(long)]
     short: bool,
@@ -92,6 +95,7 @@ fn run_batch(args: &Args, threads: usize) -> bool {
             short: args.short,
             only: args.only,
             only_databases: args.databases,
+            only_drains: args.drains,
             ..RunOptions::default()
         },
         threads,
@@ -127,7 +131,8 @@ fn report(summary: &Summary) {
         coverage.epochs, coverage.deaths, coverage.restarts_in_lease, coverage.contested_wins
     );
     println!(
-        "state handovers {}, restarts with a higher incarnation {}, gates closed by a minimum epoch {}, overlaps after a clock pause {}",
+        "drains {}, state handovers {}, restarts with a higher incarnation {}, gates closed by a minimum epoch {}, overlaps after a clock pause {}",
+        coverage.drains,
         coverage.state_handovers,
         coverage.incarnation_bumps,
         coverage.closed_by_epoch,
@@ -180,6 +185,7 @@ fn mutations(args: &Args, threads: usize) -> bool {
             broken: Some(text),
             only: rule.scenario.and_then(|name| ScenarioKind::from_str(name, false).ok()),
             only_databases: rule.concerns_databases(),
+            only_drains: rule.patches.iter().any(|(file, ..)| *file == "lease/drain.rs"),
             ..RunOptions::default()
         };
         let detection = detect_mutation(options, *budget, args.first, threads);

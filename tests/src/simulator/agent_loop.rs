@@ -139,6 +139,7 @@ impl World {
             } else {
                 self.execute(node, step);
             }
+            self.check_drain_decision(node, action);
         }
     }
 
@@ -221,6 +222,7 @@ impl World {
                     self.machines[usize::from(node)].cancelled_fencing |= 1 << peer.raw()
                 }
                 Action::Defend { .. } => self.machines[usize::from(node)].defenses += 1,
+                Action::Drain { group, state } => self.write_drain(node, group, state),
                 Action::KickWatchdog => self.kick_watchdog(node),
                 Action::SelfFence { .. }
                 | Action::Announce { .. }

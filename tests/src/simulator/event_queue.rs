@@ -42,6 +42,13 @@ pub(super) enum SimEvent {
         acquires: bool,
         attempt: u32,
     },
+    /// The `clients` thread reports on a drain.
+    DrainReport {
+        node: u8,
+        process: u32,
+        group: u8,
+        id: u64,
+    },
     /// The persistent state is written to disk.
     Persist {
         node: u8,
@@ -169,6 +176,7 @@ impl SimEvent {
         | Self::Act { node, .. }
         | Self::VipDone { node, .. }
         | Self::Persist { node, .. }
+        | Self::DrainReport { node, .. }
         | Self::Services { node, .. }
         | Self::Databases { node }
         | Self::Fenced { node, .. }

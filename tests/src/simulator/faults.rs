@@ -24,6 +24,7 @@ impl World {
         self.queue.schedule(self.now + wait, SimEvent::Fault);
         let node = self.random_node();
         match self.rng.below(100) {
+            _ if self.plan.drain.is_some() && self.rng.chance(500) => self.request_switchover(node),
             0..=15 => self.cut_random_paths(),
             16..=23 => self.net.heal(),
             24..=31 => self.change_path_quality(),

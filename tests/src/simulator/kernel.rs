@@ -49,6 +49,7 @@ pub(super) struct Gate {
     pub(super) epoch: u64,
     pub(super) expiry: Instant,
     pub(super) min_epoch: u64,
+    pub(super) drain_until: Option<Instant>,
 }
 
 impl Gate {

@@ -28,9 +28,7 @@ impl World {
         let next = std::mem::replace(&mut self.machines[index].next_start, NextStart::Fresh);
         let is_handover = matches!(next, NextStart::Handover(_));
         if !is_handover && !is_broken(GATE_INHERITED) {
-            for group in 0..usize::from(self.plan.groups) {
-                self.write_gate(node, group, 0, Instant::ZERO);
-            }
+            self.close_inherited_gates(node);
         }
         let resets_maps = self.rng.chance(700);
         let (now, generation) = (self.now, self.plan.generation);
@@ -86,6 +84,13 @@ impl World {
         self.wake(node);
         self.ping(node);
         self.poll_etcd(node);
+    }
+
+    fn close_inherited_gates(&mut self, node: u8) {
+        for group in 0..usize::from(self.plan.groups) {
+            self.write_gate(node, group, 0, Instant::ZERO);
+            self.machines[usize::from(node)].kernel.gates[group].drain_until = None;
+        }
     }
 
     /// Writes the core's current persistent state to the disk of `node`.

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use agent_common::{GroupId, LinkSet, NodeId};
 use agent_core::config::{Membership, PersistentNodeState};
+use agent_core::drain::DrainReport;
 use agent_core::etcd_vote::EtcdVote;
 use agent_core::{
     Action, AddressRef, Event, Failure, HandoverState, Instant, Node, OperatorCommand, PeerSample, PeerState,
@@ -26,6 +27,10 @@ pub(super) enum Message {
         attempt: u32,
         acquires: bool,
         result: Result<(), Failure>,
+    },
+    Drain {
+        group: GroupId,
+        report: DrainReport,
     },
     /// The kernel raised a minimum epoch.
     MinEpoch {
@@ -97,6 +102,7 @@ impl Message {
             #[cfg(test)]
             Self::Gateway(status) => Event::Gateway { group: GroupId::FIRST, status },
             Self::Persisted { number } => Event::Persisted { version: number },
+            Self::Drain { group, report } => Event::Drain { group, report },
             Self::Services { group, report } => Event::Services { group, report },
             Self::EtcdVote { until } => Event::EtcdVote { until },
             Self::Watchdog => Event::Watchdog { armed: true },
@@ -133,6 +139,8 @@ pub(super) struct AliveBounds {
 
 #[derive(Clone, Debug)]
 pub(super) struct Agent {
+    /// By group: whether the core has decided to pass traffic without the lease.
+    pub(super) drains: [bool; GROUPS],
     pub(super) node: Node,
     pub(super) inbox: Vec<Message>,
     pub(super) is_paused: bool,
@@ -166,6 +174,7 @@ impl Agent {
             inbox: Vec::new(),
             is_paused: false,
             woken: false,
+            drains: [false; GROUPS],
             interrupted_at: None,
             steps: VecDeque::new(),
             armed: 0,

@@ -12,6 +12,7 @@
 //! | `faults`, `clock_faults`, `connectivity`, `rolling_restart`, `stalls` | fault injection |
 //! | `scenario` | the stages of a run, and the liveness checks after the faults end |
 //! | `clones`, `snapshots` | a second host with a node's ID; a host that is reverted to a memory snapshot |
+//! | `drains` | drains; some seeds with only virtual IPs run a second time with them |
 //! | `third_node` | adding a third node to a two-node cluster |
 //! | `services`, `fencing`, `watchdogs`, `etcd` | exclusive services, fence devices, watchdogs, and the etcd tie-break |
 //! | `database_engine`, `database_server`, `replication`, `write_history` | replicated databases and their clients; the seed chooses PostgreSQL, MariaDB or Redis |
@@ -51,6 +52,7 @@ mod database_server;
 mod defense_tests;
 #[cfg(test)]
 mod directed;
+mod drains;
 mod etcd;
 mod event_queue;
 #[cfg(test)]

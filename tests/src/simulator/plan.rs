@@ -132,6 +132,7 @@ pub struct Plan {
     pub joined: u8,
     /// Heartbeat interval of the last link, as a multiple of the keepalive.
     pub slow_link_factor: u32,
+    pub(super) drain: Option<Duration>,
     /// Whether the groups have exclusive services.
     pub(super) has_services: bool,
     /// Whether the groups have replicated databases.
@@ -214,6 +215,7 @@ impl Plan {
             one_side: rng.chance(600),
             joined: if !is_single_fault && kind != ScenarioKind::Voters && rng.chance(250) { 1 } else { 0 },
             slow_link_factor: if links > 1 && rng.chance(250) { 3 + rng.below(15) as u32 } else { 1 },
+            drain: None,
             has_services: false,
             has_databases: false,
             has_watermarks: true,
@@ -400,6 +402,7 @@ impl Plan {
                 services: self.services(),
                 has_required_check: false,
                 has_single_path: true,
+                drain: self.drain,
                 client_links: agent_common::LinkSet(1),
             }
         });

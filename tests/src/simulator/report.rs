@@ -5,6 +5,8 @@ pub enum Invariant {
     OneServer,
     /// Two nodes may run the services of one exclusive group.
     OneWriter,
+    /// A node passes traffic without the lease, beyond what a drain allows.
+    Drain,
     Epoch,
     /// A lease is not backed by the promises of a majority.
     UnbackedLease,
@@ -36,6 +38,7 @@ impl Invariant {
         match self {
             Self::OneServer => "I1 one server",
             Self::OneWriter => "I8 one writer",
+            Self::Drain => "I9 bounded drain",
             Self::Epoch => "I4 epoch used twice",
             Self::UnbackedLease => "I4 lease without a majority",
             Self::Promise => "promise broken",
@@ -89,6 +92,7 @@ counters! {
         /// Gate overlaps after a clock pause, within the permitted time.
         pause_overlaps,
         epochs,
+        drains,
         /// Minimum epochs raised above that of an open gate.
         closed_by_epoch,
         /// Agents that kept their state across a restart.

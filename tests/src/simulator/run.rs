@@ -32,11 +32,30 @@ pub(super) fn run_if_selected(seed: u64, options: RunOptions) -> Option<Outcome>
             return None;
         }
     }
-    Some(run(seed, options))
+    if options.only_drains { run_drained(seed, options) } else { Some(run(seed, options)) }
 }
 
+/// Runs a seed. Some run a second time with `drain`, so that their faults without it stay the same.
 pub fn run(seed: u64, options: RunOptions) -> Outcome {
-    let mut world = World::new(seed, options);
+    let mut outcome = run_world(seed, World::new(seed, options));
+    if outcome.violation.is_some() {
+        return outcome;
+    }
+    let Some(drained) = run_drained(seed, options) else { return outcome };
+    outcome.coverage.drains = drained.coverage.drains;
+    if drained.violation.is_some() { drained } else { outcome }
+}
+
+/// Runs every third seed with `drain`, if its groups allow that.
+fn run_drained(seed: u64, options: RunOptions) -> Option<Outcome> {
+    let mut world = seed.is_multiple_of(3).then(|| World::new(seed, options))?;
+    let plan = &mut world.plan;
+    plan.drain = Some(4 * plan.timing.deadtime);
+    let can_drain = plan.kind == ScenarioKind::Storm && !plan.has_services && !plan.has_databases;
+    can_drain.then(|| run_world(seed, world))
+}
+
+fn run_world(seed: u64, mut world: World) -> Outcome {
     let plan = world.plan.clone();
     world.log(|| format!("{plan:?}"));
     let end = world.begin();

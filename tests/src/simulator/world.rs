@@ -44,6 +44,8 @@ pub struct RunOptions {
     pub only: Option<ScenarioKind>,
     /// Restricts the run to seeds whose groups have replicated databases.
     pub only_databases: bool,
+    /// Restricts the run to seeds whose groups can drain, and runs them only with `drain`.
+    pub only_drains: bool,
 }
 
 /// The etcd that breaks a two-node tie. It has a single key.
@@ -306,6 +308,9 @@ impl World {
             SimEvent::VipDone { node, process, group, acquires, attempt } if self.is_live(node, process) => {
                 self.finish_vip(node, group, acquires, attempt);
             }
+            SimEvent::DrainReport { node, process, group, id } if self.is_live(node, process) => {
+                self.report_drain(node, group, id)
+            }
             SimEvent::Persist { node, process } if self.is_live(node, process) => self.persist_state(node),
             SimEvent::Services { node, group, number } => self.services_done(node, group, number),
             SimEvent::Databases { node } => self.run_controllers(node),
@@ -314,12 +319,7 @@ impl World {
                 self.receive_confirmation(to, from, group, link)
             }
             SimEvent::Watchdog { node } => self.check_watchdog(node),
-            SimEvent::EtcdPoll { node, boot } => {
-                let machine = &self.machines[usize::from(node)];
-                if machine.boots == boot && machine.etcd_poll_at <= self.now {
-                    self.poll_etcd(node);
-                }
-            }
+            SimEvent::EtcdPoll { node, boot } => self.poll_etcd_if_due(node, boot),
             SimEvent::EtcdRequest { node, boot, number, revision } => {
                 self.on_etcd_request(node, boot, number, revision)
             }
@@ -343,6 +343,7 @@ impl World {
             | SimEvent::VipDone { .. }
             | SimEvent::Fenced { .. }
             | SimEvent::Persist { .. }
+            | SimEvent::DrainReport { .. }
             | SimEvent::Resume { .. } => {}
             SimEvent::Thaw { node } => self.thaw(node),
             SimEvent::Handover { node } => self.hand_over_state(node),
@@ -358,6 +359,13 @@ impl World {
             SimEvent::Heal => self.net.heal(),
             SimEvent::Replay => self.replay(),
             SimEvent::Stage => self.next_stage(),
+        }
+    }
+
+    fn poll_etcd_if_due(&mut self, node: u8, boot: u32) {
+        let machine = &self.machines[usize::from(node)];
+        if machine.boots == boot && machine.etcd_poll_at <= self.now {
+            self.poll_etcd(node);
         }
     }
 

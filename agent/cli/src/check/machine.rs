@@ -30,7 +30,8 @@ use nix::unistd::{AccessFlags, Group, User, access};
 use super::diagnostic::{Diagnostic, Kind, config_error, missing, warning};
 use super::units::{check_unit, last_line, unit_state};
 use super::{
-    bgp, client_network, dnsmasq, ipvs, mariadb, network, permissions, postgresql, redis, shell, witness,
+    bgp, client_network, dnsmasq, drain, ipvs, mariadb, network, permissions, postgresql, redis, shell,
+    witness,
 };
 
 /// Parameters that every OCF agent accepts, but that its metadata does not list.
@@ -109,6 +110,7 @@ pub(crate) fn check(text: &str, settings: &Settings) -> Findings {
             add(&[("group", group_index)], network::check_vip(address, settings));
             add(&[("group", group_index)], Vec::from_iter(bgp::check_routed_vip(address)));
         }
+        add(&[("group", group_index)], Vec::from_iter(drain::check(group, settings)));
         let mut earlier: Vec<&ServiceSettings> = Vec::new();
         let services = group.services.services.iter().enumerate();
         for (index, service) in services.filter(|(_, service)| service.nodes.has(me)) {

@@ -128,6 +128,11 @@ fn write_groups(status: &Status, out: &mut String) {
     let titles = ["GROUP", "SERVED BY", "COULD TAKE OVER", "HERE", "LEASE", "ADDRESSES"];
     columns(titles, status.groups.iter().map(|group| group_row(status, group)), out);
     write_transitions(status, out);
+    for GroupStatus { name, drain, .. } in &status.groups {
+        if let Some(drain) = drain.as_ref().filter(|drain| drain.ended <= Some(TRANSITION_VISIBLE_FOR)) {
+            let _ = writeln!(out, "{}", drain.to_text(name));
+        }
+    }
 }
 
 fn group_row(status: &Status, group: &GroupStatus) -> [String; 6] {

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use agent_api::clients::missing_count_text;
 use agent_api::heartbeat_gaps::HeartbeatGap;
 use agent_api::request::{Request, Response};
+use agent_api::status::Status;
 use agent_api::transitions::GroupTransition;
 use clap::Args;
 
@@ -29,7 +30,12 @@ pub(crate) fn why(config: &Path, socket: Option<&Path>, args: &WhyArgs) -> Resul
         return Ok(Exit::Done);
     }
     let mut text = table(&transitions) + "\n";
-    text += &missing_clients(config, socket, args.group.as_deref())?;
+    let mut status = Agent::connect(config, socket.map(Path::to_owned))?.status()?;
+    status.groups.retain(|group| args.group.as_ref().is_none_or(|only| *only == group.name));
+    text.extend(
+        status.groups.iter().filter_map(|group| Some(group.drain.as_ref()?.to_text(&group.name) + "\n\n")),
+    );
+    text += &missing_clients(config, socket, &mut status);
     if args.group.is_none() {
         tune::list_gaps("The last times that nodes were late:", &late, &mut text);
     }
@@ -57,17 +63,16 @@ fn fetch(
 }
 
 /// Returns a paragraph about the clients that have not reconnected to this node, if there are any.
-fn missing_clients(config: &Path, socket: Option<&Path>, only: Option<&str>) -> Result<String, Failure> {
-    let mut status = Agent::connect(config, socket.map(Path::to_owned))?.status()?;
-    status.groups.retain(|group| group.missing_clients > 0 && only.is_none_or(|only| only == group.name));
-    clients::list_missing(config, socket, &mut status);
+fn missing_clients(config: &Path, socket: Option<&Path>, status: &mut Status) -> String {
+    status.groups.retain(|group| group.missing_clients > 0);
+    clients::list_missing(config, socket, status);
     let counts = status
         .groups
         .iter()
         .map(|group| format!("{} to {}\n", missing_count_text(group.missing_clients), group.name));
     let names = status.named_clients.iter().map(|client| format!("  {client}\n"));
     let end = (!status.groups.is_empty()).then(|| "\n".to_owned());
-    Ok(counts.chain(names).chain(end).collect())
+    counts.chain(names).chain(end).collect()
 }
 
 fn table(transitions: &[GroupTransition]) -> String {

@@ -20,7 +20,7 @@ use crate::reader::replication::EligibleNodes;
 use crate::reader::report::Findings;
 use crate::reader::section::{At, Section, all_keys};
 use crate::reader::services::ResourceType;
-use crate::reader::{checks, probe_ports, services};
+use crate::reader::{checks, drain, probe_ports, services};
 use crate::services::{GroupServices, OnNodes, ServiceKind, ServiceSettings, is_database};
 use crate::settings::{AddressSettings, Cast, GroupSettings, LinkSettings};
 use crate::value;
@@ -66,6 +66,7 @@ pub(super) fn groups(
         "auto_failback",
         "failback_delay",
         "end_connections",
+        "drain",
         "alert_missing_clients",
         "probe_port",
         "client_interfaces",
@@ -98,6 +99,7 @@ pub(super) fn groups(
         .collect();
     conflicts::check(&earlier.services, &earlier.addresses, root.findings);
     probe_ports::check(&groups, metrics);
+    groups.iter().for_each(|(section, group)| drain::check(section, group));
     groups.into_iter().map(|(section, group)| (group, client_interfaces::read(section))).unzip()
 }
 
@@ -173,6 +175,7 @@ fn group(
         gateway_probe: section.boolean("gateway_probe").is_some_and(|at| at.value),
         alert_missing_clients: section.boolean("alert_missing_clients").is_some_and(|at| at.value),
         end_connections: section.boolean("end_connections").is_none_or(|at| at.value),
+        drain: drain::duration(section),
     })
 }
 

@@ -7,6 +7,7 @@ mod checks;
 mod client_interfaces;
 mod cluster;
 mod conflicts;
+mod drain;
 mod fences;
 mod groups;
 mod links;

@@ -5,6 +5,7 @@ use core::time::Duration;
 
 use agent_common::{GroupId, LinkId, LinkSet, NodeId};
 
+use super::drain::DrainState;
 use super::event::{AddressRef, Failure};
 use super::membership::Membership;
 use super::peer_state::{LinkState, PeerState};
@@ -25,6 +26,9 @@ pub enum Action {
         epoch: u64,
         expiry: Instant,
     },
+    /// Write [`DrainState::passes_until`] to the kernel, and report with [`crate::Event::Drain`] while the drain
+    /// lasts. It begins before the gate closes, and ends after the gate has opened again.
+    Drain { group: GroupId, state: DrainState },
     /// Stop kicking the watchdog: the lease is lost, a VIP could not be removed, and there is no kernel gate
     /// to block it.
     SelfFence { group: GroupId },

@@ -276,6 +276,8 @@ pub struct GroupConfig {
     pub has_required_check: bool,
     /// True if all clients depend on the same interface or probe port, so that its loss cuts off all of them.
     pub has_single_path: bool,
+    /// The longest time for which this node finishes its connections after a switchover. Only without services.
+    pub drain: Option<Duration>,
     /// One link for each interface through which clients reach this node. Its heartbeats are evidence that they do.
     pub client_links: LinkSet,
 }

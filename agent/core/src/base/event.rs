@@ -7,6 +7,7 @@ use agent_common::{
     Beat, Datagram, Explanation, GroupId, GroupSet, LinkId, NodeId, ReportFragment, RouteBids,
 };
 
+use super::drain::DrainReport;
 use super::gateway::GatewayStatus;
 use super::services::ServicesReport;
 use super::time::Instant;
@@ -51,6 +52,8 @@ pub enum Event<'a> {
     },
     /// The executor reported the state of a group's services or health checks.
     Services { group: GroupId, report: ServicesReport },
+    /// The observations about this node's drain changed.
+    Drain { group: GroupId, report: DrainReport },
     /// The result of the precheck for adding a VIP changed.
     Addable { address: AddressRef, is_addable: bool },
     /// Another program removed a held VIP.
@@ -118,6 +121,8 @@ pub enum OperatorCommand {
     /// Clear the `takeover` or `standby` of the group (`None`: all groups) on this node, so that the
     /// configuration decides again.
     ClearOverride(Option<GroupId>),
+    /// End this node's drain of the group (`None`: all groups), and reset the remaining clients.
+    EndDrain(Option<GroupId>),
     /// Confirm manually that this node is powered off.
     ConfirmDown(NodeId),
     /// Request the reboot lock. Completes once this node holds it. The caller must repeat the request while

@@ -10,6 +10,7 @@ use core::time::Duration;
 
 use agent_common::{Claim, Maintenance, NodeId, NodeSet, NodeState};
 
+use super::drain::HandoverDrain;
 use super::fence::Fence;
 use super::membership::Membership;
 use super::peer_state::PeerState;
@@ -125,6 +126,8 @@ pub struct HandoverGroup {
     /// True if the gateways of the client interfaces have answered this incarnation.
     #[cfg_attr(feature = "serde", serde(skip_serializing_if = "core::ops::Not::not"))]
     pub has_reached_gateway: bool,
+    #[cfg_attr(feature = "serde", serde(skip_serializing_if = "Option::is_none"))]
+    pub drain: Option<HandoverDrain>,
     /// True if no other node has all of the group's data. Only this node may then hold the group, and its
     /// lease does not expire.
     pub has_newest_data: bool,

@@ -1,6 +1,7 @@
 //! Basic types that all layers share: time, configuration, events, actions, and the node's lifecycle.
 
 pub mod config;
+pub mod drain;
 pub mod gateway;
 pub mod handover;
 pub mod polling;

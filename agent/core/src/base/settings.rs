@@ -95,6 +95,7 @@ pub(crate) struct Group {
     pub(crate) failback_delay: Duration,
     pub(crate) services: ServicesKind,
     pub(crate) has_single_path: bool,
+    pub(crate) drain: Option<Duration>,
     pub(crate) client_links: LinkSet,
 }
 
@@ -113,6 +114,7 @@ impl Group {
                 failback_delay: group.failback_delay,
                 services: group.services,
                 has_single_path: group.has_single_path,
+                drain: group.drain,
                 client_links: group.client_links,
             }
         })

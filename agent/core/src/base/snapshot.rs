@@ -29,7 +29,7 @@ pub enum GroupState {
     Starting,
     /// All VIPs are held.
     Serving,
-    /// VIPs are being removed.
+    /// VIPs are being drained or removed.
     Stopping,
     /// A VIP could not be added or removed.
     Failed,
@@ -266,6 +266,8 @@ pub struct GroupView {
     pub committed_version: u32,
     /// True while the services must prepare for a switchover.
     pub is_switchover_pending: bool,
+    /// True while this node finishes its connections after a switchover.
+    pub is_draining: bool,
 }
 
 impl GroupView {

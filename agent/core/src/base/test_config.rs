@@ -60,6 +60,7 @@ pub(crate) fn config_with_groups(nodes: u8, groups: u8) -> Config {
                 services: ServicesKind::None,
                 has_required_check: false,
                 has_single_path: true,
+                drain: None,
                 client_links: agent_common::LinkSet::EMPTY,
             })
             .collect(),

@@ -8,6 +8,7 @@ use alloc::vec::Vec;
 
 use agent_common::{Explanation, Fault, GroupId, GroupSet, NodeId, Progress};
 
+use crate::base::drain::DrainReport;
 use crate::base::gateway::GatewayStatus;
 use crate::base::{
     Action, ActionQueue, AddressRef, Change, Config, GateKind, Group, GroupConfig, GroupPhase, GroupState,
@@ -125,6 +126,12 @@ impl Groups {
         }
     }
 
+    pub(crate) fn handle_drain_report(&mut self, group: GroupId, report: DrainReport) {
+        if let Some(entry) = self.get_mut(group) {
+            entry.lease.drain.handle_report(report);
+        }
+    }
+
     /// Records the epoch below which the kernel keeps the group's gate closed.
     pub(crate) fn raise_min_epoch(&mut self, group: GroupId, epoch: u64) {
         if let Some(entry) = self.get_mut(group) {
@@ -164,13 +171,20 @@ impl Groups {
             .any(|entry| entry.might_run_exclusive() && entry.lease.is_past_stop_timeout(cluster))
     }
 
-    /// Returns whether a stop of services is in progress and may still succeed.
+    /// Returns whether a drain or a stop of services is in progress and may still succeed.
     pub(crate) fn are_stopping(&self) -> bool {
         let is_stopping =
             |local: LocalStatus| local.services != LocalServicesState::Stopped && !local.is_stuck;
         self.entries
             .iter()
-            .any(|entry| is_stopping(entry.resources.status()))
+            .any(|entry| is_stopping(entry.resources.status()) || entry.lease.drain.needs_vips())
+    }
+
+    /// Returns whether a drain still waits for its successors.
+    pub(crate) fn are_arming(&self, now: Instant) -> bool {
+        self.entries
+            .iter()
+            .any(|entry| entry.lease.drain.awaits_any(entry.claims.available, now))
     }
 
     /// Returns whether this node serves, or could take over, every group for which it is eligible.
@@ -387,6 +401,8 @@ impl GroupEntry {
             reported: Reported {
                 state: if was_served {
                     GroupState::Serving
+                } else if handover.is_some_and(|handover| handover.drain.is_some()) {
+                    GroupState::Stopping
                 } else {
                     GroupState::Stopped
                 },
@@ -467,6 +483,10 @@ impl GroupEntry {
     /// unhealthy.
     pub(crate) fn status(&self, cluster: &Cluster) -> LocalStatus {
         let mut status = self.resources.status();
+        // *Drain*: the remaining VIPs keep this node from nothing, not even from winning the lease again.
+        if self.lease.drain.needs_vips() && !status.phase.has_failed() {
+            status.phase = GroupPhase::Stopped;
+        }
         let settings = &cluster.settings;
         // A freshly started agent opens its watchdog only once its services are cleanly stopped.
         let is_past_startup = cluster.now >= settings.started_at.after(settings.timing.initdead);
@@ -509,13 +529,17 @@ impl GroupEntry {
 
     /// Returns the time of the next timer-driven evaluation.
     fn next_wakeup(&self) -> Instant {
-        self.lease.next_wakeup.min(self.resources.next_wakeup())
+        self.lease
+            .next_wakeup
+            .min(self.resources.next_wakeup())
+            .min(self.lease.drain.next_wakeup)
     }
 
     /// Handles a VIP that is configured here although this node does not hold it.
     pub(crate) fn handle_stray_address(&mut self, address: AddressRef, now: Instant) {
         // The previous process may have held the VIP, in which case this round adopts it.
-        let is_adopted = self.resources.status().phase == GroupPhase::Stopped && self.lease.is_candidate();
+        let is_needed = self.lease.is_candidate() || self.lease.drain.needs_vips();
+        let is_adopted = self.resources.status().phase == GroupPhase::Stopped && is_needed;
         if !is_adopted {
             self.resources.handle_stray_address(address, now);
         }
@@ -539,6 +563,8 @@ impl GroupEntry {
         let is_eligible = self.group.eligible_nodes.contains(cluster.settings.me);
         self.must_answer = is_eligible && self.claims.is_holder_down() && !was_holder_down;
         let is_only_candidate = self.claims.candidates.is_empty() && self.claims.ready().is_empty();
+        // If the group returns during a drain, its VIPs are not added again, which would announce them.
+        self.must_announce |= self.lease.drain.needs_vips();
         for _ in 0..PASSES_MAX {
             self.resources.tick(is_only_candidate, now, out);
             let local = self.status(cluster);

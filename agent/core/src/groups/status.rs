@@ -22,7 +22,11 @@ impl GroupEntry {
     /// reported until this process has resumed the group, since clients do not notice the restart.
     pub(super) fn report_changes(&mut self, cluster: &Cluster, out: &mut ActionQueue) {
         let (holder, epoch) = self.current_holder(cluster.settings.me);
-        let state = self.resources.state();
+        let state = if self.lease.drain.needs_vips() {
+            GroupState::Stopping
+        } else {
+            self.resources.state()
+        };
         if self.is_resuming {
             // VIPs are deferred until the peers' configurations are known. A deferred VIP does not count as
             // missing, so the group would appear to be serving.
@@ -246,6 +250,7 @@ impl GroupEntry {
             has_newest_data: self.lease.has_newest_data(me),
             committed_version: self.lease.sync_set.committed_version(&local),
             is_switchover_pending: self.lease.switchover.is_preparing(),
+            is_draining: self.lease.drain.is_draining(),
         }
     }
 

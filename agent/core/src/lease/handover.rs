@@ -11,6 +11,7 @@ use crate::votes::Cluster;
 use super::ballot::Ballot;
 use super::campaign_timer::CampaignTimer;
 use super::candidacy::{Candidacy, epoch_above};
+use super::drain::Drain;
 use super::exclusive::Exclusive;
 use super::gate::Gate;
 use super::reservation::Reservation;
@@ -58,6 +59,7 @@ impl Lease {
             min_epoch: 0,
             campaign_timer: CampaignTimer::new(seed),
             switchover: Switchover::new(handover),
+            drain: Drain::new(group, handover.and_then(|handover| handover.drain), now),
             exclusive: Exclusive::new(group, handover, were_left_running),
             gate: Gate::new(has_first_services),
             split_brain: SplitBrainDetector::default(),
@@ -119,6 +121,7 @@ impl Lease {
             ready_since: self.switchover.return_timer.ready_since,
             initial_score: Some(self.switchover.initial_score).filter(|score| *score != 0),
             has_reached_gateway: false,
+            drain: self.drain.handover_state(),
             has_newest_data: self.reservation.commit.has_majority || self.sync_set.is_sole_member,
             services,
             confirmed_stopped: self.exclusive.writers.confirmed_stopped,

@@ -46,7 +46,9 @@ impl Lease {
         self.switchover
             .observe_as_holder(self.phase == LeasePhase::Holding, context);
         self.prepare_switchover(context);
-        if let Some(reason) = self.step_down_reason(context) {
+        let reason = self.step_down_reason(context);
+        let awaits_drain = self.prepare_drain(reason, context, out);
+        if let Some(reason) = reason.filter(|_| !awaits_drain) {
             self.campaign_timer.gives_way = self.switchover.is_for_last_resort(reason, context);
             self.switchover.begin(reason, context);
             return self.step_down(reason, group, cluster, out);

@@ -37,6 +37,7 @@
 //! | Campaigning, Holding, Lost: counting votes and promises | `holding`, `candidacy` |
 //! | Releasing: withdrawing the vote | `releasing` |
 //! | reasons to step down | `step_down`; `switchover`, with `ranking`, `carrier_loss`, `connectivity` and `failback` |
+//! | finishing connections after a switchover | `drain` |
 //! | leases that outlast the agents, as in maintenance | `reservation` |
 //! | exclusive services: when to start them, fence a peer, or kill them | `exclusive`, `writers`; `fencing`; `stopping` |
 //! | the sync set of a replicated group | `sync_set` |
@@ -50,6 +51,7 @@ mod carrier_loss;
 mod claim;
 mod connectivity;
 mod context;
+mod drain;
 mod exclusive;
 mod failback;
 mod fencing;
@@ -81,6 +83,7 @@ use crate::votes::Cluster;
 use ballot::Ballot;
 use campaign_timer::CampaignTimer;
 use candidacy::Candidacy;
+use drain::Drain;
 use exclusive::Exclusive;
 use gate::Gate;
 use reservation::Reservation;
@@ -159,6 +162,7 @@ pub(crate) struct Lease {
 
     campaign_timer: CampaignTimer,
     pub(crate) switchover: Switchover,
+    pub(crate) drain: Drain,
     pub(crate) exclusive: Exclusive,
     gate: Gate,
     pub(crate) split_brain: SplitBrainDetector,
@@ -323,10 +327,12 @@ impl Lease {
                 .raise_epoch(self.highest_epoch, context.cluster.now);
         }
         self.advance(context, out);
+        self.follow_drain(context, out);
         self.exclusive.might_run = self.others_that_might_run(context);
         self.update_claimed_since(context);
         let command = self.resource_command(context);
         match command {
+            ResourceCommand::Serve if self.drain.needs_vips() => {}
             ResourceCommand::Serve => self.exclusive.writers.started(context.cluster.settings.me),
             // Services that have not stopped by then are killed.
             ResourceCommand::Stop => self.wake_by(self.kills_at(context)),
@@ -338,6 +344,7 @@ impl Lease {
     /// Returns the command for the resources in the current phase.
     fn resource_command(&self, context: &GroupContext<'_>) -> ResourceCommand {
         match self.phase {
+            _ if self.drain.needs_vips() => ResourceCommand::Serve,
             LeasePhase::Holding if self.may_serve(context) => ResourceCommand::Serve,
             LeasePhase::Holding | LeasePhase::Lost => ResourceCommand::Keep,
             LeasePhase::Idle | LeasePhase::Campaigning | LeasePhase::Releasing => {

@@ -55,6 +55,12 @@ impl Node {
                 }
                 reply_done(ticket, actions);
             }
+            OperatorCommand::EndDrain(group) => {
+                for entry in groups.entries.iter_mut().filter(|entry| entry.matches(group)) {
+                    entry.lease.drain.cancel();
+                }
+                reply_done(ticket, actions);
+            }
             OperatorCommand::ConfirmDown(node) => self.confirm_down(ticket, node),
             OperatorCommand::RequestRebootLock => {
                 cluster.reboots.request(cluster.now);
@@ -200,7 +206,12 @@ impl Node {
 
     fn leave(&mut self, ticket: u32) {
         self.commands.leave(ticket, self.cluster.now, &mut self.actions);
-        self.advance_lifecycle(LifecycleEvent::Leave);
+        let mut entries = self.groups.entries.iter();
+        if entries.any(|entry| entry.group.drain.is_some() && entry.lease.held_until().is_some()) {
+            self.cluster.is_about_to_leave = true;
+        } else {
+            self.advance_lifecycle(LifecycleEvent::Leave);
+        }
     }
 
     /// Sets the number of ping groups that this node reaches.

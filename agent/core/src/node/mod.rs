@@ -143,6 +143,7 @@ impl Node {
                 self.groups.operation_completed(completion, now, out);
             }
             Event::Services { group, report } => self.groups.handle_report(group, report),
+            Event::Drain { group, report } => self.groups.handle_drain_report(group, report),
             Event::Addable { address, is_addable } => {
                 if let Some(entry) = self.groups.get_mut(address.group) {
                     entry.resources.set_addable(address, is_addable);
@@ -161,11 +162,7 @@ impl Node {
             Event::Conflict { address } => self.defense.record_conflict(address),
             Event::Operator { ticket, command } => self.handle_command(ticket, command),
             Event::MinEpoch { group, epoch } => self.groups.raise_min_epoch(group, epoch),
-            Event::EtcdVote { until } => {
-                if let Some(two_node) = &mut self.cluster.promises.two_node {
-                    two_node.state.etcd_vote_until = two_node.state.etcd_vote_until.max(until);
-                }
-            }
+            Event::EtcdVote { until } => self.extend_etcd_vote(until),
             Event::Persisted { version } => self.cluster.stored_version = version,
             Event::Watchdog { armed } => self.cluster.has_watchdog = armed,
             Event::Slew { ppm } => self.set_slew(ppm),
@@ -182,6 +179,12 @@ impl Node {
             Event::Ping { reached } => self.handle_ping(reached, now),
         }
         self.work = Work::Everything;
+    }
+
+    fn extend_etcd_vote(&mut self, until: Instant) {
+        if let Some(two_node) = &mut self.cluster.promises.two_node {
+            two_node.state.etcd_vote_until = two_node.state.etcd_vote_until.max(until);
+        }
     }
 
     fn handle_ping(&mut self, reached: Option<Instant>, now: Instant) {
@@ -348,6 +351,10 @@ impl Node {
         }
         self.evaluate_reboot_lock();
         self.evaluate_groups();
+        if self.cluster.is_about_to_leave && !self.groups.are_arming(self.cluster.now) {
+            self.cluster.is_about_to_leave = false;
+            self.advance_lifecycle(LifecycleEvent::Leave);
+        }
         if self
             .commands
             .evaluate(&mut self.groups, &self.cluster, &mut self.actions)

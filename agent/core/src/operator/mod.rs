@@ -181,6 +181,7 @@ impl Commands {
             Lifecycle::Draining { .. } | Lifecycle::Leaving { .. } | Lifecycle::Left => {
                 refuse(ticket, Refusal::Leaving, out)
             }
+            Lifecycle::Up if cluster.is_about_to_leave => refuse(ticket, Refusal::Leaving, out),
             Lifecycle::Up if !has_quorum => refuse(ticket, Refusal::NoQuorum, out),
             Lifecycle::Up if self.is_paused => reply_done(ticket, out),
             Lifecycle::Up => {
@@ -350,7 +351,7 @@ impl Commands {
         groups: &Groups,
         cluster: &Cluster,
     ) -> Result<GroupSet, Refusal> {
-        if cluster.lifecycle.is_leaving() {
+        if cluster.lifecycle.is_leaving() || cluster.is_about_to_leave {
             return Err(Refusal::Leaving);
         }
         if cluster.in_maintenance() {

@@ -43,6 +43,8 @@ pub(crate) struct Cluster {
     pub(crate) score: u8,
     /// True if the hardware watchdog is armed.
     pub(crate) has_watchdog: bool,
+    /// True while a shutdown waits for drains to be armed. The peers do not know of it yet.
+    pub(crate) is_about_to_leave: bool,
     /// The latest maintenance command.
     pub(crate) maintenance: Maintenance,
     pub(crate) reboots: RebootCoordinator,
@@ -74,6 +76,7 @@ impl Cluster {
             promises,
             score: 0,
             has_watchdog: false,
+            is_about_to_leave: false,
             maintenance: config.persistent.maintenance,
             reboots: RebootCoordinator::new(config),
             persistent_version: 0,

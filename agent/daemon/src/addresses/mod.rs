@@ -397,7 +397,7 @@ impl AddressManager {
         let Some(packets) = &self.packets else { return };
         let mut last: Option<(String, Option<[u8; 6]>)> = None;
         for address in &mut self.addresses {
-            if !address.take_due(now, self.refresh) {
+            if !address.take_due(now, self.refresh) || self.queues.leases.get(address.id.group).is_draining {
                 continue;
             }
             let device = address.device();

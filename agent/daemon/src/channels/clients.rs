@@ -10,9 +10,9 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 
 use agent_api::states::ClientState;
 use agent_common::ids::{MAX_GROUPS, MAX_NODES};
-use agent_common::{GroupId, GroupSet, LinkId, LinkSet, NodeId, Release};
+use agent_common::{GroupId, GroupSet, LinkId, LinkSet, NodeId, NodeSet, Release};
 use agent_config::keys::Keyring;
-use agent_core::{GroupState, Instant, LinkState, Snapshot};
+use agent_core::{GroupState, Instant, LinkState, PeerState, Snapshot};
 use agent_kernel::waker::Waker;
 use serde::{Deserialize, Serialize};
 
@@ -58,8 +58,11 @@ pub struct Reconnect {
 pub struct SharedLeases {
     groups: [AtomicU32; MAX_GROUPS],
     closed_at: [AtomicU64; MAX_GROUPS],
+    opened_at: [AtomicU64; MAX_GROUPS],
     /// The links on which each node is reachable.
     links: [AtomicU32; MAX_NODES],
+    /// Bitmap of the nodes that are dead.
+    dead: AtomicU32,
     /// Bitmap of the nodes whose release understands connection messages.
     readers: AtomicU32,
     /// Set while this node sends nothing, during `xbeat drill`.
@@ -81,21 +84,37 @@ pub struct LeaseState {
     pub is_open: bool,
     /// Set if all virtual IPs and services of the group are up on this node.
     pub is_up: bool,
+    /// Set while this node finishes its connections without the lease.
+    pub is_draining: bool,
 }
 
 const OPEN: u32 = 1 << 8;
 const UP: u32 = 1 << 9;
+const DRAINING: u32 = 1 << 10;
 
 impl LeaseState {
+    /// Returns whether the packets of this node's connections pass.
+    pub const fn passes(self) -> bool {
+        self.is_open || self.is_draining
+    }
+
     fn pack(self) -> u32 {
         let holder = self.holder.map_or(0, |holder| u32::from(holder.raw()) + 1);
-        holder | if self.is_open { OPEN } else { 0 } | if self.is_up { UP } else { 0 }
+        holder
+            | if self.is_open { OPEN } else { 0 }
+            | if self.is_up { UP } else { 0 }
+            | if self.is_draining { DRAINING } else { 0 }
     }
 
     fn unpack(packed: u32) -> Self {
         let [holder, ..] = packed.to_le_bytes();
         let holder = holder.checked_sub(1).and_then(NodeId::new);
-        Self { holder, is_open: packed & OPEN != 0, is_up: packed & UP != 0 }
+        Self {
+            holder,
+            is_open: packed & OPEN != 0,
+            is_up: packed & UP != 0,
+            is_draining: packed & DRAINING != 0,
+        }
     }
 }
 
@@ -104,7 +123,9 @@ impl SharedLeases {
         Self {
             groups: array::from_fn(|_| AtomicU32::default()),
             closed_at: array::from_fn(|_| AtomicU64::default()),
+            opened_at: array::from_fn(|_| AtomicU64::default()),
             links: array::from_fn(|_| AtomicU32::default()),
+            dead: AtomicU32::default(),
             readers: AtomicU32::default(),
             is_muted: AtomicBool::default(),
             announced: AtomicU64::default(),
@@ -124,15 +145,19 @@ impl SharedLeases {
                 links.filter(|(_, link)| link.state == LinkState::Up).map(|(id, _)| id).collect();
             cell.store(up.0.into(), Ordering::Relaxed);
         }
+        let dead = NodeId::all().zip(&view.nodes).filter(|(_, node)| node.state == PeerState::Dead);
+        self.dead.store(dead.map(|(id, _)| id).collect::<NodeSet>().0, Ordering::Relaxed);
         let mut has_changed = false;
         for ((cell, group), id) in self.groups.iter().zip(&view.groups).zip(GroupId::all()) {
             let lease = LeaseState {
                 holder: group.holder,
                 is_open: open.contains(id),
                 is_up: group.state == GroupState::Serving,
+                is_draining: group.is_draining,
             };
-            if !lease.is_open && self.get(id).is_open {
-                self.closed_at.get(id.index()).into_iter().for_each(|at| at.store(now.0, Ordering::Relaxed));
+            if lease.passes() != self.get(id).passes() {
+                let times = if lease.passes() { &self.opened_at } else { &self.closed_at };
+                times.get(id.index()).into_iter().for_each(|at| at.store(now.0, Ordering::Relaxed));
             }
             has_changed |= cell.swap(lease.pack(), Ordering::AcqRel) != lease.pack();
         }
@@ -180,6 +205,13 @@ impl SharedLeases {
         Instant(self.closed_at.get(group.index()).map_or(0, |at| at.load(Ordering::Relaxed)))
     }
 
+    /// Returns whether the group's packets passed at a recent time. The gate may have opened again since.
+    pub fn passed_at(&self, group: GroupId, at: Instant) -> bool {
+        let passes = self.get(group).passes();
+        let opened_at = self.opened_at.get(group.index()).map_or(0, |at| at.load(Ordering::Relaxed));
+        at < self.closed_at(group) || passes && at >= Instant(opened_at)
+    }
+
     pub fn is_announced(&self, group: GroupId) -> bool {
         let awaiting_routes = self.awaiting_routes.load(Ordering::Acquire);
         GroupSet(self.announced.load(Ordering::Acquire) & !awaiting_routes).contains(group)
@@ -189,6 +221,10 @@ impl SharedLeases {
     pub fn links(&self, node: NodeId) -> LinkSet {
         let links = self.links.get(node.index()).map_or(0, |links| links.load(Ordering::Relaxed));
         LinkSet(links as u8)
+    }
+
+    pub fn dead_nodes(&self) -> NodeSet {
+        NodeSet(self.dead.load(Ordering::Relaxed))
     }
 
     /// Returns whether connection messages may be sent to a node. False until its release is known.
@@ -229,8 +265,12 @@ mod tests {
                 leases.update(&view, open, NOW);
                 assert_eq!(waker.reset(), has_changed, "{holder:?} {state:?}");
             }
-            let expected =
-                LeaseState { holder, is_open: open.contains(web), is_up: state == GroupState::Serving };
+            let expected = LeaseState {
+                holder,
+                is_open: open.contains(web),
+                is_up: state == GroupState::Serving,
+                is_draining: false,
+            };
             assert_eq!(leases.get(web), expected);
         }
     }
@@ -252,6 +292,16 @@ mod tests {
             leases.update(&view, GroupSet(2), at);
             assert!(!leases.is_announced(web) && leases.closed_at(web) == NOW, "{at:?}");
         }
+    }
+
+    #[test]
+    fn a_gate_that_has_opened_again_was_still_closed_in_between() {
+        let leases = SharedLeases::new(Waker::new().unwrap());
+        let view = Snapshot { groups: vec![GroupView::default()], ..Snapshot::default() };
+        for (open, at) in [(1, 10), (0, 20), (1, 30)] {
+            leases.update(&view, GroupSet(open), Instant(at));
+        }
+        assert_eq!([15, 25, 35].map(|at| leases.passed_at(GroupId::FIRST, Instant(at))), [true, false, true]);
     }
 
     #[test]

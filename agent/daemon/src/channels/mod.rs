@@ -3,6 +3,8 @@
 
 pub mod clients;
 pub mod commands;
+pub mod drain_view;
+pub mod drains;
 pub mod executor;
 pub mod frame;
 pub mod gaps;

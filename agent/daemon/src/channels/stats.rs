@@ -2,6 +2,7 @@
 //! thread reads them. The eBPF programs count rejected frames separately, in a map.
 
 use std::array;
+use std::collections::BTreeMap;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicI32, AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
@@ -11,6 +12,9 @@ use agent_common::ids::{MAX_GROUPS, MAX_LINKS};
 use agent_common::maps::COUNTERS;
 use agent_config::settings::LINES_MAX;
 use agent_kernel::sched::{SchedulingClass, SchedulingReport};
+use arc_swap::ArcSwap;
+
+use crate::channels::drain_view::DrainView;
 
 /// Upper bounds of the histogram buckets in microseconds. One more bucket holds all larger values.
 pub const BUCKETS_US: [u64; 16] = [
@@ -73,6 +77,7 @@ pub struct Stats {
     pub connections: Counts,
     /// Client connections that this node has reset.
     pub connections_ended: PerGroup,
+    pub drains: ArcSwap<BTreeMap<GroupId, DrainView>>,
 }
 
 #[derive(Debug)]

@@ -12,6 +12,8 @@ use agent_core::{AddressRef, CommandReply, Failure, Instant, Transition};
 use agent_kernel::watchdog::Unguarded;
 use nix::errno::Errno;
 
+use crate::channels::drain_view::DrainProgress;
+
 /// An event for the control thread.
 ///
 /// - `Answer` carries the ticket of its command.
@@ -159,6 +161,8 @@ pub enum ConnectionEvent {
     Ended { group: GroupId, previous_holder: NodeId, count: u32 },
     /// This many long-lived clients have not reconnected.
     Missing { group: GroupId, count: u64 },
+    /// A drain has begun or ended.
+    Drain { group: GroupId, progress: DrainProgress },
     /// The connection table is full.
     Full,
     /// The local firewall blocks the packets that reset client connections.

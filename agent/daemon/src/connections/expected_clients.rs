@@ -24,6 +24,10 @@ pub struct ListCursor {
 }
 
 impl ListCursor {
+    pub fn is_due(&self, now: Instant) -> bool {
+        self.last.is_some() || self.next_at <= now
+    }
+
     /// Returns the next chunk, if one is due.
     pub fn next(
         &mut self,

@@ -14,6 +14,7 @@
 //!   list replaces all of the receiver's entries from the chunk's first connection to its last. `bounds` marks the
 //!   first (1) and the last (2) chunk. Each chunk begins with the last connection of the previous one.
 //! - The list of long-lived clients is chunked in the same way. `expected_clients` describes its encoding.
+//! - A message about a drain has no runs, but a payload that `drain::message` describes.
 
 use std::net::IpAddr;
 
@@ -68,6 +69,8 @@ pub enum MessageKind {
         is_first: bool,
         is_last: bool,
     },
+    /// A step of a drain. Releases before 0.5.0 skip it.
+    Drain,
 }
 
 impl MessageKind {
@@ -77,6 +80,7 @@ impl MessageKind {
             Self::Ended => [2, 0],
             Self::Listed { is_first, is_last } => [3, bounds(is_first, is_last)],
             Self::ExpectedClients { is_first, is_last } => [4, bounds(is_first, is_last)],
+            Self::Drain => [5, 0],
         }
     }
 
@@ -89,6 +93,7 @@ impl MessageKind {
             [4, bounds] => {
                 Some(Self::ExpectedClients { is_first: bounds & FIRST != 0, is_last: bounds & LAST != 0 })
             }
+            [5, _] => Some(Self::Drain),
             _ => None,
         }
     }
@@ -126,6 +131,24 @@ impl Batch {
     }
 }
 
+/// The part of a message between its header and its padding.
+pub trait Content {
+    fn write(&self, frame: &mut Vec<u8>);
+}
+
+impl Content for Batch {
+    fn write(&self, frame: &mut Vec<u8>) {
+        for run in self.connections.chunk_by(|one, next| one.service == next.service) {
+            let Some(Connection { service, .. }) = run.first() else { continue };
+            frame.push(if service.address.is_ipv4() { IPV4 } else { IPV6 });
+            put(frame, service);
+            // A message holds fewer than 256 connections.
+            frame.push(run.len() as u8);
+            run.iter().for_each(|connection| put(frame, &connection.client));
+        }
+    }
+}
+
 /// The header fields that identify the sender and the group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Header {
@@ -142,6 +165,8 @@ pub struct Message {
     pub header: Header,
     pub kind: MessageKind,
     pub connections: Vec<Connection>,
+    /// The content of a [`MessageKind::Drain`], with its padding.
+    pub payload: Vec<u8>,
 }
 
 /// Derives the message keys from the heartbeat keys.
@@ -159,7 +184,7 @@ fn derive_key(key: &KeyState) -> KeyState {
     KeyState::from_secret(&text[BODY_MIN..])
 }
 
-pub fn encode(header: &Header, kind: MessageKind, batch: &Batch, keys: &Keyring) -> Vec<u8> {
+pub fn encode(header: &Header, kind: MessageKind, content: &impl Content, keys: &Keyring) -> Vec<u8> {
     let mut frame = Vec::with_capacity(MESSAGE_MAX);
     frame.extend(MESSAGE_MAGIC);
     frame.extend([VERSION, keys.sign_with.raw(), header.node.raw()]);
@@ -169,14 +194,7 @@ pub fn encode(header: &Header, kind: MessageKind, batch: &Batch, keys: &Keyring)
     frame.extend(header.incarnation.to_be_bytes());
     frame.extend(header.seq.to_be_bytes());
     frame.resize(HEADER_LEN, 0);
-    for run in batch.connections.chunk_by(|one, next| one.service == next.service) {
-        let Some(Connection { service, .. }) = run.first() else { continue };
-        frame.push(if service.address.is_ipv4() { IPV4 } else { IPV6 });
-        put(&mut frame, service);
-        // A message holds fewer than 256 connections.
-        frame.push(run.len() as u8);
-        run.iter().for_each(|connection| put(&mut frame, &connection.client));
-    }
+    content.write(&mut frame);
     frame.resize(padded(frame.len()) + TAG_LEN, 0);
     if let Some(key) = key(&frame, keys) {
         sign(&mut frame, key);
@@ -211,8 +229,12 @@ pub fn decode(message: &[u8], keys: &Keyring) -> Option<Message> {
         seq: read.be64(at::SEQ),
     };
     let kind = MessageKind::from_bytes([read.byte(at::KIND), read.byte(at::BOUNDS)])?;
-    let connections = runs(frame.get(HEADER_LEN..frame.len() - TAG_LEN)?)?;
-    Some(Message { header, kind, connections })
+    let content = frame.get(HEADER_LEN..frame.len() - TAG_LEN)?;
+    Some(if kind == MessageKind::Drain {
+        Message { header, kind, connections: Vec::new(), payload: content.to_vec() }
+    } else {
+        Message { header, kind, connections: runs(content)?, payload: Vec::new() }
+    })
 }
 
 fn key<'k>(frame: &[u8], keys: &'k Keyring) -> Option<&'k KeyState> {
@@ -299,7 +321,7 @@ pub(super) mod tests {
                 MessageKind::Listed { is_first: false, is_last: true },
             ] {
                 let frame = encode(&test_header(), kind, &batch(connections.iter().copied()), &keys);
-                let message = Message { header: test_header(), kind, connections: connections.clone() };
+                let message = Message { header: test_header(), kind, connections: connections.clone(), payload: Vec::new() };
                 prop_assert_eq!(decode(&frame, &keys), Some(message));
             }
         }

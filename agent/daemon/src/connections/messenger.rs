@@ -11,7 +11,7 @@ use agent_config::settings::Settings;
 use agent_core::Instant;
 
 use crate::channels::clients::SharedLeases;
-use crate::connections::message::{self, Batch, Header, Message, MessageKind};
+use crate::connections::message::{self, Content, Header, Message, MessageKind};
 use crate::connections::sockets::MessageSockets;
 
 pub(super) struct Messenger {
@@ -60,7 +60,7 @@ impl Messenger {
         &mut self,
         id: GroupId,
         kind: MessageKind,
-        batch: &Batch,
+        content: &impl Content,
         leases: &SharedLeases,
         now: Instant,
     ) -> usize {
@@ -69,7 +69,7 @@ impl Messenger {
         if readers.is_empty() {
             return 0;
         }
-        let frame = self.write(id, kind, batch, leases.incarnation(), now);
+        let frame = self.write(id, kind, content, leases.incarnation(), now);
         self.sockets.send(&frame, readers, leases, now);
         frame.len()
     }
@@ -80,14 +80,14 @@ impl Messenger {
         &mut self,
         id: GroupId,
         kind: MessageKind,
-        batch: &Batch,
+        content: &impl Content,
         incarnation: u64,
         now: Instant,
     ) -> Vec<u8> {
         self.seq = now.0.max(self.seq + 1);
         let group = self.groups.get(&id).map_or(0, |group| group.hash);
         let header = Header { node: self.me, cluster: self.cluster, group, incarnation, seq: self.seq };
-        message::encode(&header, kind, batch, &self.keys)
+        message::encode(&header, kind, content, &self.keys)
     }
 
     /// Decodes a message from a peer. Returns `None` for a replay.
@@ -116,6 +116,7 @@ mod tests {
 
     use super::*;
     use crate::connections::connection::tests::client;
+    use crate::connections::message::Batch;
 
     fn messenger(node: &str, cluster: &str) -> Messenger {
         let file = include_str!("../../../../configs/two-node.toml")

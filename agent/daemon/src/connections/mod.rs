@@ -11,12 +11,15 @@
 //! the new holder's kernel, which has no such connection, answers that with an RST. Live local connections are
 //! not tickled, and a tickle would not harm them.
 //!
+//! With `drain`, the old holder first finishes its connections, and only those that are left are reset.
+//!
 //! No other thread waits for this one, and `agent_core` does not know about connections. The modules [`table`],
 //! [`transitions`], [`sync`] and [`tickle`] make the decisions without IO. So do [`client_table`] and
 //! [`expected_clients`], which detect clients that fail to reconnect. `thread` connects them to sockets and queues.
 
 pub mod client_table;
 pub mod connection;
+mod drain;
 pub mod expected_clients;
 pub mod groups;
 pub mod message;
@@ -43,6 +46,7 @@ use nix::errno::Errno;
 
 use crate::channels::clients::{ClientsView, ControlEnd, MESSAGES, SharedLeases};
 use crate::channels::commands::{COMMANDS, KEYRINGS, PauseReason};
+use crate::channels::drains;
 use crate::channels::frame::Frame;
 use crate::channels::queue::{Receiver, Sender, queue};
 use crate::channels::stats::Stats;
@@ -53,6 +57,8 @@ use crate::heartbeat::helper::Helper;
 /// The queue endpoints and shared state of this thread.
 pub struct Queues {
     pub waker: Waker,
+    /// Wakes the realtime thread.
+    pub rt: Waker,
     pub leases: Arc<SharedLeases>,
     /// Connection messages that the realtime thread received on a socket. This thread exits when the other
     /// end is dropped.
@@ -76,6 +82,7 @@ pub struct RemoteEnds {
 
 /// Creates the queues, and returns both sets of endpoints.
 pub fn ends(
+    rt: &Waker,
     events: Sender<ThreadEvent>,
     handed_over: Arc<OnceLock<PauseReason>>,
 ) -> Result<(Queues, RemoteEnds), Errno> {
@@ -86,6 +93,7 @@ pub fn ends(
     let (view, view_out) = triple_buffer::triple_buffer(&Arc::default());
     let leases = Arc::new(SharedLeases::new(waker.clone()));
     let queues = Queues {
+        rt: rt.clone(),
         waker,
         leases,
         messages: messages_out,
@@ -105,6 +113,7 @@ pub struct Parts {
     pub gate: GateKind,
     /// The ring buffer of connection messages that the eBPF programs received, if they are in use.
     pub messages: Option<Messages>,
+    pub drains: Option<drains::ClientsEnd>,
     /// Set if this process resumes from the state of an earlier one.
     pub is_resumed: bool,
     pub queues: Queues,

@@ -59,6 +59,12 @@ impl SyncScheduler {
         }
     }
 
+    /// Returns whether a held group has more to send before its next full list.
+    pub fn is_busy(&self, id: GroupId, connections: &Connections, now: Instant) -> bool {
+        let is_listing = self.lists.get(&id).is_none_or(|list| list.last.is_some() || list.next_at <= now);
+        is_listing || connections.has_unsent()
+    }
+
     /// Sends all new connections at once. Called when the gate closes, because another node may be about to
     /// take over.
     pub fn flush(&mut self, id: GroupId, connections: &mut Connections, now: Instant, send: SendFn<'_>) {

@@ -76,6 +76,8 @@ pub struct Connections {
     ended: VecDeque<(Instant, Connection)>,
     /// Number of connections that were not tracked because the table was full.
     pub untracked: u64,
+    /// Set while this node drains. Its lost connections are then the new holder's, and are not listed back.
+    pub is_draining: bool,
 }
 
 impl Connections {
@@ -150,6 +152,11 @@ impl Connections {
         }
     }
 
+    /// Returns whether changes wait to be sent to the peers.
+    pub fn has_unsent(&self) -> bool {
+        !self.new.is_empty() || !self.ended.is_empty()
+    }
+
     pub fn contains(&self, connection: &Connection) -> bool {
         self.known.contains_key(connection)
     }
@@ -186,8 +193,8 @@ impl Connections {
         match kind {
             MessageKind::Opened => self.add_lost(connections, limit),
             MessageKind::Ended => connections.iter().for_each(|connection| self.remove_lost(connection)),
-            // This list belongs to the client table.
-            MessageKind::ExpectedClients { .. } => {}
+            // These belong to the client table, and to the drain.
+            MessageKind::ExpectedClients { .. } | MessageKind::Drain => {}
             MessageKind::Listed { is_first, is_last } => {
                 let (Some(first), Some(last)) = (connections.first(), connections.last()) else {
                     if is_first && is_last {
@@ -216,12 +223,14 @@ impl Connections {
             && since.after(SYNC_MIN_AGE) <= now
         {
             if let Some(state) =
-                self.known.get_mut(connection).filter(|state| **state == ConnectionState::New)
+                self.known.get_mut(connection).filter(|state| [ConnectionState::New, LOST].contains(state))
             {
                 if !to.push(*connection) {
                     return;
                 }
-                *state = ConnectionState::Open;
+                if *state == ConnectionState::New {
+                    *state = ConnectionState::Open;
+                }
             }
             self.new.pop_front();
         }
@@ -249,7 +258,10 @@ impl Connections {
     /// chunk.
     pub fn fill_list(&self, first: Option<&Connection>, to: &mut Batch) -> bool {
         let from = first.map_or(Unbounded, Included);
-        let mut all = self.known.range((from, Unbounded)).filter(|(_, state)| state.is_listed());
+        let mut all = self
+            .known
+            .range((from, Unbounded))
+            .filter(|(_, state)| state.is_listed() && !(self.is_draining && state.is_lost()));
         all.all(|(connection, _)| to.push(*connection))
     }
 

@@ -6,12 +6,13 @@ mod client_tracking;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::os::fd::AsFd as _;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::thread::Builder;
 use std::time::Duration;
 
-use agent_common::{GroupId, NodeId};
+use agent_common::GroupId;
 use agent_config::ports::probed as probed_ports;
 use agent_config::settings::{GroupSettings, Settings};
 use agent_core::Instant;
@@ -21,11 +22,12 @@ use agent_kernel::connections::{self, Completeness, Messages, Packet, Tickler, W
 use nix::errno::Errno;
 use tracing::{debug, warn};
 
-use crate::channels::clients::CONNECTIONS_MAX;
+use crate::channels::clients::{CONNECTIONS_MAX, LeaseState};
 use crate::channels::stats::Stats;
 use crate::channels::thread_events::{ConnectionEvent, ThreadEvent};
 use crate::connections::client_table::{ClientTable, Minute};
 use crate::connections::connection::Connection;
+use crate::connections::drain::Drains;
 use crate::connections::expected_clients::{self, ListCursor};
 use crate::connections::groups::tracked;
 use crate::connections::message::{Batch, MessageKind};
@@ -36,8 +38,10 @@ use crate::connections::tickle::{Next, RateLimiter, Sent, TickleJob};
 use crate::connections::transitions::{GroupTransition, TransitionTracker};
 use crate::connections::{Parts, Queues, state_files};
 
-/// Polling interval. The kernel's ring buffers hold changes and messages for longer than this.
+/// Polling interval while connections open or close. The kernel's ring buffer holds changes for longer than this.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Polling interval while messages arrive faster than this. They may be forged.
+const MESSAGE_INTERVAL: Duration = Duration::from_millis(10);
 const HOUSEKEEPING_INTERVAL: Duration = Duration::from_secs(1);
 /// The kernel expires a neighbour entry a minute after its last use.
 const NEXT_HOP_INTERVAL: Duration = Duration::from_secs(30);
@@ -48,8 +52,12 @@ const MESSAGES_MAX: usize = 128;
 
 struct Group {
     id: GroupId,
+    is_routed: bool,
+    has_drain: bool,
     addresses: Vec<IpAddr>,
     connections: Connections,
+    /// The lease as of the start of this iteration, so that the changes and messages before it have been read.
+    lease: LeaseState,
     tracker: TransitionTracker,
     tickle_job: Option<TickleJob>,
     /// Set once the holder has sent its connections.
@@ -63,12 +71,20 @@ struct Group {
 }
 
 impl Group {
-    fn new(id: GroupId, config: &GroupSettings, me: NodeId, client_table: ClientTable) -> Self {
+    fn new(
+        id: GroupId,
+        config: &GroupSettings,
+        tracker: TransitionTracker,
+        client_table: ClientTable,
+    ) -> Self {
         Self {
             id,
             addresses: config.addresses.iter().map(|address| address.address).collect(),
+            is_routed: config.is_routed(),
+            has_drain: config.drain.is_some(),
             connections: Connections::default(),
-            tracker: TransitionTracker::new(me),
+            lease: LeaseState::default(),
+            tracker,
             tickle_job: None,
             is_known: false,
             client_table,
@@ -100,7 +116,11 @@ pub(super) struct Clients {
     /// `None` without CAP_NET_RAW.
     tickler: Option<Tickler>,
     received: Option<Messages>,
+    /// The last two times at which `received` had messages, the later one first.
+    received_at: [Instant; 2],
     messenger: Messenger,
+    /// `None` if no group has `drain`.
+    drains: Option<Drains>,
     sync_scheduler: SyncScheduler,
     limiter: RateLimiter,
     queues: Queues,
@@ -118,12 +138,17 @@ pub(super) struct Clients {
 impl Clients {
     /// Sets up the thread's state. This loads an eBPF program, which can take tenths of a second.
     pub(super) fn open(parts: Parts) -> Self {
-        let Parts { settings, keyring, gate, messages, is_resumed, queues, stats } = parts;
+        let Parts { settings, keyring, gate, messages, drains, is_resumed, queues, stats } = parts;
+        let drains = drains.map(|end| Drains::new(&settings, end));
         let mut client_tables = state_files::take_client_tables(&settings.runtime.state_dir);
         let mut groups = Vec::new();
         for (id, config) in tracked(&settings) {
             let client_table = client_tables.remove(&config.name).filter(|_| is_resumed).unwrap_or_default();
-            groups.push(Group::new(id, config, settings.me, client_table));
+            let tracker = match drains.as_ref().and_then(|drains| drains.draining_peer(id)) {
+                Some(node) => TransitionTracker::from_draining_peer(settings.me, node),
+                None => TransitionTracker::new(settings.me),
+            };
+            groups.push(Group::new(id, config, tracker, client_table));
         }
         let services = groups.iter().enumerate();
         let services: BTreeMap<IpAddr, usize> = services
@@ -138,6 +163,8 @@ impl Clients {
             services,
             tickler: open_tickler(),
             received: messages,
+            received_at: [Instant::ZERO; 2],
+            drains,
             messenger: Messenger::new(&settings, &keyring),
             sync_scheduler: SyncScheduler::default(),
             limiter: RateLimiter::default(),
@@ -166,10 +193,12 @@ impl Clients {
             while let Some(keyring) = self.queues.keys.take() {
                 self.messenger.set_keys(&keyring);
             }
+            self.groups.iter_mut().for_each(|group| group.lease = self.queues.leases.get(group.id));
             // Apply changes and messages first: those from before a change of holder belong to the previous
             // holder.
-            self.take_changes(now);
+            let has_changes = self.take_changes(now);
             self.receive_messages(now);
+            self.run_drains(now);
             self.handle_transitions(now);
             self.sync_to_peers(now);
             if now >= self.housekeeping_at {
@@ -182,14 +211,50 @@ impl Clients {
             if is_last {
                 return self.save_state();
             }
-            // Changes and messages do not wake this thread: there can be thousands, including forged ones.
-            self.queues.waker.wait([], tickle_at.min(now.after(POLL_INTERVAL)));
+            self.wait(tickle_at, has_changes, now);
         }
     }
 
-    /// Applies the connection changes that the local kernel reported.
-    fn take_changes(&mut self, now: Instant) {
-        let Self { watch, groups, services, stats, .. } = self;
+    /// Sleeps until there is work. Changes and messages wake an idle thread. A busy one polls them, because there
+    /// can be thousands.
+    fn wait(&self, tickle_at: Instant, has_changes: bool, now: Instant) {
+        let is_busy = has_changes || self.groups.iter().any(|group| self.has_unsent(group, now));
+        let [_, earlier_messages_at] = self.received_at;
+        let is_flooded = now < earlier_messages_at.after(MESSAGE_INTERVAL);
+        let timers = [
+            is_busy.then(|| now.after(POLL_INTERVAL)),
+            is_flooded.then(|| now.after(MESSAGE_INTERVAL)),
+            self.drains.as_ref().map(|drains| drains.next_due(now)),
+            Some(self.count_at.max(now.after(POLL_INTERVAL))),
+            Some(self.housekeeping_at),
+        ];
+        let changes = self.watch.descriptor().filter(|_| !is_busy);
+        let messages = self.received.as_ref().filter(|_| !is_flooded).map(Messages::as_fd);
+        let until = timers.into_iter().flatten().fold(tickle_at, Instant::min);
+        self.queues.waker.wait(changes.into_iter().chain(messages), until);
+    }
+
+    fn has_unsent(&self, group: &Group, now: Instant) -> bool {
+        let has_connections =
+            group.tracker.is_sender() && self.sync_scheduler.is_busy(group.id, &group.connections, now);
+        has_connections || group.tracker.is_holder() && group.list_cursor.is_due(now)
+    }
+
+    fn run_drains(&mut self, now: Instant) {
+        let Self { drains: Some(drains), messenger, queues, stats, .. } = self else { return };
+        let output = drains.run(&queues.leases, stats, now);
+        for (group, message) in &output.messages {
+            messenger.send(*group, MessageKind::Drain, message, &queues.leases, now);
+        }
+        for (group, progress) in output.events {
+            let event = ConnectionEvent::Drain { group, progress };
+            queues.events.put(ThreadEvent::Connections { at: now, event }, stats);
+        }
+    }
+
+    /// Applies the connection changes that the local kernel reported. Returns whether there were any.
+    fn take_changes(&mut self, now: Instant) -> bool {
+        let Self { watch, groups, services, drains, queues, stats, .. } = self;
         let completeness = watch.changes(&mut |change| {
             let connection = Connection::from(&change.connection);
             let Some(group_index) = services.get(&connection.service.address) else { return };
@@ -201,15 +266,22 @@ impl Clients {
                     group.client_table.opened(connection.client.address, now);
                     if !services.contains_key(&connection.client.address) {
                         group.record_client(connection.service.port, now, stats);
+                        drains
+                            .iter_mut()
+                            .for_each(|drains| drains.record_port(group.id, connection.service.port));
                     }
                 }
-                at => group.connections.ended(connection, Instant(at), group.tracker.is_open()),
+                at => {
+                    let was_open = queues.leases.passed_at(group.id, Instant(at));
+                    group.connections.ended(connection, Instant(at), was_open);
+                }
             }
         });
         match completeness {
             Completeness::Complete => {}
             Completeness::Missed => self.resync(now),
         }
+        self.watch.is_active()
     }
 
     /// Resynchronizes the tables with the kernel's list of connections.
@@ -245,12 +317,16 @@ impl Clients {
 
     /// Handles changes of each group's holder and of this node's gates.
     fn handle_transitions(&mut self, now: Instant) {
-        let Self { groups, sync_scheduler, messenger, queues, minute, .. } = self;
+        let Self { groups, sync_scheduler, messenger, drains, queues, minute, .. } = self;
         let leases = &queues.leases;
         let mut moved_vips = Vec::new();
         for group in groups {
             let Group { id, connections, tracker, tickle_job, client_table, .. } = group;
-            while let Some(transition) = tracker.next_transition(leases.get(*id), leases.is_announced(*id)) {
+            // The clients of a draining peer are reset only afterwards.
+            let is_forwarding = drains.as_ref().is_some_and(|drains| drains.draining_peer(*id).is_some());
+            let lease = LeaseState { is_up: group.lease.is_up && !is_forwarding, ..group.lease };
+            connections.is_draining = lease.is_draining;
+            while let Some(transition) = tracker.next_transition(lease, leases.is_announced(*id)) {
                 match transition {
                     GroupTransition::GateClosed => {
                         client_table.stop_serving(now, *minute);
@@ -263,16 +339,16 @@ impl Clients {
                         group.is_known = false;
                         // The new holder will send its own list.
                         *client_table = ClientTable::default();
-                        if connections.mark_all_lost() {
+                        // A drain also waits for closed sockets with unsent data, which are not tracked.
+                        if connections.mark_all_lost() || group.has_drain {
                             moved_vips.extend(&group.addresses);
                         }
                     }
                     GroupTransition::Serves { previous_holder } => {
-                        let is_routed =
-                            self.settings.groups.get(id.index()).is_some_and(|group| group.is_routed());
                         let has_lost = connections.lost(None).next().is_some();
-                        *tickle_job = has_lost
-                            .then(|| TickleJob::new(previous_holder, now.after(TICKLE_DELAY), is_routed));
+                        *tickle_job = has_lost.then(|| {
+                            TickleJob::new(previous_holder, now.after(TICKLE_DELAY), group.is_routed)
+                        });
                         client_table.start_serving(previous_holder != self.settings.me, now);
                     }
                 }
@@ -297,13 +373,15 @@ impl Clients {
 
     /// Applies the messages received from peers.
     fn receive_messages(&mut self, now: Instant) {
-        let Self { groups, messenger, queues, received, minute, .. } = self;
+        let Self { groups, messenger, drains, queues, received, received_at, minute, .. } = self;
         for frame in queues.messages.drain() {
-            apply_message(groups, messenger, frame.bytes(), now, *minute);
+            apply_message(groups, messenger, drains.as_mut(), frame.bytes(), now, *minute);
         }
+        let [latest, _] = *received_at;
         for _ in 0..MESSAGES_MAX {
             let Some(message) = received.as_mut().and_then(Messages::next) else { return };
-            apply_message(groups, messenger, message, now, *minute);
+            *received_at = [now, latest];
+            apply_message(groups, messenger, drains.as_mut(), message, now, *minute);
         }
     }
 
@@ -319,7 +397,7 @@ impl Clients {
 
     fn sync_to_peers(&mut self, now: Instant) {
         let Self { groups, sync_scheduler, messenger, queues, .. } = self;
-        let held = groups.iter_mut().filter(|group| group.tracker.is_holder());
+        let held = groups.iter_mut().filter(|group| group.tracker.is_sender());
         let mut held: Vec<_> = held.map(|group| (group.id, &mut group.connections)).collect();
         sync_scheduler.send_due(now, &mut held, &mut |id, kind, batch| {
             messenger.send(id, kind, batch, &queues.leases, now)
@@ -423,19 +501,31 @@ impl Clients {
     }
 }
 
-/// Applies one message from a peer, if it is authentic, new, and from the group's holder.
+/// Applies one message from a peer, if it is authentic, new, and from a node that has the group's connections.
 fn apply_message(
     groups: &mut [Group],
     messenger: &mut Messenger,
+    drains: Option<&mut Drains>,
     bytes: &[u8],
     now: Instant,
     minute: Minute,
 ) {
     let Some((id, message)) = messenger.accept(bytes) else { return };
+    let from = message.header.node;
+    if message.kind == MessageKind::Drain {
+        return drains.into_iter().for_each(|drains| drains.receive(id, from, &message.payload));
+    }
     let Some(group_index) = groups.iter().position(|group| group.id == id) else { return };
     let limit = limit(groups, group_index);
-    let known = groups.get_mut(group_index).filter(|group| group.tracker.accepts_from(message.header.node));
-    let Some(group) = known else { return };
+    let Some(group) = groups.get_mut(group_index) else { return };
+    if message.kind == MessageKind::Opened && group.tracker.has_succeeded(from) {
+        // The previous holder reports its youngest connections as its gate closes, which races the election.
+        group.connections.apply(message.kind, &message.connections, limit);
+        group.tickle_job = Some(TickleJob::new(from, now.after(TICKLE_DELAY), group.is_routed));
+    }
+    if !group.tracker.accepts_from(from) {
+        return;
+    }
     if let MessageKind::ExpectedClients { is_first, is_last } = message.kind {
         group.client_table.apply_chunk(
             &expected_clients::read(&message.connections, minute),

@@ -438,7 +438,7 @@ impl MainLoop {
         self.update_suspicions(&status);
         if self.leaving {
             info!(
-                "still leaving: a service or virtual IP has not stopped yet, or a peer has not acknowledged the shutdown"
+                "still leaving: connections are draining, a service or virtual IP has not stopped yet, or a peer has not acknowledged the shutdown"
             );
             self.leave_gracefully();
         } else if self.context.agent.process.must_leave {
@@ -510,6 +510,9 @@ impl MainLoop {
                     self.reserved.insert(*id, clock::now());
                 }
                 self.submit_operation(found.map(OperatorCommand::Reserve), client);
+            }
+            Request::EndDrain { group } => {
+                self.submit_operation(self.select_group(group).map(OperatorCommand::EndDrain), client)
             }
             Request::Cleanup { group } => self.cleanup(group, client),
             Request::Resync { group, from } => client.finish(self.resync(&group, &from)),

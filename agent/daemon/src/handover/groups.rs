@@ -36,6 +36,7 @@ fn removed(group: &GroupSnapshot, me: NodeId) -> GroupSettings {
         undecided: Vec::new(),
         removed: Some(Removed { exclusive: group.exclusive }),
         end_connections: false,
+        drain: None,
         alert_missing_clients: false,
         probe_port: None,
         client_interfaces: Vec::new(),

@@ -124,7 +124,8 @@ impl Handover {
         let groups = GroupId::all().zip(&self.state.groups).zip(&self.config.groups);
         for ((group, state), snapshot) in groups {
             let is_mine = state.vote.held() && state.vote.candidate == settings.me.raw();
-            if is_mine && !is_over {
+            let is_draining = state.drain.is_some_and(|drain| now < drain.until);
+            if (is_mine || is_draining) && !is_over {
                 retained.groups.insert(group);
             }
             let configured = settings.groups.get(group.index()).map_or(&[][..], |group| &group.addresses);

@@ -59,6 +59,7 @@ fn state() -> HandoverState {
         ready_since: None,
         initial_score: None,
         has_reached_gateway: false,
+        drain: None,
         has_newest_data: false,
         services: HandoverServices::default(),
         confirmed_stopped: NodeSet::EMPTY,

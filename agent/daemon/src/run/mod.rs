@@ -37,6 +37,7 @@ use tracing::{info, warn};
 
 use crate::addresses::{AddressManager, leftovers};
 use crate::bgp;
+use crate::channels::drains;
 use crate::channels::frame::Frame;
 use crate::channels::queue::Sender;
 use crate::channels::stats::Stats;
@@ -194,7 +195,7 @@ fn run_session(
         gateways::start(settings, &queues.rt.waker).map_err(thread_error("gateway"))?.unzip();
     let _services = executor::start(settings, &process.invocation, &start, queues.services, &stats)
         .map_err(thread_error("services"))?;
-    let _clients =
+    let (_clients, drains) =
         start_clients(settings, &keyring, &start, &mut network, queues.clients, queues.messages, &stats)?;
     let bgp_view = Arc::clone(&queues.bgp.view);
     let routes = speaker.start(settings, queues.bgp, &stats).map_err(thread_error("bgp"))?;
@@ -234,6 +235,7 @@ fn run_session(
         gateways,
         routes,
         probe_ports: probe.as_ref().map(ProbeThread::channel),
+        drains,
         sender: HeartbeatSender::new(settings.names(), &settings.links, &keyring),
         queues: queues.rt,
         gates: network.gates,
@@ -284,19 +286,23 @@ fn start_clients(
     queues: connections::Queues,
     messages: Sender<Frame>,
     stats: &Arc<Stats>,
-) -> Result<Option<Helper>, RunError> {
+) -> Result<(Option<Helper>, Option<drains::RtEnd>), RunError> {
+    let drained = Some(addresses::drained_groups(settings)).filter(|groups| !groups.is_empty());
+    let maps = drained.map(|groups| network::open_drains(settings, groups, network.gate_kind));
+    let (rt_end, drains) = maps.map(|maps| drains::ends(maps, &queues.rt, &queues.waker)).unzip();
     let clients = connections::start(connections::Parts {
         settings: Arc::clone(settings),
         keyring: keyring.clone(),
         gate: network.gate_kind,
         messages: network.messages.take(),
+        drains,
         is_resumed: matches!(start, config::Start::Resumed(_)),
         queues,
         stats: Arc::clone(stats),
     });
     let clients = clients.map_err(thread_error("clients"))?;
     network.receiver.messages = clients.is_some().then_some(messages);
-    Ok(clients)
+    Ok((clients, rt_end))
 }
 
 /// Opens the socket for gratuitous ARP and unsolicited NA. Without it, virtual IPs are still served.
@@ -411,6 +417,7 @@ fn group_config(group: &GroupSettings, settings: &Settings) -> config::GroupConf
         services,
         has_required_check: local.checks.iter().any(|check| check.mode == CheckMode::Require),
         has_single_path: interfaces.len() + usize::from(group.probe_port.is_some()) <= 1,
+        drain: group.drain.filter(|_| group.prefer.contains(&settings.me)),
         client_links: settings.client_links(group),
     }
 }

@@ -5,6 +5,7 @@
 use std::io::ErrorKind;
 use std::net::IpAddr;
 
+use agent_common::GroupSet;
 use agent_config::keys::Keyring;
 use agent_config::settings::{ReceiveMode, Settings, XdpSetting};
 use agent_config::{addresses, ports};
@@ -15,6 +16,7 @@ use agent_kernel::net::endpoint::LinkEndpoint;
 use agent_kernel::net::interface::Interface;
 use agent_kernel::net::link::{self, Link};
 use agent_kernel::xdp::counters::{KernelView, NoKernel};
+use agent_kernel::xdp::drain::{self, DrainGates, DrainPaths};
 use agent_kernel::xdp::gate::GateLifecycle;
 use agent_kernel::xdp::load::{self, Attached, Kernel, Loaded, Programs, cluster_config};
 use agent_kernel::xdp::mapped::Gates;
@@ -114,6 +116,23 @@ pub(super) fn set_up(
         gate_kind,
         probe_filter,
     })
+}
+
+/// Opens the maps of the `drained` groups, which only work with the kernel's gate.
+pub(super) fn open_drains(
+    settings: &Settings,
+    drained: GroupSet,
+    gate: GateKind,
+) -> Option<(DrainGates, DrainPaths)> {
+    if gate != GateKind::Kernel {
+        warn!("`drain` has no effect on this node, because its gate is not in the kernel");
+        // Half a gate may still be attached, with the drains of an earlier process.
+        let _ = drain::open(&settings.runtime.bpffs, GroupSet::EMPTY);
+        return None;
+    }
+    drain::open(&settings.runtime.bpffs, drained)
+        .inspect_err(|error| warn!("`drain` has no effect on this node: {error:#}"))
+        .ok()
 }
 
 /// Loads the filter of the probe ports. If that fails, the core must not rely on the kernel's gate.

@@ -64,7 +64,8 @@ pub(super) fn create(settings: &Settings) -> Result<Queues, Errno> {
     let readiness = Arc::new(InterfaceReadiness::new(settings, takeover.clone()));
     let gates = Arc::new(OpenGates::new(takeover.clone()));
     let handed_over = Arc::new(OnceLock::new());
-    let (clients, ends) = connections::ends(thread_events.add(EVENT_QUEUE_SMALL), Arc::clone(&handed_over))?;
+    let (clients, ends) =
+        connections::ends(&rt, thread_events.add(EVENT_QUEUE_SMALL), Arc::clone(&handed_over))?;
     Ok(Queues {
         bgp: bgp::Queues {
             rt: rt.clone(),

@@ -121,6 +121,7 @@ fn settings(me: u8, port: u16) -> Settings {
             undecided: Vec::new(),
             removed: None,
             end_connections: true,
+            drain: None,
             alert_missing_clients: false,
             probe_port: None,
             client_interfaces: Vec::new(),
@@ -170,6 +171,7 @@ fn core_config(settings: &Settings, incarnation: u64, services: ServicesKind) ->
                 services,
                 has_required_check: false,
                 has_single_path: true,
+                drain: None,
                 client_links: agent_common::LinkSet(1),
             })
             .collect(),
@@ -275,6 +277,7 @@ fn build(settings: &Settings, incarnation: u64, services_kind: ServicesKind) -> 
         config: core_config(settings, incarnation, services_kind),
         kernel: None,
         probe_ports: None,
+        drains: None,
         receiver: FrameReceiver::new(cluster_config(settings, incarnation), &keyring),
         sockets: paths,
         serial,

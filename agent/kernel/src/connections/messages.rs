@@ -1,6 +1,8 @@
 //! Reads the messages in which other nodes report their client connections. The eBPF programs that receive
 //! heartbeats forward them through a ring buffer.
 
+use std::os::fd::{AsFd, BorrowedFd};
+
 use agent_common::maps::connections::{MESSAGE_MAX, Message};
 use aya::maps::{MapData, RingBuf};
 
@@ -22,6 +24,12 @@ impl Messages {
         self.message.clear();
         self.message.extend_from_slice(message(&record));
         Some(&self.message)
+    }
+}
+
+impl AsFd for Messages {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.ring.as_fd()
     }
 }
 

@@ -3,6 +3,7 @@
 
 use std::io;
 use std::net::IpAddr;
+use std::os::fd::{AsFd as _, BorrowedFd};
 use std::time::Duration;
 
 use agent_common::maps::connections::{Connection, ConnectionChange};
@@ -37,6 +38,7 @@ pub struct Watch {
     addresses: Addresses,
     events: Option<Events>,
     schedule: ListSchedule,
+    is_active: bool,
 }
 
 impl Watch {
@@ -46,7 +48,12 @@ impl Watch {
         let addresses: Addresses = addresses.into_iter().map(Into::into).collect();
         let events = if addresses.is_empty() { None } else { open_events(&addresses) };
         let every = if events.is_some() { RESYNC_INTERVAL } else { POLL_INTERVAL };
-        Self { addresses, events, schedule: ListSchedule { interval: every, missed: true, last: Instant(0) } }
+        Self {
+            addresses,
+            events,
+            is_active: false,
+            schedule: ListSchedule { interval: every, missed: true, last: Instant(0) },
+        }
     }
 
     /// Passes each new change to `on_change`, in order. Call this at least once per second, because the
@@ -58,14 +65,26 @@ impl Watch {
         if self.addresses.is_empty() {
             return Completeness::Complete;
         }
+        self.is_active = false;
         if let Some(events) = &mut self.events {
             self.schedule.missed |= events.drain(&mut |change| {
+                self.is_active = true;
                 if has_remote_client(&change.connection) {
                     on_change(change);
                 }
             });
         }
         if self.schedule.is_due(clock::now()) { Completeness::Missed } else { Completeness::Complete }
+    }
+
+    /// Returns whether the last call of [`Self::changes`] found any, including those of local clients.
+    pub const fn is_active(&self) -> bool {
+        self.is_active
+    }
+
+    /// Returns a descriptor that is readable while there are new changes.
+    pub fn descriptor(&self) -> Option<BorrowedFd<'_>> {
+        self.events.as_ref().map(|events| events.changes.as_fd())
     }
 
     /// Lists all connections. This takes 10 ms with few connections, and 100 ms with 100,000.

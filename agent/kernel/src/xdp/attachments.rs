@@ -228,7 +228,7 @@ fn load_stand_ins(pins: &mut Pins) -> anyhow::Result<Ebpf> {
     pins.restore()?;
     let mut loader = EbpfLoader::new();
     pins.pin_maps(&mut loader)?;
-    Ok(object::load(&mut loader)?)
+    Ok(object::load_variant(&mut loader, pins.has_drains)?)
 }
 
 fn replace(program: &mut SchedClassifier, link: FdLink) -> anyhow::Result<FdLink> {
@@ -275,7 +275,7 @@ mod tests {
     use aya::EbpfLoader;
     use nix::sched::{CloneFlags, unshare};
 
-    use crate::xdp::object::{OBJECT, classifier};
+    use crate::xdp::object::{OBJECT, classifier, load_variant};
 
     fn filters(side: &str) -> String {
         let output = std::process::Command::new("tc").args(["filter", "show", "dev", "lo", side]).output();
@@ -293,7 +293,7 @@ mod tests {
         for (hook, side) in [(Hook::GateOut, "egress"), (Hook::GateIn, "ingress")] {
             let handle = "handle 0x695";
             for round in 0..2 {
-                let mut ebpf = EbpfLoader::new().load(OBJECT).expect("the object loads");
+                let mut ebpf = load_variant(&mut EbpfLoader::new(), false).expect("the object loads");
                 let program = classifier(&mut ebpf, hook).expect("the kernel takes it");
                 attach_filter(program, super::handle(0, hook), hook, &device)
                     .unwrap_or_else(|error| panic!("{round}: {error}"));

@@ -66,7 +66,10 @@ impl GateLifecycle {
         let directory = &settings.runtime.bpffs;
         if settings.runtime.xdp != XdpSetting::Off || directory.exists() {
             match Pins::open(directory) {
-                Ok(pins) => attachments.pins = Some(pins),
+                Ok(mut pins) => {
+                    pins.has_drains = !addresses::drained_groups(settings).is_empty();
+                    attachments.pins = Some(pins);
+                }
                 Err(error) => problem = Some(error),
             }
         }

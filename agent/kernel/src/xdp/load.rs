@@ -9,6 +9,7 @@ use agent_common::ids::{MAX_NODES, NodeSet};
 use agent_common::maps::{
     ClusterConfig, DUPLICATE_KINDS, DuplicateNode, Gap, LinkConfig, LinkTable, PeerSlot, name,
 };
+use agent_config::addresses;
 use agent_config::keys::Keyring;
 use agent_config::receive_mode::{self, ModeReason};
 use agent_config::settings::{ReceiveMode, Settings, XdpSetting};
@@ -226,7 +227,8 @@ fn load(
     gate.prepare(&mut loader);
     let log_refused = settings.runtime.log_refused;
     refused::set_enabled(&mut loader, log_refused);
-    let mut ebpf = object::load(&mut loader).map_err(explain)?;
+    let has_drains = !addresses::drained_groups(settings).is_empty();
+    let mut ebpf = object::load_variant(&mut loader, has_drains).map_err(explain)?;
     // Before the maps are taken: a program that is loaded refers to them by descriptors that `ebpf` still holds.
     if !log_refused {
         gate.adopt_programs(&mut ebpf);
@@ -266,10 +268,11 @@ pub fn prepare(settings: &Settings) -> anyhow::Result<()> {
         return Ok(());
     }
     let mut loader = EbpfLoader::new();
-    pins::use_pinned_maps(directory, &mut loader).context("the maps cannot be pinned")?;
+    let has_drains = !addresses::drained_groups(settings).is_empty();
+    pins::use_pinned_maps(directory, has_drains, &mut loader).context("the maps cannot be pinned")?;
     refused::set_enabled(&mut loader, false);
-    let mut ebpf =
-        object::load(&mut loader).context("the eBPF object of this version could not be loaded")?;
+    let mut ebpf = object::load_variant(&mut loader, has_drains)
+        .context("the eBPF object of this version could not be loaded")?;
     pins::adopt_programs(&mut ebpf, directory);
     let refused = "the kernel refused the programs of this version";
     load_receivers(&mut ebpf, settings).context(refused)?;

@@ -16,20 +16,20 @@ use nix::errno::Errno;
 use nix::sys::mman::{MapFlags, ProtFlags, mmap, munmap};
 
 /// A BPF array map with `N` values.
-struct Mapped<T, const N: usize>(NonNull<T>);
+pub(super) struct Mapped<T, const N: usize>(NonNull<T>);
 
 // SAFETY: the mapping belongs to the process, not to a thread.
 unsafe impl<T, const N: usize> Send for Mapped<T, N> {}
 
 impl<T, const N: usize> Mapped<T, N> {
-    fn new(map: impl AsFd, protection: ProtFlags) -> Result<Self, Errno> {
+    pub(super) fn new(map: impl AsFd, protection: ProtFlags) -> Result<Self, Errno> {
         let length = NonZeroUsize::new(size_of::<[T; N]>()).ok_or(Errno::EINVAL)?;
         // SAFETY: a new mapping at an address that the kernel chooses touches no memory of ours.
         let base = unsafe { mmap(None, length, protection, MapFlags::MAP_SHARED, map, 0) }?;
         Ok(Self(base.cast()))
     }
 
-    fn at(&self, index: usize) -> *mut T {
+    pub(super) fn at(&self, index: usize) -> *mut T {
         // SAFETY: the mapping holds `N` values.
         unsafe { self.0.as_ptr().add(index % N) }
     }

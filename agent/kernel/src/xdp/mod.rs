@@ -5,6 +5,7 @@
 //! - `attachments`: attaches and detaches classifiers; `chain` reads them back.
 //! - `receive`: the program that receives heartbeats; `gate`: the gate on all interfaces.
 //! - `probe_filter`: the gate on the sockets of probe ports.
+//! - `drain`: the maps with which the gate drains and forwards connections.
 //! - `load`: sets all of this up when the agent starts.
 //!
 //! `mapped` accesses the shared maps without system calls, and `counters` with them. `refused` logs rejected
@@ -14,6 +15,7 @@ pub mod attachments;
 pub mod bpffs;
 mod chain;
 pub mod counters;
+pub mod drain;
 pub mod gate;
 pub mod load;
 pub mod mapped;

@@ -3,6 +3,7 @@
 
 use std::borrow::Cow;
 
+use agent_common::maps::drain;
 use agent_config::receive_mode;
 use agent_config::settings::{Settings, XdpSetting};
 use aya::programs::{ProgramError, SchedClassifier, Xdp};
@@ -40,6 +41,17 @@ impl Hook {
             Self::GateOut => "xbeat_gate_out",
         }
     }
+
+    /// Returns the name of the program that [`load_variant`] has selected.
+    pub fn program_in(self, ebpf: &Ebpf) -> &'static str {
+        match (self, ebpf.map(drain::DRAINS).is_some()) {
+            (Self::GateIn, true) => "xbeat_drain_in",
+            (Self::GateOut, true) => "xbeat_drain_out",
+            (Self::GateIn | Self::GateOut, false) | (Self::HeartbeatsXdp | Self::HeartbeatsTc, _) => {
+                self.program()
+            }
+        }
+    }
 }
 
 /// Returns the XDP program, and loads it if necessary.
@@ -54,7 +66,7 @@ pub fn xdp(ebpf: &mut Ebpf) -> Result<&mut Xdp, ProgramError> {
 
 /// Returns the classifier of a hook, and loads it if necessary.
 pub fn classifier(ebpf: &mut Ebpf, hook: Hook) -> Result<&mut SchedClassifier, ProgramError> {
-    let program = ebpf.program_mut(hook.program()).ok_or(ProgramError::NotLoaded)?;
+    let program = ebpf.program_mut(hook.program_in(ebpf)).ok_or(ProgramError::NotLoaded)?;
     let program: &mut SchedClassifier = program.try_into()?;
     if program.fd().is_err() {
         program.load()?;
@@ -76,6 +88,16 @@ pub fn load_receivers(ebpf: &mut Ebpf, settings: &Settings) -> Result<(), Progra
 /// Loads the object's maps.
 pub fn load(loader: &mut EbpfLoader<'_>) -> Result<Ebpf, EbpfError> {
     loader.load(&for_this_kernel(OBJECT))
+}
+
+/// Loads the maps for a gate with or without drains. The one without keeps none of their maps or instructions.
+pub fn load_variant(loader: &mut EbpfLoader<'_>, has_drains: bool) -> Result<Ebpf, EbpfError> {
+    if has_drains {
+        return load(loader.map_max_entries(drain::FLOWS, drain::FLOWS_MAX));
+    }
+    let mut ebpf = load(loader)?;
+    drain::MAPS.iter().for_each(|name| drop(ebpf.take_map(name)));
+    Ok(ebpf)
 }
 
 /// The XDP program declares multi-buffer support, so that drivers accept it with jumbo frames. Linux before 5.18 refuses that flag

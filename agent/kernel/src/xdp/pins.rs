@@ -24,6 +24,7 @@ use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 
 use agent_common::ids::MAX_GROUPS;
+use agent_common::maps::drain::{self, Drain};
 use agent_common::maps::{self, Gate, GateAddress, MinEpoch, name};
 use agent_common::wire::Names;
 use agent_common::{GroupId, GroupSet};
@@ -34,7 +35,7 @@ use anyhow::Context as _;
 use aya::maps::{Array, HashMap, Map, MapData, MapError};
 use aya::programs::links::{FdLink, LinkError, PinnedLink};
 use aya::programs::{Program, ProgramError, ProgramInfo, SchedClassifier, Xdp};
-use aya::{Ebpf, EbpfLoader};
+use aya::{Ebpf, EbpfLoader, Pod};
 use aya_obj::programs::XdpAttachType;
 use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
@@ -88,6 +89,8 @@ const FILE_LIMIT_PER_LINK: u64 = 4;
 /// attached if the pins are removed, and can be pinned again.
 pub struct Pins {
     directory: PathBuf,
+    /// Set if the maps of drains are pinned too.
+    pub(super) has_drains: bool,
     /// By the path of the pin, which may have been removed meanwhile. `None` if only the pin keeps the link
     /// attached, to save open files.
     links: BTreeMap<PathBuf, Option<HeldLink>>,
@@ -137,6 +140,7 @@ impl Pins {
             found.iter().filter(|path| has_name_prefix(path, PROGRAMS_PREFIX)).flat_map(|path| files(path));
         Ok(Self {
             directory: directory.to_owned(),
+            has_drains: false,
             links: BTreeMap::new(),
             until_reboot: Vec::new(),
             shares_heartbeat_maps: !has_other_layout && map_path(directory, name::SLOTS).exists(),
@@ -148,15 +152,12 @@ impl Pins {
         })
     }
 
-    /// Prepares a start without handover state. Closes the gates that an earlier agent left open, since its
+    /// Prepares a start without handover state. Closes the gates and drains that an earlier agent left open, since its
     /// leases do not carry over, and removes the heartbeat maps and the programs that use them.
     pub fn reset(&mut self) -> anyhow::Result<()> {
         self.shares_heartbeat_maps = false;
-        let path = map_path(&self.directory, name::GATES);
-        if path.exists() {
-            close_gates(&path)
-                .with_context(|| format!("the gates found in {} cannot be closed", path.display()))?;
-        }
+        clear::<Gate>(&map_path(&self.directory, name::GATES))?;
+        clear::<Drain>(&map_path(&self.directory, drain::DRAINS))?;
         self.entries()
             .iter()
             .filter(|path| has_name_prefix(path, PROGRAMS_PREFIX))
@@ -170,12 +171,12 @@ impl Pins {
 
     /// Configures `loader` to use the pinned maps, and to create and pin any that are missing.
     pub fn pin_maps(&self, loader: &mut EbpfLoader<'_>) -> io::Result<()> {
-        use_pinned_maps(&self.directory, loader)
+        use_pinned_maps(&self.directory, self.has_drains, loader)
     }
 
     /// Holds the maps open, once they are pinned.
     pub fn hold_maps(&mut self) -> Result<(), MapError> {
-        let paths = pinned_maps().map(|map| map_path(&self.directory, map));
+        let paths = pinned_maps(self.has_drains).map(|map| map_path(&self.directory, map));
         let held = paths.map(|path| MapData::from_pin(&path).map(|map| (path, map)));
         self.held_maps = held.collect::<Result<_, _>>()?;
         Ok(())
@@ -284,7 +285,8 @@ impl Pins {
     /// Removes everything that this process does not use: links of interfaces that are gone, maps of another layout.
     pub fn remove_stale(&self) {
         let programs = programs_directory(&self.directory);
-        let maps: Vec<PathBuf> = pinned_maps().map(|map| map_path(&self.directory, map)).collect();
+        // Pinned programs refer to the maps of drains, and a reload may need them again.
+        let maps: Vec<PathBuf> = pinned_maps(true).map(|map| map_path(&self.directory, map)).collect();
         for path in self.entries() {
             if has_name_prefix(&path, MAPS_PREFIX) {
                 files(&path).filter(|file| !maps.contains(file)).for_each(|file| remove(&file));
@@ -348,9 +350,16 @@ fn lock(directory: &Path) -> anyhow::Result<(Flock<File>, bool)> {
     anyhow::bail!("another agent uses {} (give each its own `bpffs` in [runtime])", directory.display())
 }
 
-fn close_gates(gates: &Path) -> Result<(), MapError> {
-    let mut gates: Array<MapData, Gate> = Array::try_from(Map::Array(MapData::from_pin(gates)?))?;
-    (0..MAX_GROUPS as u32).try_for_each(|group| gates.set(group, Gate::default(), 0))
+/// Zeroes every group's value in an array, if that is pinned.
+fn clear<T: Pod + Default>(path: &Path) -> anyhow::Result<()> {
+    if !path.exists() {
+        return Ok(());
+    }
+    let cleared = MapData::from_pin(path).and_then(|map| {
+        let mut values: Array<MapData, T> = Array::try_from(Map::Array(map))?;
+        (0..MAX_GROUPS as u32).try_for_each(|group| values.set(group, T::default(), 0))
+    });
+    cleared.with_context(|| format!("the gates found in {} cannot be closed", path.display()))
 }
 
 /// Returns the groups that are reserved for this node and whose gates were left open without expiry. This
@@ -415,14 +424,15 @@ fn remove(path: &Path) {
     }
 }
 
-fn pinned_maps() -> impl Iterator<Item = &'static str> {
-    HEARTBEAT_MAPS.into_iter().chain(GATE_MAPS).chain([name::GATE_FILTER])
+fn pinned_maps(has_drains: bool) -> impl Iterator<Item = &'static str> {
+    let drains = drain::MAPS.into_iter().filter(move |_| has_drains);
+    HEARTBEAT_MAPS.into_iter().chain(GATE_MAPS).chain([name::GATE_FILTER]).chain(drains)
 }
 
 /// Configures `loader` to use the maps pinned in `directory`, without taking its lock.
-pub fn use_pinned_maps(directory: &Path, loader: &mut EbpfLoader<'_>) -> io::Result<()> {
+pub fn use_pinned_maps(directory: &Path, has_drains: bool, loader: &mut EbpfLoader<'_>) -> io::Result<()> {
     make_maps_directories(directory)?;
-    for map in pinned_maps() {
+    for map in pinned_maps(has_drains) {
         loader.map_pin_path(map, map_path(directory, map));
     }
     Ok(())
@@ -434,7 +444,7 @@ fn make_maps_directories(directory: &Path) -> io::Result<()> {
         .try_for_each(|layout| fs::create_dir_all(maps_directory(directory, layout)))
 }
 
-fn map_path(directory: &Path, map: &str) -> PathBuf {
+pub(super) fn map_path(directory: &Path, map: &str) -> PathBuf {
     let layout = if HEARTBEAT_MAPS.contains(&map) { heartbeat_layout() } else { GATE_LAYOUT };
     maps_directory(directory, layout).join(map)
 }
@@ -452,7 +462,7 @@ pub fn gate_layout(directory: &Path) -> Option<u64> {
 /// but only if the heartbeat maps are in that directory too.
 pub fn first_release_layout(directory: &Path) -> Option<u64> {
     let maps = maps_directory(directory, GATE_LAYOUT);
-    pinned_maps().all(|map| maps.join(map).exists()).then_some(GATE_LAYOUT)
+    pinned_maps(false).all(|map| maps.join(map).exists()).then_some(GATE_LAYOUT)
 }
 
 /// Returns the number in the name of the heartbeat maps' directory.
@@ -495,8 +505,9 @@ pub fn adopt_programs(ebpf: &mut Ebpf, directory: &Path) {
     let directory = programs_directory(directory);
     let mut all = true;
     for hook in Hook::ALL {
-        let adopted = pinned_program(hook, &directory.join(hook.program()));
-        match (ebpf.program_mut(hook.program()), adopted) {
+        let name = hook.program_in(ebpf);
+        let adopted = pinned_program(hook, &directory.join(name));
+        match (ebpf.program_mut(name), adopted) {
             (Some(entry), Ok(program)) => *entry = program,
             // This program will be loaded again.
             (Some(_) | None, _) => all = false,
@@ -507,7 +518,7 @@ pub fn adopt_programs(ebpf: &mut Ebpf, directory: &Path) {
         // unused. The filter of probe ports is loaded by each process.
         let names = ebpf.maps().map(|(name, _)| name.to_owned());
         let names: Vec<String> = names.filter(|map| map != name::PROBE_PORTS).collect();
-        for name in names.iter().filter(|name| !pinned_maps().any(|pinned| pinned == *name)) {
+        for name in names.iter().filter(|name| !pinned_maps(true).any(|pinned| pinned == *name)) {
             drop(ebpf.take_map(name));
         }
     }
@@ -527,8 +538,9 @@ pub fn pin_programs(ebpf: &mut Ebpf, directory: &Path) {
     let directory = programs_directory(directory);
     let _ = fs::create_dir_all(&directory);
     for hook in Hook::ALL {
-        let path = directory.join(hook.program());
-        if let Some(program) = ebpf.program_mut(hook.program()).filter(|program| program.fd().is_ok())
+        let name = hook.program_in(ebpf);
+        let path = directory.join(name);
+        if let Some(program) = ebpf.program_mut(name).filter(|program| program.fd().is_ok())
             && !path.exists()
             && let Err(error) = program.pin(&path)
         {

@@ -15,12 +15,14 @@ use agent_common::{GroupId, LinkId, NodeId};
 use agent_config::addresses::monitored_interfaces;
 use agent_config::consistency;
 use agent_config::settings::Settings;
+use agent_core::drain::DrainOutcome;
 use agent_core::{
     AddressRef, Change, Differences, Failure, GateActor, GroupState, LeaseReason, LinkState, PeerState,
     Transition,
 };
 
 use crate::channels::clients::CONNECTIONS_MAX;
+use crate::channels::drain_view::DrainProgress;
 use crate::channels::thread_events::{
     AddressGuard, ConnectionEvent, DuplicateReport, InterfaceView, LineChange, ThreadEvent,
 };
@@ -326,6 +328,19 @@ impl EventFormatter {
                     count,
                 };
                 return (kind, Severity::Info);
+            }
+            ConnectionEvent::Drain { group, progress: DrainProgress { node, connections, outcome, .. } } => {
+                let is_expected = matches!(
+                    outcome,
+                    None | Some(DrainOutcome::Finished | DrainOutcome::Returned | DrainOutcome::Cancelled)
+                );
+                let kind = EventKind::Drain {
+                    group: self.group_name(group),
+                    node: self.node_name(node),
+                    connections,
+                    outcome: outcome.map(Known),
+                };
+                return (kind, Severity::warning_if(!is_expected));
             }
             ConnectionEvent::Missing { group, count } => {
                 let kind = EventKind::ClientsMissing { group: self.group_name(group), count };

@@ -48,7 +48,8 @@ fn group_targets(
     let is_mine = holder == settings.me;
     // A node that serves only part of a group reports that itself.
     let is_fully_served = is_mine || !view.last_resort.contains(holder);
-    if is_mine && view.state != GroupState::Serving || !is_fully_served {
+    // A draining node still has the addresses, and would probe itself.
+    if is_mine && view.state != GroupState::Serving || !is_fully_served || view.is_draining {
         return Vec::new();
     }
     let ports = ports::probed(group);

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use agent_api::drain::DrainStatus;
 use agent_api::event::wall_time;
 use agent_api::notifications::DeliveryStatus;
 use agent_api::problem::{Code, Details, Problem};
@@ -370,7 +371,19 @@ impl StatusInputs<'_> {
             needs_agent: group.needs_agent(),
             eligible: group.prefer.iter().copied().map(name).collect(),
             has_hidden_candidate: view.has_hidden_candidate,
+            drain: self.drain_status(id),
         }
+    }
+
+    fn drain_status(&self, group: GroupId) -> Option<DrainStatus> {
+        let drain = self.agent.stats.drains.load().get(&group)?.latest?;
+        Some(DrainStatus {
+            node: self.agent.settings.node_name(drain.node).to_owned(),
+            connections: drain.connections,
+            outcome: drain.outcome.map(Known),
+            remaining: drain.outcome.is_none().then(|| drain.until.since(self.now)),
+            ended: drain.outcome.map(|_| self.now.since(drain.until)),
+        })
     }
 
     /// Returns what the reachable peers report about a group.

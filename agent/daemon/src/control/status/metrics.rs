@@ -20,6 +20,7 @@ use agent_common::maps::Counter as KernelCounter;
 use agent_config::addresses;
 use agent_config::settings::ReceiveMode;
 use agent_core::config::GateKind;
+use agent_core::drain::DrainOutcome;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 use prometheus_client::metrics::MetricType::{self, Counter, Gauge, Histogram};
@@ -30,7 +31,7 @@ use crate::channels::stats::{self, BUCKETS_US, Stats};
 use crate::control::status::inputs::{AgentInfo, StatusInputs};
 
 /// All metrics in output order, each with its name (without the `xbeat_` prefix), type and help text.
-const METRICS: [(&str, MetricType, &str); 89] = [
+const METRICS: [(&str, MetricType, &str); 91] = [
     ("heartbeats_sent", Counter, "Frames passed to the kernel, one per destination"),
     ("heartbeats_send_failed", Counter, "Frames that the kernel refused to send"),
     ("heartbeats_received", Counter, "Heartbeats newer than all received before"),
@@ -103,6 +104,12 @@ const METRICS: [(&str, MetricType, &str); 89] = [
         Gauge,
         "Client connections to the group's holder that this node knows of; absent if unknown",
     ),
+    (
+        "drain_connections",
+        Gauge,
+        "Connections that are left on the draining node; absent without a running drain",
+    ),
+    ("drains", Counter, "Drains of this node that have ended or could not begin, by outcome"),
     ("connections_ended", Counter, "Client connections that this node has reset"),
     (
         "clients_missing",
@@ -336,6 +343,15 @@ fn groups(agent: &AgentInfo, status: &Status, scrape: &mut Scrape) {
         scrape.gauge("group_unchecked", &[label], served == Served::Unchecked);
         if let Some(connections) = group.connections {
             scrape.gauge("connections", &[label], connections as f64);
+        }
+        if let Some(drain) = group.drain.as_ref().filter(|drain| drain.is_running()) {
+            scrape.gauge("drain_connections", &[label], drain.connections);
+        }
+        if let Some(drains) = agent.stats.drains.load().get(&id) {
+            for outcome in DrainOutcome::ALL {
+                let count = drains.totals.get(outcome).copied().unwrap_or(0);
+                scrape.counter("drains", &[label, ("outcome", outcome.word())], count);
+            }
         }
         scrape.gauge("clients_missing", &[label], group.missing_clients as f64);
         scrape.seconds("group_lease_seconds", &[label], group.lease);

@@ -31,6 +31,7 @@ use agent_config::services::{
 };
 use agent_config::settings::{ReceiveMode, Settings};
 use agent_core::config::{Membership, PairMode};
+use agent_core::drain::DrainOutcome;
 use agent_core::reports::{CauseDetails, Why};
 use agent_core::snapshot::VotersView;
 use agent_core::{
@@ -42,6 +43,7 @@ use agent_kernel::watchdog::Unguarded;
 use jiff::Timestamp;
 use nix::errno::Errno;
 
+use crate::channels::drain_view::DrainProgress;
 use crate::channels::executor::{ExecutorView, advice};
 use crate::channels::pings::{PingGroupView, PingTargetView, PingView};
 use crate::channels::stats::Stats;
@@ -161,6 +163,7 @@ fn snapshot() -> Snapshot {
     };
     let web = GroupView {
         state: GroupState::Starting,
+        is_draining: false,
         holder: NodeId::new(1),
         epoch: 1 << 8,
         lease: Some(Duration::from_micros(41_500)),
@@ -525,6 +528,10 @@ fn thread_events() -> Vec<ThreadEvent> {
             event: ConnectionEvent::Missing { group: web, count },
         }),
     );
+    messages.extend([None, Some(DrainOutcome::Deadline), Some(DrainOutcome::Blocked)].map(|outcome| {
+        let progress = DrainProgress { node: node(1), connections: 3, until: at, outcome };
+        ThreadEvent::Connections { at, event: ConnectionEvent::Drain { group: web, progress } }
+    }));
     messages.extend(executor_events().map(|event| ThreadEvent::Services { at, event: Box::new(event) }));
     messages
 }

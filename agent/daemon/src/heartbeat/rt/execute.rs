@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use agent_common::{GroupId, LinkSet};
 use agent_core::config::HandoverState;
+use agent_core::drain::DrainState;
 use agent_core::{
     Action, AddressRef, Change, CommandReply, Event, Failure, Instant, OperatorCommand, PeerState, Refusal,
     Transition,
@@ -48,6 +49,7 @@ impl Rt {
                     self.write_gate(group, epoch, expiry);
                     self.changed = true;
                 }
+                Action::Drain { group, state } => self.write_drain(group, state),
                 Action::SelfFence { group } => {
                     if self.parts.watchdog.as_mut().is_none_or(Watchdog::fence) {
                         self.send_event(ThreadEvent::SelfFenced { at: now, group });
@@ -69,6 +71,14 @@ impl Rt {
         for link in unsent.iter() {
             self.node.handle(Event::SendFailed { link }, now);
         }
+    }
+
+    fn write_drain(&mut self, group: GroupId, state: DrainState) {
+        let Some(drains) = &mut self.parts.drains else { return };
+        drains.gates.iter_mut().for_each(|gates| gates.write(group, state));
+        drains.states.put((group, state), &self.parts.stats);
+        drains.states.wake_reader();
+        self.changed = true;
     }
 
     /// Requests a pause from the peers. A node that has fenced itself refuses: its watchdog is about to reset

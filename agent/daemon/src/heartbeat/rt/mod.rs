@@ -29,6 +29,7 @@ use crate::addresses::jobs::{AddressReport, AddressResult, Job};
 use crate::addresses::open_gates::OpenGates;
 use crate::channels::clients::SharedLeases;
 use crate::channels::commands::{COMMANDS, Command, PauseReason};
+use crate::channels::drains;
 use crate::channels::executor::ExecutorMailbox;
 use crate::channels::gaps::Measurement;
 use crate::channels::probe_ports::ProbeChannel;
@@ -105,6 +106,8 @@ pub struct RtParts {
     /// To and from the `bgp` thread.
     pub routes: Option<routes::RtEnd>,
     pub probe_ports: Option<Arc<ProbeChannel>>,
+    /// `None` unless this node is eligible for a group with `drain`.
+    pub drains: Option<drains::RtEnd>,
     pub sender: HeartbeatSender,
     pub queues: RtQueues,
     /// `None` if the kernel gate is not in use, or this node has no address behind it.
@@ -308,7 +311,7 @@ impl Rt {
         self.perform(now);
     }
 
-    /// Handles the results of the `takeover`, `ping`, `gateway`, `bgp` and `services` threads.
+    /// Handles the results of the `takeover`, `ping`, `gateway`, `clients`, `bgp` and `services` threads.
     fn take_results(&mut self, now: Instant) {
         while let Some(AddressReport { address, outcome }) = self.parts.queues.outcomes.take() {
             let event = match outcome {
@@ -326,6 +329,10 @@ impl Rt {
         }
         while let Some(event) = self.parts.gateways.as_mut().and_then(|gateways| gateways.take(now)) {
             self.handle(event, now);
+        }
+        while let Some((group, report)) = self.parts.drains.as_mut().and_then(|drains| drains.reports.take())
+        {
+            self.handle(Event::Drain { group, report }, now);
         }
         if self.parts.routes.as_ref().is_some_and(routes::RtEnd::has_new_report) {
             self.update_reachability(now);
