@@ -79,6 +79,7 @@ fn benchmark_needs(command: &str) -> Vec<Need> {
         "failover" if command.contains("--postgresql") => &[Need::Routers, Need::Databases],
         "failover" | "chaos" if command.contains("--routed") => &[Need::Routers],
         "services" => &[Need::Pacemaker],
+        "connections" if command.contains("drain") => &[Need::Web, Need::HttpClients],
         "connections" if command.contains("--peers") => &[Need::Pacemaker],
         "databases" if command.contains("mysql") => &[Need::Databases, Need::Services, Need::Mysql],
         "databases" if command.contains("mariadb") => &[Need::Databases, Need::Services],

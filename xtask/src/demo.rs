@@ -17,6 +17,8 @@ use crate::{
 const UNPRIVILEGED: &str = "--unprivileged";
 /// This option boots systemd on each node, which requires root.
 const SERVICE: &str = "--service";
+/// This option needs the gate, which requires root.
+const DRAIN: &str = "--drain";
 
 pub(crate) fn run(workspace: &Workspace, options: &[OsString]) -> Result<()> {
     let mut phases = Phases::start();
@@ -30,6 +32,7 @@ pub(crate) fn run(workspace: &Workspace, options: &[OsString]) -> Result<()> {
     let privilege = Privilege::detect();
     let is_root = wants_root && privilege.ready();
     ensure!(is_root || !is_service, "`demo {SERVICE}` needs root, and sudo failed");
+    ensure!(is_root || options.iter().all(|option| option != DRAIN), "`demo {DRAIN}` needs root");
     if is_service {
         setup::ensure(workspace, &[Need::NetTools, Need::Services])?;
         phases.end("install");

@@ -4,6 +4,7 @@
 //! Each run has its own cluster, and one process holds all client connections.
 
 mod competitors;
+mod drain;
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
@@ -77,6 +78,8 @@ enum Case {
     /// Like `cut` with 70,000 clients, of which nodes track the first 65,536; needs 80,000 open files
     /// (`ulimit -Hn`)
     Crowd,
+    /// Switchovers and reboots of HAProxy and nginx under wrk and curl, with and without `drain`; only if named
+    Drain,
 }
 
 /// The software under test.
@@ -112,13 +115,18 @@ pub fn run(args: &Args) -> Result<Report> {
          within 6 s. stalled: runs in which the machine itself stalled for 2 ms or more. Nodes, clients and switch share \
          the CPUs.",
     );
-    let cases = if args.case.is_empty() { Case::value_variants() } else { &args.case };
+    let cases = if args.case.is_empty() {
+        &[Case::Cut, Case::Move, Case::Flood, Case::Crowd][..]
+    } else {
+        &args.case
+    };
     let stalls = Stalls::watch()?;
     for case in cases {
         match case {
             Case::Cut => cut(args, &stalls, &mut report)?,
             Case::Move => switchover(args, &mut report)?,
             Case::Flood => flood(args, &stalls, &mut report)?,
+            Case::Drain => drain::measure(args.runs, args.peers, &mut report)?,
             Case::Crowd => crowd(args, &stalls, &mut report)?,
         }
     }

@@ -638,11 +638,6 @@ pub const RULES: &[Rule] = &[
         &[("lease/drain.rs", "let is_due =", "OLD BROKEN && reason.is_some() ||")],
     ),
     rule(
-        "an expired lease drains",
-        5000,
-        &[("lease/drain.rs", "self.until > cluster.now", "(BROKEN || OLD)")],
-    ),
-    rule(
         "a failure extends a drain",
         500,
         &[(

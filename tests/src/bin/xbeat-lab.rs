@@ -44,6 +44,9 @@ fn run(options: Options) -> Result<()> {
         demo::enter_user_namespace()?;
     }
     clock::catch_interrupts()?;
+    if options.drain {
+        return demo::run_drain();
+    }
     if options.service {
         return demo::run_service(options);
     }

@@ -247,6 +247,32 @@ fn connections_are_synchronized_over_any_kind_of_link() -> Result<()> {
     Ok(())
 }
 
+/// The old holder reports its youngest connections as its gate closes. Here that report loses the race with the
+/// election.
+#[test]
+fn connections_that_are_reported_after_the_switchover_are_reset() -> Result<()> {
+    scenario(Spec::default(), |cluster| {
+        let _services = services(cluster, Ipv4Addr::UNSPECIFIED.into())?;
+        let holder = cluster.start()?;
+        let successor = cluster.other(holder);
+        wait_known(cluster, successor, 0)?;
+        cluster.network().filter(&[DROP_MESSAGES])?;
+        let opened_ns = clock::now_ns();
+        let waiting = IdleClient::open(cluster.host(cluster.spec().nodes)?, ADDRESS, EACH)?;
+        cluster.agent(successor)?.cli(&["takeover", GROUP])?;
+        let messages_of = |node| -> Result<Vec<Captured>> {
+            Ok(cluster.capture(node)?.frames(opened_ns, |frame| {
+                frame.direction == Direction::FromHost && frame.kind == Kind::Connections
+            }))
+        };
+        clock::wait_until("the new holder's lists", || Ok(messages_of(successor)?.len() > 2))?;
+        ensure!(waiting.ends().is_empty(), "the report was not delayed");
+        let injector = Injector::new(cluster.network(), Port { host: successor, bridge: 0 })?;
+        messages_of(holder)?.iter().try_for_each(|message| injector.send(&message.bytes))?;
+        expect_errors(&waiting).map(drop)
+    })
+}
+
 /// Half-open connections neither displace clients from the table nor delay heartbeats.
 #[test]
 fn clients_are_reset_after_a_syn_flood() -> Result<()> {

@@ -123,3 +123,19 @@ mod machines {
         Ok(())
     }
 }
+
+mod drain {
+    use super::*;
+
+    #[test]
+    fn the_download_survives_only_with_drain() -> Result<()> {
+        if privileged::skip() {
+            return Ok(());
+        }
+        let output = demo(&["--drain"]).output()?;
+        let text = String::from_utf8_lossy(&output.stdout);
+        ensure!(output.status.success(), "{text}{}", String::from_utf8_lossy(&output.stderr));
+        ensure!(text.contains("is broken") && text.contains("has drained all its connections"), "{text}");
+        Ok(())
+    }
+}

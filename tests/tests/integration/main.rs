@@ -16,6 +16,7 @@ mod defense;
 mod demo;
 mod diagnosis;
 mod doctor;
+mod drain;
 mod drill;
 mod duplicate_node;
 mod executor;

@@ -26,6 +26,7 @@ pub(super) const NET_TOOLS: Programs = &[
 /// For the test of `xbeat web`.
 pub(super) const BROWSER: Programs = &[("chromium", "chromium")];
 pub(super) const HAPROXY: Programs = &[("haproxy", "haproxy")];
+pub(super) const HTTP_CLIENTS: Programs = &[("wrk", "wrk"), ("curl", "curl")];
 pub(super) const PGBACKREST: Programs = &[("pgbackrest", "pgbackrest")];
 /// Compiles the C code in dependencies.
 pub(super) const MUSL: Programs = &[("musl-gcc", "musl-tools")];

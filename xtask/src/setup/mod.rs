@@ -41,6 +41,8 @@ pub(crate) enum Need {
     Browser,
     /// HAProxy, for the tests of probe ports
     Haproxy,
+    /// wrk and curl, for the tests and the benchmark of `drain`
+    HttpClients,
     /// pgBackRest, for the test of backups
     Pgbackrest,
     /// Tools that build RPM packages
@@ -122,6 +124,7 @@ impl Need {
             Self::NetTools => Source::Debian(apt::NET_TOOLS),
             Self::Browser => Source::Debian(apt::BROWSER),
             Self::Haproxy => Source::Debian(apt::HAPROXY),
+            Self::HttpClients => Source::Debian(apt::HTTP_CLIENTS),
             Self::Pgbackrest => Source::Debian(apt::PGBACKREST),
             Self::Packagers => Source::Debian(apt::PACKAGERS),
             Self::Repositories => Source::Debian(apt::REPOSITORIES),

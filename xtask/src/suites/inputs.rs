@@ -94,7 +94,9 @@ mod tests {
 
     const TESTS: &str = "tests/tests/integration/";
     /// The pages whose commands a fixture runs, and the words by which a test uses that fixture.
-    const FIXTURE_PAGES: [(&str, &[&str]); 4] = [
+    const FIXTURE_PAGES: [(&str, &[&str]); 6] = [
+        ("docs/guides/drain.md", &["lab::proxies"]),
+        ("docs/guides/load-balancer.md", &["lab::proxies"]),
         ("docs/guides/routed.md", &["lab::routed"]),
         ("docs/mariadb.md", &["lab::mariadb"]),
         ("docs/mysql.md", &["Mysql"]),

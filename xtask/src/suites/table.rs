@@ -10,9 +10,9 @@ use super::{
 };
 use crate::old_releases::{LAST, V0_3};
 use crate::setup::Need::{
-    Ansible, AnsibleNewest, AnsibleOldest, BpfLinker, Browser, Databases, EbpfRust, Haproxy, Mariadb11, Musl,
-    Mysql, NetTools, Packagers, Peers, Pgbackrest, Postgresql17, Prometheus, Repositories, Routers, Services,
-    Valkey, Web,
+    Ansible, AnsibleNewest, AnsibleOldest, BpfLinker, Browser, Databases, EbpfRust, Haproxy, HttpClients,
+    Mariadb11, Musl, Mysql, NetTools, Packagers, Peers, Pgbackrest, Postgresql17, Prometheus, Repositories,
+    Routers, Services, Valkey, Web,
 };
 
 const GATEWAY_GUARDS: &[&str] = &[
@@ -48,6 +48,7 @@ macro_rules! scenario_guards {
             "agent/core/src/reports/",
             "configs/",
             "docs/guides/cloud-load-balancer.md",
+            "docs/guides/drain.md",
             "docs/guides/load-balancer.md",
             "docs/guides/routed.md",
             "docs/migration.md",
@@ -148,6 +149,7 @@ pub(crate) static SUITES: &[Suite] = &[
                 "integration::connections",
                 "integration::demo",
                 "integration::doctor",
+                "integration::drain::basics",
                 "integration::failover",
                 "integration::fixtures",
                 "integration::gate",
@@ -165,7 +167,12 @@ pub(crate) static SUITES: &[Suite] = &[
             ],
         ),
         needs: AGENTS,
-        guards: &["agent/daemon/src/", "agent/kernel/", "agent/cli/src/"],
+        guards: &[
+            "agent/daemon/src/",
+            "agent/kernel/",
+            "agent/cli/src/",
+            "tests/tests/integration/drain/fixture.rs",
+        ],
         seconds: 95,
     },
     Suite {
@@ -643,6 +650,44 @@ pub(crate) static SUITES: &[Suite] = &[
             "docs/postgresql.md",
         ],
         seconds: 100,
+    },
+    Suite {
+        name: "drain",
+        about: "Drains behind NAT, routers and filters, with faults, commands and restarts",
+        tier: Tier::All,
+        work: Tests(Percent(35), &["integration::drain", "integration::demo::drain"]),
+        needs: &[Root, Installed(NetTools), Agent, Release(LAST)],
+        guards: &[
+            "agent/daemon/src/connections/",
+            "agent-ebpf/src/drain/",
+            "agent/core/src/lease/drain.rs",
+            "tests/tests/integration/drain/",
+            "docs/guides/drain.md",
+            "docs/guides/load-balancer.md",
+        ],
+        seconds: 90,
+    },
+    Suite {
+        name: "drain-recipes",
+        about: "The guide on draining, with HAProxy and nginx under wrk and curl",
+        tier: Tier::All,
+        work: Tests(Percent(70), &["integration::drain::recipes"]),
+        needs: &[Root, Installed(NetTools), Installed(Web), Installed(HttpClients), Agent],
+        guards: &[
+            "docs/guides/drain.md",
+            "docs/guides/load-balancer.md",
+            "agent/daemon/src/connections/drain/",
+        ],
+        seconds: 90,
+    },
+    Suite {
+        name: "scenarios-drain",
+        about: "The scenario matrix for HAProxy with `drain`",
+        tier: Tier::All,
+        work: Tests(Percent(15), &["integration::scenarios::cells::drain"]),
+        needs: WEB,
+        guards: scenario_guards!("agent/daemon/src/connections/drain/", "agent-ebpf/src/drain/"),
+        seconds: 200,
     },
     Suite {
         name: "imports",

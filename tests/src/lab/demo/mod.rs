@@ -3,6 +3,7 @@
 //!
 //! The demo fails if the failover did not really happen.
 
+mod drain;
 mod report;
 mod screen;
 mod service;
@@ -14,6 +15,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use nix::sched::{CloneFlags, unshare};
 use nix::unistd::{getegid, geteuid};
 
+pub use drain::run as run_drain;
 pub use report::Report;
 pub use service::run as run_service;
 
@@ -51,6 +53,9 @@ pub struct Options {
     /// Show a real nginx instead: first the process is killed, then its machine
     #[arg(long, conflicts_with_all = ["kill", "json", "unprivileged"])]
     pub service: bool,
+    /// Show a download that survives a switchover instead
+    #[arg(long, conflicts_with_all = ["keepalive", "deadtime", "kill", "json", "unprivileged", "service"])]
+    pub drain: bool,
 }
 
 impl Options {

@@ -31,6 +31,9 @@ cells! {
         carrier_lost;
     haproxy:
         none power_loss agent_killed service_dead service_dead_everywhere switchover slow_reboot restarts;
+    drain:
+        none power_loss standby_lost agent_killed agent_crashed agent_hung carrier_lost link_dead partition
+        service_dead switchover reboot slow_reboot restarts;
     imported:
         none power_loss carrier_lost service_dead two_checks_fail reboot;
     service:

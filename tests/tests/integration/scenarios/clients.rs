@@ -10,12 +10,12 @@ use agent_tests::lab::echo::Echo;
 use agent_tests::lab::machines::SERVERS;
 use agent_tests::lab::netns::Netns;
 use agent_tests::lab::network::mac;
-use agent_tests::lab::observer::Observer;
+use agent_tests::lab::observer::{Observer, Protocol};
 use agent_tests::lab::routed::{self, for_rack};
 use anyhow::{Result, bail};
 
 use super::outages::{self, Period, STEADY, Samples};
-use super::rules::Experience;
+use super::rules::{Experience, SLACK};
 use super::setups::{Access, Service};
 use super::tcp::{self, NEW_TIMEOUT, Server, TcpClient};
 use super::testbed::{Testbed, front_port};
@@ -85,11 +85,26 @@ impl Clients {
         }
     }
 
+    /// Returns the times at which two nodes answered. For the time of `drain` after the group has moved, only ARP
+    /// counts.
+    pub(super) fn split_brain(&self, drain: Option<Duration>) -> Vec<u64> {
+        let mut times = outages::split_brain(&self.direct_answers(None));
+        if let Some(drain) = drain {
+            let arp = self.direct_answers(Some(Protocol::Arp));
+            let tenures = arp.chunk_by(|(one, _), (next, _)| one == next);
+            for moved_ns in tenures.skip(1).map(|tenure| tenure[0].1.end) {
+                times.retain(|at| !(moved_ns - ns(SLACK)..moved_ns + ns(drain + SLACK)).contains(at));
+            }
+            times.extend(outages::split_brain(&arp));
+        }
+        times
+    }
+
     /// Returns each answer to an observer with its node, in the order of arrival.
-    pub(super) fn direct_answers(&self) -> Vec<(usize, Period)> {
+    fn direct_answers(&self, only: Option<Protocol>) -> Vec<(usize, Period)> {
         let mut answers = Vec::new();
         for (node, observer) in self.observers.iter().enumerate() {
-            answers.extend(observer.answers().into_iter().map(|answer| (node, answer)));
+            answers.extend(observer.answers(only).into_iter().map(|answer| (node, answer)));
         }
         answers.sort_by_key(|(_, answer)| answer.end);
         answers
@@ -97,7 +112,7 @@ impl Clients {
 
     /// Returns the node that answered its observer last.
     pub(super) fn holder(&self) -> Option<usize> {
-        self.direct_answers().last().map(|(node, _)| *node)
+        self.direct_answers(None).last().map(|(node, _)| *node)
     }
 }
 
@@ -130,10 +145,14 @@ impl ServerObserver {
         })
     }
 
-    fn answers(&self) -> Vec<Period> {
+    fn answers(&self, only: Option<Protocol>) -> Vec<Period> {
         match self {
             Self::Vip { observer, .. } => {
-                observer.answers_since(0).iter().map(|answer| answer.sent_ns..answer.answered_ns).collect()
+                let answers = observer.answers_since(0).into_iter();
+                answers
+                    .filter(|answer| only.is_none_or(|only| only == answer.protocol))
+                    .map(|answer| answer.sent_ns..answer.answered_ns)
+                    .collect()
             }
             Self::ProbePort(client) => client
                 .requests()

@@ -38,12 +38,21 @@ pub(super) struct Fault {
     pub(super) downtime: fn(&Setup) -> Option<Duration>,
     /// Set if the repair may cause a switchover even without `auto_failback`.
     pub(super) switches_back: bool,
+    /// Set if the group moves for a planned reason, so that it may drain.
+    pub(super) is_planned: bool,
     /// Time without service after which no node may say that clients are served.
     pub(super) detection: Duration,
 }
 
 pub(super) fn none() -> Fault {
-    Fault { inject: None, repair: None, downtime: |_| None, switches_back: false, detection: REPORTED }
+    Fault {
+        inject: None,
+        repair: None,
+        downtime: |_| None,
+        switches_back: false,
+        is_planned: false,
+        detection: REPORTED,
+    }
 }
 
 pub(super) fn power_loss() -> Fault {
@@ -280,14 +289,19 @@ pub(super) fn switchover() -> Fault {
             Product::Xbeat => bed.sh(bed.holder, &format!("xbeat takeover {}", bed.setup.group())),
             Product::Keepalived => systemctl(bed, bed.holder, "start"),
         }),
-        downtime: |_| Some(Duration::ZERO),
+        downtime: planned_downtime,
         switches_back: true,
+        is_planned: true,
         ..none()
     }
 }
 
+fn planned_downtime(setup: &Setup) -> Option<Duration> {
+    setup.drain.is_none().then_some(Duration::ZERO)
+}
+
 pub(super) fn reboot() -> Fault {
-    Fault { inject: Some(shut_down), downtime: |_| Some(Duration::ZERO), ..power_loss() }
+    Fault { inject: Some(shut_down), downtime: planned_downtime, is_planned: true, ..power_loss() }
 }
 
 /// The agent is slow to stop. Without a stop order, the service is gone long before the VIP moves.

@@ -2,25 +2,13 @@
 
 use std::time::Duration;
 
+pub(super) use agent_tests::lab::manual::{block, readdress};
 use anyhow::{Context as _, Result};
 
 pub(super) const KEEPALIVE: Duration = Duration::from_millis(100);
 /// Twice the slack of the rules, so that they can tell "one deadtime" from "no downtime".
 pub(super) const DEADTIME: Duration = Duration::from_secs(2);
 pub(super) const CHECK_INTERVAL: Duration = DEADTIME;
-
-const NETWORKS: [(&str, &str); 2] = [("10.0.0.", "10.77.0."), ("192.168.7.", "10.77.1.")];
-
-pub(super) fn readdress(text: &str) -> String {
-    NETWORKS.iter().fold(text.to_owned(), |text, (manual, lab)| text.replace(manual, lab))
-}
-
-/// Returns the first code block of a page that has this language and contains `text`.
-pub(super) fn block(page: &str, language: &str, text: &str) -> Result<String> {
-    let mut blocks = page.split("```").filter_map(|block| block.strip_prefix(language)?.strip_prefix('\n'));
-    let found = blocks.find(|block| block.contains(text));
-    found.map(readdress).with_context(|| format!("the page has no {language} block with {text:?}"))
-}
 
 /// Returns the first command for alpha that starts with `start`.
 pub(super) fn command(page: &str, start: &str) -> Result<String> {

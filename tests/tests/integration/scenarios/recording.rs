@@ -58,7 +58,7 @@ pub(super) fn record(setup: &Setup, fault: &Fault, product: Product) -> Result<R
         steps.push(recorder.step(
             Phase::Repair,
             repair,
-            (setup.fails_back || fault.switches_back).then_some(delay),
+            (setup.fails_back || fault.switches_back).then_some(delay).filter(|_| setup.drain.is_none()),
         )?);
     }
     recorder.finish(steps, &reported_before)
@@ -137,10 +137,11 @@ impl Recorder<'_> {
         let added = totals.map(|(after, before)| after.saturating_sub(*before));
         let reported_downtime = NODES.into_iter().zip(added).collect();
         clock::pause(POLL)?;
+        let drain = self.bed.setup.drain.filter(|_| self.fault.is_planned);
         Ok(Recording {
             steps,
             experience: self.clients.experience(),
-            split_brain: outages::split_brain(&self.clients.direct_answers()),
+            split_brain: self.clients.split_brain(drain),
             has_tie_break: !self.bed.setup.has_witness,
             reported_downtime,
             start_time: self.bed.setup.start_time(),

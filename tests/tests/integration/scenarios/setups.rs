@@ -4,6 +4,7 @@ use std::fs;
 use std::time::Duration;
 
 use agent_tests::lab::machines::{Machines, SERVERS};
+use agent_tests::lab::proxies::{DRAIN_GUIDE, Proxy};
 use agent_tests::lab::routed::{guide_block, section_block};
 use agent_tests::lab::{Port, postgresql};
 use anyhow::{Context as _, Result};
@@ -36,6 +37,7 @@ pub(super) struct Setup {
     /// Set if the second link leads through a second router.
     pub(super) has_second_uplink: bool,
     pub(super) fails_back: bool,
+    pub(super) drain: Option<Duration>,
     pub(super) access: Access,
     pub(super) service: Service,
 }
@@ -105,6 +107,7 @@ pub(super) fn witness() -> Setup {
         has_uneven_links: false,
         has_second_uplink: false,
         fails_back: false,
+        drain: None,
         access: Access::Vip,
         service: Service::Nginx,
     }
@@ -158,6 +161,23 @@ pub(super) fn haproxy() -> Setup {
         keepalived: Some(keepalived::haproxy),
         service: Service::Haproxy,
         ..witness()
+    }
+}
+
+/// The observers keep sending to the old holder, so each drain lasts until its deadline, which is beyond the unit's
+/// `TimeoutStopSec`. keepalived's results are those of [`haproxy`].
+pub(super) fn drain() -> Setup {
+    Setup {
+        configure: |machines| {
+            for node in SERVERS {
+                Proxy::Haproxy.install(machines.get(node)?, postgresql::ADDRESS.into(), "xbeat")?;
+                machines.sh(node, "systemctl restart haproxy")?;
+            }
+            block(DRAIN_GUIDE, "toml", "drain = \"30s\"")
+        },
+        keepalived: None,
+        drain: Some(Duration::from_secs(30)),
+        ..haproxy()
     }
 }
 

@@ -1,0 +1,8 @@
+//! Tests `drain` with real connections, each time over IPv4 and IPv6.
+
+mod basics;
+mod faults;
+mod fixture;
+mod networks;
+mod operations;
+mod recipes;

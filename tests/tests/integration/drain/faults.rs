@@ -1,0 +1,88 @@
+//! Tests that no client hangs when a drain fails.
+
+use std::time::Duration;
+
+use agent_tests::lab::failover::{Kill, inject};
+use agent_tests::lab::{GROUP, Nodes as _, Spec, TIMEOUT, Xdp, clock, scenario, upgrade};
+use anyhow::{Result, ensure};
+
+use super::fixture::{
+    ALPHA, BETA, Connections, LONG, during_drain, expect_outcome, spec, start, take_over, wait_known,
+};
+
+#[test]
+fn the_deadline_resets_only_the_remaining_old_connections() -> Result<()> {
+    during_drain(spec(Duration::from_secs(4)), |cluster, old| {
+        let new = Connections::to_node(cluster, BETA)?;
+        old.expect_reset()?;
+        [ALPHA, BETA].into_iter().try_for_each(|node| expect_outcome(cluster, node, "deadline"))?;
+        new.exchange()
+    })
+}
+
+#[test]
+fn the_death_of_the_old_holder_resets_its_clients() -> Result<()> {
+    during_drain(spec(LONG), |cluster, old| {
+        inject(cluster, ALPHA, Kill::Link)?;
+        old.expect_reset()?;
+        expect_outcome(cluster, BETA, "lost")?;
+        expect_outcome(cluster, ALPHA, "no_holder")
+    })
+}
+
+#[test]
+fn the_old_connections_survive_the_death_of_the_new_holder() -> Result<()> {
+    during_drain(spec(LONG), |cluster, old| {
+        let new = Connections::to_node(cluster, BETA)?;
+        cluster.wait_group(ALPHA, "the connections of both", |group| group.connections == Some(4))?;
+        inject(cluster, BETA, Kill::Both)?;
+        new.expect_reset()?;
+        expect_outcome(cluster, ALPHA, "returned")?;
+        old.exchange()
+    })
+}
+
+/// The deadtime is so long that beta never declares alpha dead.
+#[test]
+fn an_agent_that_starts_without_state_ends_its_drain() -> Result<()> {
+    let slow = Spec { deadtime: Duration::from_secs(30), initdead: Duration::from_secs(60), ..spec(LONG) };
+    during_drain(slow, |cluster, old| {
+        cluster.kill_agent(ALPHA)?;
+        cluster.start_agent(ALPHA)?;
+        cluster.agent(ALPHA)?.wait_listening()?;
+        old.expect_reset()?;
+        expect_outcome(cluster, BETA, "lost")?;
+        cluster.host(ALPHA)?.ip("address add 10.77.0.100/32 dev lo")?;
+        let observer = cluster.observer()?;
+        clock::wait_until("answers", || Ok(observer.answers_since(0).len() > 100))?;
+        ensure!(observer.answers_since(0).iter().all(|answer| answer.node == BETA));
+        Ok(())
+    })
+}
+
+#[test]
+fn a_successor_of_release_0_4_resets_the_clients() -> Result<()> {
+    scenario(spec(LONG), |cluster| {
+        cluster.agent_mut(BETA)?.set_binary(&upgrade::last_release()?);
+        cluster.edit_config(BETA, |text| text.replace(&cluster.spec().group, ""))?;
+        start(cluster)?;
+        let old = Connections::to_node(cluster, ALPHA)?;
+        wait_known(cluster)?;
+        cluster.agent(ALPHA)?.cli(&["standby", GROUP])?;
+        cluster.wait_service_from(BETA, TIMEOUT)?;
+        old.expect_reset()?;
+        expect_outcome(cluster, ALPHA, "refused")
+    })
+}
+
+#[test]
+fn without_the_kernels_gate_nothing_drains() -> Result<()> {
+    scenario(Spec { xdp: Xdp::Off, ..spec(LONG) }, |cluster| {
+        start(cluster)?;
+        let old = Connections::to_node(cluster, ALPHA)?;
+        wait_known(cluster)?;
+        take_over(cluster, BETA)?;
+        old.expect_reset()?;
+        expect_outcome(cluster, ALPHA, "no_gate")
+    })
+}
