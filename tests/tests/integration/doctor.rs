@@ -71,7 +71,7 @@ fn a_node_is_inspected_before_and_while_its_agent_runs() -> Result<()> {
             ("xdp", "will receive by native"),
             ("keys", "one key"),
             ("state_dir", "is writable"),
-            ("privileges", "may do all"),
+            ("privileges", "has all privileges"),
             ("ping", "IPv4 targets are pinged through a raw socket"),
         ] {
             ensure!(report.has(check, "ok", words), "{check}: {:#?}", report.findings);

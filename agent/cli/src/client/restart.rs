@@ -193,7 +193,7 @@ fn report(
     let notes: String = notes.iter().map(|note| format!("\n{note}")).collect();
     let moved = failed_over_groups(served, &replacement.socket);
     let outcome = if moved.is_empty() {
-        " and kept what it held".to_owned()
+        ", and no group moved".to_owned()
     } else {
         format!(", and {}: see `xbeat why`", moved.join(", "))
     };

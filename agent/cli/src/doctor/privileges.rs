@@ -40,7 +40,7 @@ pub(super) fn evaluate(facts: &Facts, report: &mut Report) {
     let advice = "run `xbeat doctor` with the agent's privileges: as root, or in a unit with AmbientCapabilities. \
                   An unprivileged container has none on the host";
     if denied.is_empty() {
-        report.ok("privileges", "this process may do all that the agent does");
+        report.ok("privileges", "this process has all privileges that the agent needs");
     } else if changes_addresses && opens_raw_sockets {
         report.warn("privileges", what, advice);
     } else {

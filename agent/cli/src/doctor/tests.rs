@@ -388,7 +388,7 @@ fn clocks() {
     assert_finding(|facts| facts.clock.chrony = Some(None), "chrony", Warn, "default of 83333");
     assert_finding(|facts| facts.clock.chrony = Some(Some(1000.0)), "chrony", Warn, "by 1000 ppm");
     assert_finding(|_| (), "chrony", Ok, "maxslewrate 400");
-    assert_finding(|facts| facts.clock.synchronised = Some(false), "time", Warn, "no time server");
+    assert_finding(|facts| facts.clock.synchronised = Some(false), "time", Warn, "not synchronized");
 }
 
 #[test]

@@ -155,10 +155,10 @@ impl Clock {
             None => {}
         }
         match self.synchronised {
-            Some(true) => report.ok("time", "the clock follows a time server"),
+            Some(true) => report.ok("time", "the clock is synchronized"),
             Some(false) => report.warn(
                 "time",
-                "the clock follows no time server: the nodes' logs cannot be compared, and epochs start from it",
+                "the clock is not synchronized, so the times in the nodes' logs cannot be compared",
                 "run chrony or systemd-timesyncd",
             ),
             None => {}

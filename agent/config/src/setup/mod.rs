@@ -104,8 +104,7 @@ const SERVICE: &str = "\
 impl Plan {
     /// Generates the configuration file, with comments for the operator.
     pub fn toml(&self) -> String {
-        let mut text = "# The same file on every node. After a change copy it to all of them, and run `xbeat reload` on one after the other.\n\n"
-            .to_owned();
+        let mut text = "# The same file on every node. After a change, run `xbeat push`.\n\n".to_owned();
         // Writing to a String does not fail, here and below.
         let _ = writeln!(text, "[cluster]\nname = {}", quoted(&self.cluster));
         if let Some(file) = &self.key_file {

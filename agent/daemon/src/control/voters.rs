@@ -48,13 +48,20 @@ fn pending_change(membership: &Membership, settings: &Settings) -> Option<String
 fn describe_blocking_nodes(unreachable: NodeSet, others: NodeSet, settings: &Settings) -> Sentence {
     let mut text = Sentence::default();
     if !unreachable.is_empty() {
-        let names = names(unreachable, settings).join(", ");
-        text = text + names + " must be reachable: start it, or remove its [[node]] from the file";
+        let names = names(unreachable, settings);
+        let remedy = if names.len() == 1 {
+            "start it, or remove its [[node]] from the file"
+        } else {
+            "start them, or remove their [[node]] tables from the file"
+        };
+        text = text + format!("{} must be reachable: {remedy}", names.join(", "));
     }
     if !others.is_empty() {
         let names = names(others, settings);
         let separator = if text.is_empty() { "" } else { "; " };
-        text = text + separator + names.join(", ") + " must list the same nodes: give it this file, then ";
+        let pronoun = if names.len() == 1 { "it" } else { "them" };
+        text = text + separator + names.join(", ");
+        text = text + format!(" must list the same nodes: give {pronoun} this file, then ");
         text = text + Command::new("xbeat reload").there(names);
     }
     text

@@ -133,7 +133,10 @@ async fn serve_client(
         }
         Ok(request) => {
             let user = account::user_name(user);
-            if !request.is_read_only() {
+            if matches!(request, Request::Reboot { .. }) {
+                // The request does not say which command sent it.
+                tracing::info!("{user} uses the reboot lock, for `xbeat reboot` or `xbeat drill`");
+            } else if !request.is_read_only() {
                 tracing::info!("{user} runs `{}`", request.to_text());
             }
             forward_request(queries, request, user).await?
