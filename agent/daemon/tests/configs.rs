@@ -65,8 +65,7 @@ fn examples_in_the_docs_are_valid() {
     let (cluster, _) = example.split_once("[[group]]").unwrap();
     for (page, least) in [("configuration.md", 2), ("services.md", 3), ("postgresql.md", 1)] {
         let text = std::fs::read_to_string(directory().join("../docs").join(page)).unwrap();
-        let blocks = text.split("```toml\n").skip(1).map(|rest| rest.split("```").next().unwrap());
-        let blocks = blocks.collect::<Vec<_>>();
+        let blocks = toml_blocks(&text).collect::<Vec<_>>();
         assert!(blocks.len() >= least, "{page}: {blocks:?}");
         let read = agent_config::parse(page, &(cluster.to_owned() + &blocks.concat()), "alpha");
         read.unwrap_or_else(|errors| panic!("{}", errors.render(agent_config::reader::RenderStyle::Plain)));
@@ -84,7 +83,22 @@ fn guides() -> Vec<(String, String)> {
     pages
 }
 
-/// Readers copy a file whole, and each machine finds itself and its interfaces in it.
+fn toml_blocks(page: &str) -> impl Iterator<Item = &str> {
+    page.split("```toml\n").skip(1).map(|rest| rest.split("```").next().unwrap())
+}
+
+/// Returns the file that a reader assembles from a block of a guide and docs/guides/cluster.md.
+fn complete_file(guide: &str, block: &str) -> String {
+    if block.contains("[cluster]") || !guide.contains("(cluster.md)") {
+        return block.to_owned();
+    }
+    let base = std::fs::read_to_string(directory().join("../docs/guides/cluster.md")).unwrap();
+    let has_fencing = guide.contains("cluster.md#shared-disks");
+    let shared = toml_blocks(&base).filter(|shared| has_fencing || !shared.starts_with("[[fence]]"));
+    shared.chain([block]).collect()
+}
+
+/// Each machine finds itself and its interfaces in the file.
 #[test]
 fn the_file_of_each_guide_is_valid_on_every_node() {
     let interface = |name: &str, address: [u8; 4]| Interface {
@@ -94,11 +108,12 @@ fn the_file_of_each_guide_is_valid_on_every_node() {
     let mut files = 0;
     let readme = ("README.md".to_owned(), include_str!("../../../README.md").to_owned());
     for (page, text) in guides().into_iter().chain([readme]) {
-        let blocks = text.split("```toml\n").skip(1).map(|rest| rest.split("```").next().unwrap());
-        // The routed tests run the excerpts with other kinds of routers.
-        for file in blocks.filter(|block| !block.starts_with("[bgp")) {
+        // Other blocks are parts of the base, or excerpts that the routed tests run.
+        for block in toml_blocks(&text).filter(|block| block.contains("[[group]]")) {
+            let file = complete_file(&text, block);
             files += 1;
-            for last in 1..=3 {
+            let nodes = if file.contains("policy = \"two-node\"") { 2 } else { 3 };
+            for last in 1..=nodes {
                 let interfaces = vec![
                     interface("eth0", [10, 0, 0, last]),
                     interface("eth1", [198, 51, 100, last]),
@@ -106,11 +121,13 @@ fn the_file_of_each_guide_is_valid_on_every_node() {
                 ];
                 let machine =
                     ThisMachine { host_name: "localhost".to_owned(), interfaces, is_virtual: false };
-                let read = agent_config::reader::parse_on(&machine, &page, file);
+                let read = agent_config::reader::parse_on(&machine, &page, &file);
                 let (settings, warnings) = read.unwrap_or_else(|errors| {
                     panic!("{}", errors.render(agent_config::reader::RenderStyle::Plain))
                 });
-                assert_eq!(warnings, [], "{page}");
+                // Every pair is warned about its tie-break.
+                let unexpected = warnings.iter().find(|warning| !warning.message.starts_with("tie_break"));
+                assert_eq!(unexpected, None, "{page}");
                 let mut served = settings.groups.iter().flat_map(|group| &group.addresses);
                 assert!(served.all(|address| address.has_interface()), "{page}");
             }

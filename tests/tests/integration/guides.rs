@@ -14,6 +14,7 @@ use agent_tests::lab::systemd::Systemd;
 use agent_tests::privileged;
 use anyhow::{Context as _, Result, ensure};
 
+const CLUSTER: &str = include_str!("../../../docs/guides/cluster.md");
 const FIREWALL: &str = include_str!("../../../docs/guides/firewall.md");
 const VIRTUAL_MAC: &str = include_str!("../../../docs/guides/virtual-mac.md");
 /// Addresses of the page, and those of the laboratory.
@@ -27,6 +28,11 @@ fn file(guide: &str, language: &str) -> Result<String> {
     let file = rest.and_then(|rest| rest.split_once("```")).map(|(file, _)| file.to_owned());
     let file = file.with_context(|| format!("the page has no file in {language}"))?;
     Ok(NETWORKS.iter().fold(file, |file, (page, laboratory)| file.replace(page, laboratory)))
+}
+
+/// Returns the base configuration, followed by the guide's tables.
+fn config(guide: &str) -> Result<String> {
+    Ok(file(CLUSTER, "toml")? + &file(guide, "toml")?)
 }
 
 /// The two addresses by which conntrackd reaches the other machine, in this order.
@@ -46,7 +52,7 @@ fn firewall(network: &Network, host: usize) -> Result<Systemd> {
     machine.write("/etc/conntrackd/conntrackd.conf", &conntrackd)?;
     machine.write("/etc/nftables.conf", &file(FIREWALL, "nftables")?)?;
     machine.write("/etc/systemd/system/conntrack-primary.service", &file(FIREWALL, "systemd")?)?;
-    install(&machine, &file(FIREWALL, "toml")?)?;
+    install(&machine, &config(FIREWALL)?)?;
     machine.exec(&["systemctl", "restart", "nftables", "conntrackd"])?;
     machine.exec(&["systemctl", "start", "xbeat"])?;
     Ok(machine)
@@ -64,7 +70,7 @@ fn connections_through_a_firewall_outlive_its_machine() -> Result<()> {
     let alpha = firewall(&network, 0)?;
     let beta = firewall(&network, 1)?;
     let gamma = Systemd::boot_bare_on(network.host(2)?)?;
-    install(&gamma, &file(FIREWALL, "toml")?)?;
+    install(&gamma, &config(FIREWALL)?)?;
     gamma.exec(&["systemctl", "start", "xbeat"])?;
     let is_pair = |group: &serde_json::Value| group["owner"].is_string() && group["ready"][0].is_string();
     if wait_for_group(&gamma, "a pair of firewalls", is_pair)?["owner"] != "alpha" {
@@ -112,7 +118,7 @@ fn create_macvlan(host: &Netns) -> Result<()> {
 
 fn start_virtual_mac_node(host: &Netns) -> Result<Systemd> {
     let machine = Systemd::boot_bare_on(host)?;
-    install(&machine, &file(VIRTUAL_MAC, "toml")?)?;
+    install(&machine, &config(VIRTUAL_MAC)?)?;
     machine.exec(&["systemctl", "start", "xbeat"])?;
     Ok(machine)
 }

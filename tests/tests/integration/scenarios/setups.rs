@@ -15,6 +15,7 @@ use super::manual::{block, command, readdress};
 pub(super) const CONFIG: &str = "/etc/xbeat/xbeat.toml";
 pub(super) const LOAD_BALANCER: &str = include_str!("../../../../docs/guides/load-balancer.md");
 pub(super) const CLOUD: &str = include_str!("../../../../docs/guides/cloud-load-balancer.md");
+const CLUSTER: &str = include_str!("../../../../docs/guides/cluster.md");
 const QUICK_START: &str = include_str!("../../../../docs/start.md");
 const SERVICES: &str = include_str!("../../../../docs/services.md");
 const MIGRATION: &str = include_str!("../../../../docs/migration.md");
@@ -257,7 +258,7 @@ pub(super) fn probe_port() -> Setup {
     Setup {
         configure: |_| {
             const RESOURCE: &str = "[[group.resource]]";
-            let example = block(CLOUD, "toml", "[cluster]")?;
+            let example = guide_config(CLOUD)?;
             let parts = example.split(RESOURCE).filter(|part| !part.contains("omit this resource"));
             Ok(Vec::from_iter(parts).join(RESOURCE))
         },
@@ -293,4 +294,9 @@ fn add_drop_in(machines: &Machines, text: &str) -> Result<()> {
         machines.sh(node, "systemctl daemon-reload")?;
     }
     Ok(())
+}
+
+/// Returns the base configuration, followed by the guide's group.
+fn guide_config(guide: &str) -> Result<String> {
+    Ok(block(CLUSTER, "toml", "[cluster]")? + &block(guide, "toml", "[[group]]")?)
 }
