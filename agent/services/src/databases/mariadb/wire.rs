@@ -407,12 +407,8 @@ impl Session {
             let column = self.read().await?;
             let mut column = Reader(&column);
             // The name is the fifth field, after catalog, schema, table and original table.
-            let name = (0..5)
-                .filter_map(|_| column.length_encoded_string())
-                .last()
-                .flatten()
-                .ok_or(WireError::Protocol)?;
-            names.push(name);
+            let name = (0..5).try_fold(None, |_, _| column.length_encoded_string());
+            names.push(name.flatten().ok_or(WireError::Protocol)?);
         }
         if !is_eof(&self.read().await?) {
             return Err(WireError::Protocol);
