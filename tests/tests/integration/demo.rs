@@ -132,7 +132,7 @@ mod drain {
         if privileged::skip() {
             return Ok(());
         }
-        let output = demo(&["--drain"]).output()?;
+        let output = Command::new(LAB).args(["demo", "--drain"]).output()?;
         let text = String::from_utf8_lossy(&output.stdout);
         ensure!(output.status.success(), "{text}{}", String::from_utf8_lossy(&output.stderr));
         ensure!(text.contains("is broken") && text.contains("has drained all its connections"), "{text}");
