@@ -33,7 +33,9 @@ pub mod tickle;
 pub mod transitions;
 
 use std::io;
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use agent_common::GroupSet;
 use agent_config::keys::Keyring;
@@ -43,6 +45,7 @@ use agent_kernel::connections::Messages;
 use agent_kernel::sched;
 use agent_kernel::waker::Waker;
 use nix::errno::Errno;
+use tracing::warn;
 
 use crate::channels::clients::{ClientsView, ControlEnd, MESSAGES, SharedLeases};
 use crate::channels::commands::{COMMANDS, KEYRINGS, PauseReason};
@@ -53,6 +56,9 @@ use crate::channels::stats::Stats;
 use crate::channels::thread_events::ThreadEvent;
 use crate::connections::thread::Clients;
 use crate::heartbeat::helper::Helper;
+
+/// The longest time for which the start waits until this thread has loaded its eBPF program.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The queue endpoints and shared state of this thread.
 pub struct Queues {
@@ -126,5 +132,17 @@ pub fn start(parts: Parts) -> io::Result<Option<Helper>> {
         return Ok(None);
     }
     let runtime = parts.settings.runtime.clone();
-    Helper::start("clients", &runtime, sched::clients_thread, move || Clients::open(parts).run()).map(Some)
+    // A failback may follow the first heartbeat, and drains only if this thread answers. A restart must not pause
+    // for longer, and moves no group.
+    let must_be_ready = parts.drains.is_some() && !parts.is_resumed;
+    let (opening, opened) = mpsc::channel::<()>();
+    let helper = Helper::start("clients", &runtime, sched::clients_thread, move || {
+        let clients = Clients::open(parts);
+        drop(opening);
+        clients.run();
+    })?;
+    if must_be_ready && opened.recv_timeout(OPEN_TIMEOUT) == Err(RecvTimeoutError::Timeout) {
+        warn!("connection tracking is slow to start, so an immediate failback to this node will not drain");
+    }
+    Ok(Some(helper))
 }
