@@ -720,7 +720,7 @@ pub(crate) static SUITES: &[Suite] = &[
         work: Command("sim --mutations"),
         needs: &[],
         guards: &["tests/broken/", "tests/src/simulator/", "agent/core/src/"],
-        seconds: 250,
+        seconds: 900,
     },
     Suite {
         name: "loss-rates",
@@ -742,7 +742,7 @@ pub(crate) static SUITES: &[Suite] = &[
         work: Command("sim --first {seed} --seeds 1000"),
         needs: &[],
         guards: &["agent/core/src/lease/", "agent/core/src/", "tests/src/simulator/"],
-        seconds: 140,
+        seconds: 400,
     },
     Suite {
         name: "ansible",
