@@ -27,8 +27,9 @@ fn lease_survives_lost_acks(xdp: Xdp) -> Result<()> {
         cluster.start_on(0)?;
         cluster.kill_agent(2)?;
         let from = clock::now_ns();
-        let voter = Port { host: 1, bridge: 0 }.name();
-        cluster.network().filter(&[&format!("iifname {voter} {HEARTBEAT} numgen inc mod 8 != 7 drop")])?;
+        let [holder, voter] = [0, 1].map(|host| Port { host, bridge: 0 }.name());
+        let path = format!("iifname {voter} oifname {holder}");
+        cluster.network().filter(&[&format!("{path} {HEARTBEAT} numgen inc mod 8 != 7 drop")])?;
         clock::pause(4 * deadtime)?;
         cluster.client().expect_no_loss(from)?;
         let link = cluster.link(0, 1, 0)?;
