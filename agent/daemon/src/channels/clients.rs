@@ -176,6 +176,12 @@ impl SharedLeases {
         }
     }
 
+    /// Records that a peer has sent a connection message, and so accepts them. Its release may take 64 heartbeats
+    /// to arrive, which is too long for the answer to a drain.
+    pub fn record_sender(&self, node: NodeId) {
+        self.readers.fetch_or(1 << node.raw(), Ordering::Relaxed);
+    }
+
     /// Stops or resumes sending connection messages.
     pub fn set_muted(&self, is_muted: bool) {
         self.is_muted.store(is_muted, Ordering::Relaxed);
