@@ -10,7 +10,6 @@ use core::time::Duration;
 use agent_common::{Claim, Progress};
 
 use crate::base::{ActionQueue, Carrier, Change, Instant, SplitBrain};
-use crate::peers::Peer;
 use crate::votes::Cluster;
 
 use super::GroupContext;
@@ -60,8 +59,13 @@ impl SplitBrainDetector {
             self.since = self.since.or(start).filter(|_| serves);
             return;
         }
-        if cluster.other_voter().is_some_and(Peer::table_is_known) {
-            self.offline_until = Instant::ZERO;
+        if let Some(other) = cluster.other_voter().filter(|other| other.table_is_known()) {
+            // The peer reads only the latest heartbeat, so the first that it reads must still show no service.
+            self.offline_until = if other.considers_dead.contains(cluster.settings.me) {
+                self.offline_until.min(cluster.now.after(cluster.deadtime()))
+            } else {
+                Instant::ZERO
+            };
         }
         let (Some(since), Some(other)) = (self.since, cluster.other_voter()) else {
             return;
