@@ -83,7 +83,7 @@ impl Node {
         };
         if let Some(superseded) = &mut self.superseded {
             // The peer's acks are for another host, and so prove nothing.
-            return superseded.observe_outdated(beat);
+            return superseded.observe_outdated(beat, &cluster.settings);
         }
         peer.examine_outdated(beat, self.outgoing.next_seq(), &cluster.settings, cluster.now);
         for entry in &mut self.groups.entries {

@@ -8,8 +8,8 @@
 //!   *reclaims* the ID at once, with a number that the clone's restarts do not reach.
 //! - Otherwise it waits until the other incarnation is dead. A reclaimed ID is never reclaimed again, so two
 //!   hosts cannot keep displacing each other.
-//! - If all peers are superseded too, as after a whole cluster was cloned, none can report that. Then silence for
-//!   `initdead` is enough.
+//! - If all peers were restored too, the replay window rejects those reports. Then `initdead` without an accepted
+//!   heartbeat is enough.
 
 use agent_common::{Ack, Beat, NodeSet};
 
@@ -35,8 +35,8 @@ pub(super) struct Superseded {
     received_at: Instant,
     /// The arrival of the latest heartbeat from a peer that considers this node dead.
     reported_dead_at: Instant,
-    /// The peers that have shown since `received_at` that they are superseded too.
-    superseded_peers: NodeSet,
+    /// The peers that have shown since `received_at` that they were restored too.
+    restored_peers: NodeSet,
 }
 
 impl Superseded {
@@ -49,7 +49,7 @@ impl Superseded {
             advanced_at: now,
             received_at: now,
             reported_dead_at: Instant::ZERO,
-            superseded_peers: NodeSet::EMPTY,
+            restored_peers: NodeSet::EMPTY,
         }
     }
 
@@ -64,21 +64,18 @@ impl Superseded {
         }
         if sample.received_at > self.received_at {
             self.received_at = sample.received_at;
-            self.superseded_peers = NodeSet::EMPTY;
+            self.restored_peers = NodeSet::EMPTY;
         }
-        if sample
-            .beat
-            .dead_nodes
-            .is_some_and(|dead| dead.contains(settings.me))
-        {
+        if reports_dead(&sample.beat, settings) {
             self.reported_dead_at = self.reported_dead_at.max(sample.received_at);
         }
     }
 
-    /// Records a peer's heartbeat that the replay window has rejected.
-    pub(super) fn observe_outdated(&mut self, beat: &Beat) {
-        if beat.seq == 0 {
-            self.superseded_peers.insert(beat.node);
+    /// Records a peer's heartbeat that the replay window has rejected. That peer may know that it is superseded.
+    /// Otherwise it accepts no heartbeat with this host's ID, and considers this node dead.
+    pub(super) fn observe_outdated(&mut self, beat: &Beat, settings: &Settings) {
+        if beat.seq == 0 || reports_dead(beat, settings) {
+            self.restored_peers.insert(beat.node);
         }
     }
 
@@ -95,10 +92,14 @@ impl Superseded {
         }
         let is_other_dead = self.reported_dead_at > self.advanced_at.after(settings.timing.deadtime);
         // A rival with this host's address may be receiving the peers' heartbeats.
-        let may_be_diverted = self.has_rival(settings) && self.superseded_peers.len() < peers;
+        let may_be_diverted = self.has_rival(settings) && self.restored_peers.len() < peers;
         let is_alone = now > self.received_at.after(settings.timing.initdead) && !may_be_diverted;
         highest.checked_add(1).filter(|_| is_other_dead || is_alone)
     }
+}
+
+fn reports_dead(beat: &Beat, settings: &Settings) -> bool {
+    beat.dead_nodes.is_some_and(|dead| dead.contains(settings.me))
 }
 
 #[cfg(test)]
@@ -107,7 +108,7 @@ mod tests {
     use crate::base::{START, id, test_config};
 
     #[test]
-    fn a_host_with_a_silent_rival_rejoins_once_all_peers_are_superseded_too() {
+    fn a_host_with_a_silent_rival_rejoins_once_all_peers_were_restored_too() {
         let settings = Settings::new(&test_config(3), START);
         let mut host = Superseded {
             highest: (9, 100),
@@ -115,11 +116,15 @@ mod tests {
             ..Superseded::new(&Ack::default(), 0, &settings, START)
         };
         let later = START.after(2 * settings.timing.initdead);
-        for (peer, seq, expected) in [(1, 0, None), (2, 7, None), (2, 0, Some(10))] {
-            host.observe_outdated(&Beat {
+        for (peer, seq, is_dead, expected) in
+            [(1, 0, false, None), (2, 7, false, None), (2, 8, true, Some(10))]
+        {
+            let beat = Beat {
                 seq,
+                dead_nodes: is_dead.then(|| NodeSet::from_iter([settings.me])),
                 ..Beat::empty(id(peer))
-            });
+            };
+            host.observe_outdated(&beat, &settings);
             assert_eq!(host.next_incarnation(&settings, 2, later), expected);
         }
         assert_eq!(host.next_incarnation(&settings, 2, START), None);
