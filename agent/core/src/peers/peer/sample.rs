@@ -97,6 +97,8 @@ impl Peer {
                 }
             }
             HeartbeatClass::Valid { at } => {
+                // Any heartbeat that was lost during a restart is older.
+                self.alive_at_start = None;
                 self.acknowledge(sample);
                 self.valid_sent_after = acked_sent_at;
                 self.record_valid(at, &sample.beat, settings, &mut outcome);
