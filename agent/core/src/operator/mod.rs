@@ -526,7 +526,9 @@ fn may_pause(groups: &Groups, cluster: &Cluster) -> bool {
         let sees_us = peer.is_alive() && !peer.considers_dead.contains(cluster.settings.me);
         sees_us && peer.is_holder() && (!cluster.knows_deadtime(peer) || peer.has_flag(Beat::WAIT))
     };
-    leases_outlast_pause(groups, cluster) && !cluster.peers.iter().any(needs_us)
+    // The clients would have to wait for the next process.
+    let is_adding_vip = groups.entries.iter().any(|entry| entry.resources.is_adding_vip());
+    !is_adding_vip && leases_outlast_pause(groups, cluster) && !cluster.peers.iter().any(needs_us)
 }
 
 /// Returns whether enough nodes have acknowledged the longest deadtime, and every local lease lasts that

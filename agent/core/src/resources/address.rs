@@ -251,6 +251,18 @@ impl Address {
         matches!(self.state, AddressState::Held | AddressState::Pending { .. })
     }
 
+    /// Returns whether the first attempt to add the VIP is pending.
+    pub(super) const fn is_being_added(&self) -> bool {
+        matches!(
+            self.state,
+            AddressState::Pending {
+                operation: Operation::Acquire,
+                tries: 0,
+                ..
+            }
+        )
+    }
+
     /// Returns whether the VIP could not be removed, and so may still be active here.
     pub(super) const fn is_stuck(&self) -> bool {
         matches!(

@@ -203,6 +203,10 @@ impl Resources {
         self.addresses.iter().any(Address::is_stuck)
     }
 
+    pub(crate) fn is_adding_vip(&self) -> bool {
+        self.bitmask(Address::is_being_added) != 0
+    }
+
     /// Returns a bit for each VIP that is deferred until another node has released it.
     pub(crate) fn deferred(&self) -> u64 {
         self.bitmask(|address| address.is_deferred)

@@ -157,6 +157,7 @@ fn pause_needs_acks_from_the_voters_that_support_the_lease() {
     lab.claim(2, epoch, 0, 0);
     lab.run(60, &[1, 2, 3, 4]);
     assert!(lab.own_claim().held());
+    lab.complete_ops();
     lab.command(1, OperatorCommand::Pause);
     lab.run(90, &[3, 4]);
     assert_eq!(
@@ -167,6 +168,18 @@ fn pause_needs_acks_from_the_voters_that_support_the_lease() {
     lab.run(100, &[1, 2]);
     assert_eq!(lab.replies(), [(1, CommandReply::Done)]);
     assert!(lab.gate().unwrap().1 > at(2_000));
+}
+
+#[test]
+fn pause_waits_until_a_new_holder_has_its_vip() {
+    let mut lab = Lab::new(&test_config(1));
+    lab.run(20, &[]);
+    lab.command(1, OperatorCommand::Pause);
+    lab.run(45, &[]);
+    assert_eq!(lab.replies(), []);
+    lab.complete_ops();
+    lab.run(50, &[]);
+    assert_eq!(lab.replies(), [(1, CommandReply::Done)]);
 }
 
 #[test]
@@ -197,6 +210,7 @@ fn node_without_reachable_peers_pauses_after_advertising_it() {
     assert_eq!(lab.replies(), [(1, CommandReply::Refused(Refusal::Joining))]);
     lab.run(2_050, &[]);
     assert!(lab.own_claim().held(), "the peer was never seen");
+    lab.complete_ops();
     lab.command(2, OperatorCommand::Pause);
     lab.run(2_080, &[]);
     assert_eq!(lab.replies().last(), Some(&(2, CommandReply::Done)));
@@ -234,6 +248,7 @@ fn one_of_two_nodes_keeps_its_lease_across_a_restart() {
     lab.claim(1, epoch, 0, 0);
     lab.run(80, &[1]);
     assert!(lab.own_claim().held());
+    lab.complete_ops();
     lab.claim(1, 0, 0, 0);
     lab.run(100, &[1]);
     lab.command(1, OperatorCommand::Pause);
@@ -254,6 +269,7 @@ fn one_of_two_nodes_keeps_its_lease_across_a_restart() {
     });
     dead.run(2_060, &[]);
     assert!(dead.own_claim().held());
+    dead.complete_ops();
     dead.command(1, OperatorCommand::Pause);
     dead.run(2_080, &[]);
     let handover = dead.node.handover_state().unwrap();
