@@ -50,7 +50,8 @@ pub(super) struct Service {
     pub(super) node: u8,
     pub(super) epoch: u64,
     pub(super) period: Range<u64>,
-    pub(super) is_open: bool,
+    /// The node's wall clock at the first event after the period.
+    pub(super) closed_at: Option<WallTime>,
 }
 
 impl Reporting {

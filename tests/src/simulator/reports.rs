@@ -225,15 +225,20 @@ impl World {
                 let gate = machine.kernel.gates[group];
                 let serves = machine.has_vip[group] && machine.is_open(group, self.now);
                 let last = services.iter_mut().rfind(|service| service.node == machine.id);
-                match (last.filter(|service| service.is_open), serves) {
+                match (last.filter(|service| service.closed_at.is_none()), serves) {
                     (Some(service), true) => service.period.end = machine.clock.when(gate.expiry),
                     (Some(service), false) => {
-                        service.is_open = false;
+                        service.closed_at = Some(machine.wall_ms_at_zero * MS + machine.clock.at(self.now).0);
                         service.period.end = service.period.end.min(self.now);
                     }
                     (None, true) => {
                         let period = self.now..machine.clock.when(gate.expiry);
-                        services.push(Service { node: machine.id, epoch: gate.epoch, period, is_open: true });
+                        services.push(Service {
+                            node: machine.id,
+                            epoch: gate.epoch,
+                            period,
+                            closed_at: None,
+                        });
                     }
                     (None, false) => {}
                 }
@@ -246,12 +251,14 @@ impl World {
         Some(self.reporting.as_ref()?.processes[usize::from(node)].as_ref()?.history(group))
     }
 
-    /// Returns the true downtime between the two nodes of an entry. An epoch can recur after a node has lost its
-    /// state; then it is the shortest one that fits.
+    /// Returns the true downtime between the two nodes of an entry. After the nodes have lost their state, epochs
+    /// can recur or go backwards. So the entry's time also identifies a move, and the shortest that fits counts.
     pub(super) fn true_downtime(&self, group: usize, entry: &Entry) -> Option<Duration> {
         let services = &self.reporting.as_ref()?.services[group];
         let fitting = services.iter().zip(services.iter().skip(1)).filter(|(last, next)| {
-            let is_from = last.node.to_string() == entry.from && entry.epochs.contains(&last.epoch);
+            let is_same_time = last.closed_at.zip(entry.at).is_some_and(|(end, at)| end.abs_diff(at) < MS);
+            let is_from =
+                last.node.to_string() == entry.from && (is_same_time || entry.epochs.contains(&last.epoch));
             is_from && Some(next.node.to_string()) == entry.to
         });
         fitting
