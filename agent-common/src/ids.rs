@@ -92,7 +92,13 @@ macro_rules! small_id {
             }
 
             pub fn iter(self) -> impl Iterator<Item = $name> {
-                $name::all().filter(move |id| self.contains(*id))
+                let mut rest = self;
+                core::iter::from_fn(move || {
+                    // The empty set has more trailing zeros than any id.
+                    let id = $name::new(rest.0.trailing_zeros() as u8)?;
+                    rest.remove(id);
+                    Some(id)
+                })
             }
         }
 

@@ -73,19 +73,21 @@ impl Acks {
         if needed == 0 {
             return Instant::NEVER;
         }
-        let mut largest = [Instant::ZERO; MAX_NODES];
-        let mut rest = voters.0;
-        while rest != 0 {
-            let voter = rest.trailing_zeros() as usize;
-            rest &= rest - 1;
-            let mut value = self.promised.get(voter).copied().unwrap_or(Instant::ZERO);
-            for slot in largest.iter_mut().take(needed) {
-                if value > *slot {
-                    core::mem::swap(&mut value, slot);
-                }
-            }
+        if needed == 1 {
+            return voters
+                .iter()
+                .map(|voter| self.promised_until(voter))
+                .max()
+                .unwrap_or(Instant::ZERO);
         }
-        largest.get(needed - 1).copied().unwrap_or(Instant::ZERO)
+        let mut promises = [Instant::ZERO; MAX_NODES];
+        for (slot, voter) in promises.iter_mut().zip(voters.iter()) {
+            *slot = self.promised_until(voter);
+        }
+        match (promises.get_mut(..voters.len()), voters.len().checked_sub(needed)) {
+            (Some(promises), Some(rank)) => *promises.select_nth_unstable(rank).1,
+            _ => Instant::ZERO,
+        }
     }
 
     /// Returns the latest [`Self::acked_until`] of `nodes`.
