@@ -223,7 +223,9 @@ fn gate_text(to: &Word<GateState>, by: &Word<GateActor>) -> String {
         (Known(GateState::Closed), Known(GateActor::Kernel)) => {
             "are dropped by the kernel, because the lease expired or another node took it".to_owned()
         }
-        (Known(GateState::Closed), Known(GateActor::Agent) | Other(_)) => "are dropped".to_owned(),
+        (Known(GateState::Closed), Known(GateActor::Agent) | Other(_)) => {
+            "are dropped, except during a drain".to_owned()
+        }
         (Other(word), _) => word.clone(),
     }
 }

@@ -63,7 +63,8 @@ pub struct SharedLeases {
     links: [AtomicU32; MAX_NODES],
     /// Bitmap of the nodes that are dead.
     dead: AtomicU32,
-    /// Bitmap of the nodes whose release understands connection messages.
+    /// Bitmap of the nodes whose release understands connection messages, or is not known yet. That can take 64
+    /// heartbeats, for which a drain cannot wait.
     readers: AtomicU32,
     /// Set while this node sends nothing, during `xbeat drill`.
     is_muted: AtomicBool,
@@ -126,7 +127,7 @@ impl SharedLeases {
             opened_at: array::from_fn(|_| AtomicU64::default()),
             links: array::from_fn(|_| AtomicU32::default()),
             dead: AtomicU32::default(),
-            readers: AtomicU32::default(),
+            readers: AtomicU32::new(u32::MAX),
             is_muted: AtomicBool::default(),
             announced: AtomicU64::default(),
             awaiting_routes: AtomicU64::default(),
@@ -174,12 +175,6 @@ impl SharedLeases {
         } else {
             self.readers.fetch_and(!bit, Ordering::Relaxed);
         }
-    }
-
-    /// Records that a peer has sent a connection message, and so accepts them. Its release may take 64 heartbeats
-    /// to arrive, which is too long for the answer to a drain.
-    pub fn record_sender(&self, node: NodeId) {
-        self.readers.fetch_or(1 << node.raw(), Ordering::Relaxed);
     }
 
     /// Stops or resumes sending connection messages.
@@ -233,7 +228,7 @@ impl SharedLeases {
         NodeSet(self.dead.load(Ordering::Relaxed))
     }
 
-    /// Returns whether connection messages may be sent to a node. False until its release is known.
+    /// Returns whether connection messages may be sent to a node.
     pub fn accepts_messages(&self, node: NodeId) -> bool {
         let is_muted = self.is_muted.load(Ordering::Relaxed);
         !is_muted && self.readers.load(Ordering::Relaxed) & 1 << node.raw() != 0
@@ -320,7 +315,7 @@ mod tests {
         let view = Snapshot { nodes: vec![NodeView::default(), node], ..Snapshot::default() };
         leases.update(&view, GroupSet::EMPTY, NOW);
         assert_eq!(leases.links(beta), LinkSet(0b100));
-        assert!(!leases.accepts_messages(beta), "its release is unknown");
+        assert!(leases.accepts_messages(beta), "its release is unknown");
         leases.record_release(beta, agent_core::RELEASE);
         assert!(leases.accepts_messages(beta));
         for is_muted in [true, false] {

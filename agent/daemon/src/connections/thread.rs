@@ -22,7 +22,7 @@ use agent_kernel::connections::{self, Completeness, Messages, Packet, Tickler, W
 use nix::errno::Errno;
 use tracing::{debug, warn};
 
-use crate::channels::clients::{CONNECTIONS_MAX, LeaseState, SharedLeases};
+use crate::channels::clients::{CONNECTIONS_MAX, LeaseState};
 use crate::channels::stats::Stats;
 use crate::channels::thread_events::{ConnectionEvent, ThreadEvent};
 use crate::connections::client_table::{ClientTable, Minute};
@@ -375,13 +375,13 @@ impl Clients {
     fn receive_messages(&mut self, now: Instant) {
         let Self { groups, messenger, drains, queues, received, received_at, minute, .. } = self;
         for frame in queues.messages.drain() {
-            apply_message(groups, messenger, &queues.leases, drains.as_mut(), frame.bytes(), now, *minute);
+            apply_message(groups, messenger, drains.as_mut(), frame.bytes(), now, *minute);
         }
         let [latest, _] = *received_at;
         for _ in 0..MESSAGES_MAX {
             let Some(message) = received.as_mut().and_then(Messages::next) else { return };
             *received_at = [now, latest];
-            apply_message(groups, messenger, &queues.leases, drains.as_mut(), message, now, *minute);
+            apply_message(groups, messenger, drains.as_mut(), message, now, *minute);
         }
     }
 
@@ -505,14 +505,12 @@ impl Clients {
 fn apply_message(
     groups: &mut [Group],
     messenger: &mut Messenger,
-    leases: &SharedLeases,
     drains: Option<&mut Drains>,
     bytes: &[u8],
     now: Instant,
     minute: Minute,
 ) {
     let Some((id, message)) = messenger.accept(bytes) else { return };
-    leases.record_sender(message.header.node);
     let from = message.header.node;
     if message.kind == MessageKind::Drain {
         return drains.into_iter().for_each(|drains| drains.receive(id, from, &message.payload));
