@@ -32,7 +32,10 @@ pub struct Sockets {
 }
 
 /// Takes the inherited sockets. Call this before any child is started.
-pub fn take() -> Sockets {
+///
+/// # Safety
+/// Nothing in this process may own an IP socket without `FD_CLOEXEC`, such as those of [`across_exec`].
+pub unsafe fn take() -> Sockets {
     let entries = fs::read_dir("/proc/self/fd").into_iter().flatten().flatten();
     let descriptors = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
     let mut sockets = Sockets::default();
@@ -58,8 +61,7 @@ fn adopt(descriptor: RawFd) -> Option<Socket> {
     if descriptor <= libc::STDERR_FILENO || !is_inherited || !is_ip {
         return None;
     }
-    // SAFETY: the descriptor is open. It has no other owner, because this program opens all its sockets with
-    // `FD_CLOEXEC`.
+    // SAFETY: the descriptor is open. It has no other owner, as the caller of `take` guarantees.
     let socket = unsafe { Socket::from_raw_fd(descriptor) };
     socket.set_cloexec(true).ok()?;
     // systemd clears `O_NONBLOCK` on the descriptors that it passes.

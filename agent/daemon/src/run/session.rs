@@ -80,7 +80,8 @@ pub fn run(settings: Settings, invocation: Invocation) -> Result<(), RunError> {
 }
 
 fn run_sessions(settings: &Arc<Settings>, invocation: Invocation) -> Result<(), RunError> {
-    let inherit::Sockets { connections: mut streams, listeners } = inherit::take();
+    // SAFETY: this program opens all its sockets with `FD_CLOEXEC`, and no session has passed any on yet.
+    let inherit::Sockets { connections: mut streams, listeners } = unsafe { inherit::take() };
     let mut listeners = Listeners::from(listeners);
     hosts::save_own_id(settings)?;
     let mut process = Process::new(invocation, clock::now());

@@ -1,10 +1,11 @@
 //! Accesses eBPF maps through mmap(2), without system calls. The eBPF programs use them concurrently, so
 //! every access is either a single word or checked for torn reads.
 
+use std::mem::offset_of;
 use std::num::NonZeroUsize;
 use std::os::fd::AsFd;
 use std::ptr::NonNull;
-use std::sync::atomic::{Ordering, fence};
+use std::sync::atomic::{AtomicU64, Ordering, fence};
 
 use agent_common::duplicate_node::read_duplicate;
 use agent_common::ids::{MAX_GROUPS, MAX_NODES};
@@ -80,11 +81,24 @@ impl MappedDuplicates {
     }
 }
 
+/// A [`Gate`] that the kernel reads concurrently.
+#[repr(C)]
+struct SharedGate {
+    epoch: AtomicU64,
+    expiry_ns: AtomicU64,
+}
+
+const _: () = {
+    assert!(size_of::<SharedGate>() == size_of::<Gate>());
+    assert!(offset_of!(SharedGate, expiry_ns) == offset_of!(Gate, expiry_ns));
+    assert!(size_of::<AtomicU64>() == size_of::<MinEpoch>());
+};
+
 /// The gates, which only this process writes, and the minimum epochs, which only the kernel raises. A gate is
 /// closed if its epoch is below its group's minimum.
 pub struct Gates {
-    gates: Mapped<Gate, MAX_GROUPS>,
-    min_epochs: Mapped<MinEpoch, MAX_GROUPS>,
+    gates: Mapped<SharedGate, MAX_GROUPS>,
+    min_epochs: Mapped<AtomicU64, MAX_GROUPS>,
     /// The minimum epochs as they were last reported.
     seen: [u64; MAX_GROUPS],
 }
@@ -112,38 +126,26 @@ impl Gates {
     /// - Lower epoch (after a restart, or no lease): close the gate first, so that the lower epoch is never seen
     ///   with the expiry of a higher one.
     pub fn write(&mut self, group: GroupId, epoch: u64, expiry: Instant) {
-        let old = self.read(group);
-        let gate = self.gates.at(group.index());
-        // SAFETY: the gate is mapped.
-        let epoch_at = unsafe { &raw mut (*gate).epoch };
-        // SAFETY: as above.
-        let expiry_at = unsafe { &raw mut (*gate).expiry_ns };
-        let store = |field: *mut u64, value: u64| {
-            // SAFETY: mapped, aligned, and written by this process alone; the kernel reads whole words.
-            unsafe { field.write_volatile(value) };
-            fence(Ordering::SeqCst);
-        };
-        if epoch < old.epoch {
-            store(expiry_at, 0);
+        // SAFETY: mapped and aligned as long as `self` lives; the kernel reads whole words.
+        let gate = unsafe { &*self.gates.at(group.index()) };
+        if epoch < gate.epoch.load(Ordering::Relaxed) {
+            gate.expiry_ns.store(0, Ordering::SeqCst);
         }
-        if epoch < old.epoch || expiry.0 >= old.expiry_ns {
-            store(epoch_at, epoch);
-            store(expiry_at, expiry.0);
+        if expiry.0 >= gate.expiry_ns.load(Ordering::Relaxed) {
+            gate.epoch.store(epoch, Ordering::SeqCst);
+            gate.expiry_ns.store(expiry.0, Ordering::SeqCst);
         } else {
-            store(expiry_at, expiry.0);
-            store(epoch_at, epoch);
+            gate.expiry_ns.store(expiry.0, Ordering::SeqCst);
+            gate.epoch.store(epoch, Ordering::SeqCst);
         }
-    }
-
-    fn read(&self, group: GroupId) -> Gate {
-        // SAFETY: mapped, aligned, and written by this process alone.
-        unsafe { self.gates.at(group.index()).read_volatile() }
+        // The heartbeat that follows must not overtake a closing gate.
+        fence(Ordering::SeqCst);
     }
 
     /// Returns the minimum epoch of a group, if it was raised since the last call.
     pub fn raised_min_epoch(&mut self, group: GroupId) -> Option<u64> {
-        // SAFETY: mapped and aligned; volatile, since the kernel writes it.
-        let min_epoch = unsafe { self.min_epochs.at(group.index()).read_volatile() }.epoch;
+        // SAFETY: mapped and aligned. A relaxed load of one word is allowed on read-only memory.
+        let min_epoch = unsafe { &*self.min_epochs.at(group.index()) }.load(Ordering::Relaxed);
         let seen = self.seen.get_mut(group.index())?;
         (std::mem::replace(seen, min_epoch.max(*seen)) < min_epoch).then_some(min_epoch)
     }
