@@ -5,6 +5,7 @@
 mod client_tracking;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::net::IpAddr;
 use std::os::fd::AsFd as _;
 use std::sync::Arc;
@@ -358,16 +359,11 @@ impl Clients {
         self.destroy_sockets(moved_vips);
     }
 
-    /// Destroys the local sockets of virtual IPs that another node now serves. This takes up to a second for
-    /// thousands of sockets, so it runs in a detached thread. The closed gate keeps the resets from reaching
-    /// the clients.
+    /// Destroys the local sockets of virtual IPs that another node now serves. The closed gate keeps the resets from
+    /// reaching the clients.
     fn destroy_sockets(&self, addresses: Vec<IpAddr>) {
-        if addresses.is_empty() || self.gate != GateKind::Kernel {
-            return;
-        }
-        if let Err(error) = Builder::new().name("free".to_owned()).spawn(move || destroy_and_log(&addresses))
-        {
-            debug!("no thread can be started: {error}");
+        if self.gate == GateKind::Kernel {
+            destroy_in_background(connections::destroy, addresses);
         }
     }
 
@@ -406,10 +402,20 @@ impl Clients {
 
     /// Tickles the clients of lost connections. Returns when to continue.
     fn send_tickles(&mut self) -> Instant {
-        let Self { groups, tickler, limiter, queues, stats, .. } = self;
+        let mut arrived_vips = Vec::new();
+        let due = self.advance_tickle_jobs(&mut arrived_vips);
+        // A client may have reused, on the other node, a port that is still in TIME-WAIT here. That socket would
+        // answer it with an ACK instead of a reset, in every round.
+        destroy_in_background(connections::destroy_time_wait, arrived_vips);
+        due
+    }
+
+    /// Sends what is due. Collects the virtual IPs from other nodes whose first round has ended.
+    fn advance_tickle_jobs(&mut self, arrived_vips: &mut Vec<IpAddr>) -> Instant {
+        let Self { groups, tickler, limiter, queues, settings, stats, .. } = self;
         let Some(tickler) = tickler else { return Instant::NEVER };
         let mut due = Instant::NEVER;
-        for Group { id, connections, tickle_job, .. } in groups {
+        for Group { id, addresses, connections, tickle_job, .. } in groups {
             while let Some(job) = tickle_job.as_mut() {
                 let now = clock::now();
                 if let Err(until) = limiter.check(now) {
@@ -430,6 +436,8 @@ impl Clients {
                         if is_first {
                             report(*id, job, now, queues, stats);
                             connections.mark_tickled(now);
+                            arrived_vips
+                                .extend(addresses.iter().filter(|_| job.previous_holder != settings.me));
                         }
                         if job.is_over() {
                             connections.forget_lost();
@@ -451,7 +459,7 @@ impl Clients {
         for group in &self.groups {
             let known = match (group.tracker.is_holder(), group.is_known) {
                 (true, _) => Some(group.connections.open()),
-                (false, true) => Some(group.connections.count()),
+                (false, true) => Some(group.connections.lost(None).count()),
                 (false, false) => None,
             };
             self.stats.connections.set(group.id, known);
@@ -539,10 +547,17 @@ fn apply_message(
     }
 }
 
-fn destroy_and_log(addresses: &[IpAddr]) {
-    match connections::destroy(addresses) {
-        Ok(count) => debug!("ended {count} connections whose clients another node serves now"),
-        Err(error) => debug!("cannot end the connections whose clients another node serves now: {error}"),
+/// Runs `destroy` in a detached thread, since it takes up to a second for thousands of sockets.
+fn destroy_in_background(destroy: fn(&[IpAddr]) -> io::Result<usize>, addresses: Vec<IpAddr>) {
+    if addresses.is_empty() {
+        return;
+    }
+    let thread = Builder::new().name("free".to_owned()).spawn(move || match destroy(&addresses) {
+        Ok(count) => debug!("destroyed {count} stale sockets of virtual IPs"),
+        Err(error) => debug!("cannot destroy the stale sockets of virtual IPs: {error}"),
+    });
+    if let Err(error) = thread {
+        debug!("no thread can be started: {error}");
     }
 }
 

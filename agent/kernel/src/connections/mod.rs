@@ -18,6 +18,6 @@ mod watch;
 
 pub use messages::Messages;
 pub use segment::Packet;
-pub use sockets::{count_unfinished, destroy, idle_time};
+pub use sockets::{count_unfinished, destroy, destroy_time_wait, idle_time};
 pub use tickler::Tickler;
 pub use watch::{Completeness, Watch};

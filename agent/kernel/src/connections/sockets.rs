@@ -48,9 +48,18 @@ pub fn count_unfinished(addresses: &[IpAddr]) -> io::Result<u32> {
 /// Aborts the connections of `addresses`, and returns their number. Services get a read error, and clients
 /// get a reset unless the gate is closed.
 pub fn destroy(addresses: &[IpAddr]) -> io::Result<usize> {
+    destroy_in(addresses, &unfinished_states())
+}
+
+/// Removes the sockets of `addresses` that are in TIME-WAIT. Old kernels, such as 5.10, refuse that (`tcp_abort`).
+pub fn destroy_time_wait(addresses: &[IpAddr]) -> io::Result<usize> {
+    destroy_in(addresses, &StateFlags::TIME_WAIT)
+}
+
+fn destroy_in(addresses: &[IpAddr], states: &StateFlags) -> io::Result<usize> {
     let addresses = addresses.iter().copied().map(Address::from).collect();
     let mut found = Vec::new();
-    find(&addresses, &unfinished_states(), &ExtensionFlags::empty(), |_, socket, _| found.push(socket))?;
+    find(&addresses, states, &ExtensionFlags::empty(), |_, socket, _| found.push(socket))?;
     sockets::destroy(&found)
 }
 

@@ -182,12 +182,12 @@ mod tests {
     #[test]
     fn a_gate_reads_as_it_was_written() {
         let (mut agent, kernel) = views();
-        assert_eq!(kernel.read(group(63)), Gate::default(), "closed");
+        assert_eq!(read_like_the_kernel(&kernel, group(63)), Gate::default(), "closed");
         for (epoch, expiry_ns) in [(5, 100), (5, 200), (6, 150), (6, 0), (2, 300), (0, 0)] {
             agent.write(group(63), epoch, Instant(expiry_ns));
-            assert_eq!(kernel.read(group(63)), Gate { epoch, expiry_ns });
+            assert_eq!(read_like_the_kernel(&kernel, group(63)), Gate { epoch, expiry_ns });
         }
-        assert_eq!(kernel.read(group(62)), Gate::default());
+        assert_eq!(read_like_the_kernel(&kernel, group(62)), Gate::default());
     }
 
     /// The last digit of an epoch, and the expiry of its lease. The sequence covers an earlier expiry, a
@@ -195,17 +195,11 @@ mod tests {
     const UNTIL: [(u64, u64); 4] = [(1, 7000), (4, 6000), (5, 6500), (2, 9000)];
 
     fn read_like_the_kernel(gates: &Gates, group: GroupId) -> Gate {
-        let gate = gates.gates.at(group.index());
         // SAFETY: mapped as long as `gates` lives.
-        let epoch = unsafe { &raw const (*gate).epoch };
-        // SAFETY: as above.
-        let expiry_ns = unsafe { &raw const (*gate).expiry_ns };
-        // SAFETY: as above.
-        let before = unsafe { epoch.read_volatile() };
-        // SAFETY: as above.
-        let expiry_ns = unsafe { expiry_ns.read_volatile() };
-        // SAFETY: as above.
-        let after = unsafe { epoch.read_volatile() };
+        let gate = unsafe { &*gates.gates.at(group.index()) };
+        let before = gate.epoch.load(Ordering::SeqCst);
+        let expiry_ns = gate.expiry_ns.load(Ordering::SeqCst);
+        let after = gate.epoch.load(Ordering::SeqCst);
         Gate { epoch: after, expiry_ns: if before == after { expiry_ns } else { 0 } }
     }
 

@@ -1,5 +1,7 @@
 //! Tests that no client hangs when a drain fails.
 
+use std::fs;
+use std::io::Read as _;
 use std::time::Duration;
 
 use agent_tests::lab::failover::{Kill, inject};
@@ -7,7 +9,7 @@ use agent_tests::lab::{GROUP, Nodes as _, Spec, TIMEOUT, Xdp, clock, scenario, u
 use anyhow::{Result, ensure};
 
 use super::fixture::{
-    ALPHA, BETA, Connections, LONG, during_drain, expect_outcome, spec, start, take_over, wait_known,
+    ALPHA, BETA, Connections, LONG, client, during_drain, expect_outcome, spec, start, take_over, wait_known,
 };
 
 #[test]
@@ -17,6 +19,22 @@ fn the_deadline_resets_only_the_remaining_old_connections() -> Result<()> {
         old.expect_reset()?;
         [ALPHA, BETA].into_iter().try_for_each(|node| expect_outcome(cluster, node, "deadline"))?;
         new.exchange()
+    })
+}
+
+#[test]
+fn a_client_is_reset_although_its_port_is_in_time_wait_on_the_new_holder() -> Result<()> {
+    scenario(Spec { group: String::new(), ..spec(LONG) }, |cluster| {
+        start(cluster)?;
+        client(cluster)?.run(|| Ok(fs::write("/proc/sys/net/ipv4/ip_local_port_range", "45000 45000")?))?;
+        for mut ends in Connections::to_node(cluster, ALPHA)?.0 {
+            drop(ends.server);
+            ensure!(ends.client.read(&mut [0])? == 0);
+        }
+        take_over(cluster, BETA)?;
+        let reused = Connections::to_node(cluster, BETA)?;
+        take_over(cluster, ALPHA)?;
+        reused.expect_reset()
     })
 }
 
@@ -34,7 +52,7 @@ fn the_death_of_the_old_holder_resets_its_clients() -> Result<()> {
 fn the_old_connections_survive_the_death_of_the_new_holder() -> Result<()> {
     during_drain(spec(LONG), |cluster, old| {
         let new = Connections::to_node(cluster, BETA)?;
-        cluster.wait_group(ALPHA, "the connections of both", |group| group.connections == Some(4))?;
+        cluster.wait_group(ALPHA, "beta's connections", |group| group.connections == Some(2))?;
         inject(cluster, BETA, Kill::Both)?;
         new.expect_reset()?;
         expect_outcome(cluster, ALPHA, "returned")?;
