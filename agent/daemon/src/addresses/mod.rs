@@ -21,10 +21,12 @@ use std::mem::discriminant;
 use std::net::IpAddr;
 use std::os::fd::AsFd as _;
 use std::sync::{Arc, OnceLock};
+use std::thread;
 use std::time::Duration;
 
 use agent_api::states::AddressChange;
 use agent_common::GroupSet;
+use agent_config::addresses::drained_groups;
 use agent_config::settings::Settings;
 use agent_core::{AddressRef, Failure, Instant};
 use agent_kernel::clock;
@@ -58,6 +60,9 @@ const RECONCILE_DELAY: Duration = Duration::from_millis(2);
 const RECONCILE_RETRY: Duration = Duration::from_secs(1);
 /// Maximum number of jobs, or of lifetime renewals, in one batch.
 const BATCH_MAX: usize = 64;
+/// Maximum wait for the local routes of a batch of IPv6 VIPs, and the interval between its checks.
+const LOCAL_ROUTE_TIMEOUT: Duration = Duration::from_millis(100);
+const LOCAL_ROUTE_INTERVAL: Duration = Duration::from_micros(200);
 
 /// The queue endpoints and shared state of this thread.
 pub struct Queues {
@@ -94,6 +99,8 @@ pub struct AddressManager {
     interfaces_seen: u32,
     /// The last observed set of open gates.
     gates_seen: GroupSet,
+    /// The groups with `drain`.
+    drained: GroupSet,
 }
 
 /// Returns the capacity of the job and result queues, which hold the jobs of all VIPs at once.
@@ -144,6 +151,7 @@ impl AddressManager {
             precheck_at: Instant::ZERO,
             interfaces_seen: queues.interfaces.changes(),
             gates_seen: GroupSet::EMPTY,
+            drained: drained_groups(settings),
             queues,
         }
     }
@@ -253,6 +261,7 @@ impl AddressManager {
             if result.is_ok() {
                 self.stats.takeover_address.record(added.since(decided));
                 self.send_event(at, added, AddressChange::Added);
+                self.wait_for_local_route(vip_index, added.after(LOCAL_ROUTE_TIMEOUT));
                 if let Some(announced) = self.announce(vip_index) {
                     self.stats.takeover_announce.record(announced.since(added));
                     self.send_event(at, announced, AddressChange::Announced);
@@ -261,6 +270,18 @@ impl AddressManager {
             self.report(at, AddressResult::Acquired { attempt, result });
         }
         self.sync_source_routes(&jobs.iter().map(|(vip_index, ..)| *vip_index).collect::<Vec<_>>());
+    }
+
+    /// Delays the announcement of an IPv6 VIP until it accepts packets, if the old holder may serve meanwhile.
+    fn wait_for_local_route(&mut self, vip_index: usize, deadline: Instant) {
+        let Some(vip) = self.addresses.get(vip_index).filter(|vip| self.drained.contains(vip.id.group))
+        else {
+            return;
+        };
+        let (IpAddr::V6(vip), Some(index)) = (vip.settings.address, vip.index()) else { return };
+        while !address::has_local_route(vip, index, &mut self.netlink) && clock::now() < deadline {
+            thread::sleep(LOCAL_ROUTE_INTERVAL);
+        }
     }
 
     /// Adds or renews VIPs, and then their routes. Returns one result per VIP.

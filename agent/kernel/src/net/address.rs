@@ -1,7 +1,7 @@
 //! Builds the netlink requests that add, renew and delete virtual IPs, and lists the configured addresses.
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
 
 use netlink_packet_core::{NLM_F_ACK, NLM_F_APPEND, NLM_F_CREATE, NLM_F_DUMP, NLM_F_REPLACE};
@@ -9,7 +9,7 @@ use netlink_packet_route::address::{
     AddressAttribute, AddressFlags, AddressHeaderFlags, AddressMessage, CacheInfo,
 };
 use netlink_packet_route::link::{AfSpecInet, AfSpecUnspec, InetDevConf, LinkAttribute, LinkMessage};
-use netlink_packet_route::route::{RouteAttribute, RouteProtocol, RouteScope};
+use netlink_packet_route::route::{RouteAttribute, RouteMessage, RouteProtocol, RouteScope, RouteType};
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 use nix::errno::Errno;
 use rtnetlink::RouteMessageBuilder;
@@ -123,6 +123,17 @@ pub fn route(address: IpAddr, prefix: u8, index: u32, lifetime: Duration) -> Req
     };
     route.attributes.extend([RouteAttribute::Destination(network(address, prefix).into()), last]);
     request(RouteNetlinkMessage::NewRoute(route), NLM_F_ACK | NLM_F_CREATE | NLM_F_APPEND)
+}
+
+/// Returns whether packets for an IPv6 address are delivered locally. Even without duplicate address detection, a
+/// kernel worker adds that route only after the address was acknowledged (`addrconf_dad_work`).
+pub fn has_local_route(address: Ipv6Addr, index: u32, netlink: &mut Netlink) -> bool {
+    let mut query = RouteMessage::default();
+    query.header.address_family = AddressFamily::Inet6;
+    query.header.destination_prefix_length = 128;
+    query.attributes = vec![RouteAttribute::Destination(address.into()), RouteAttribute::Iif(index)];
+    let replies = netlink.execute(request(RouteNetlinkMessage::GetRoute(query), 0)).unwrap_or_default();
+    matches!(replies.first(), Some(RouteNetlinkMessage::NewRoute(route)) if route.header.kind == RouteType::Local)
 }
 
 /// An address that is assigned to an interface.
