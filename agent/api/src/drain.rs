@@ -63,7 +63,7 @@ pub(crate) fn describe(
             DrainOutcome::Refused => {
                 "the next holder does not forward. It needs xbeat 0.5.0 and `drain`; otherwise see the logs"
             }
-            DrainOutcome::Blocked => "the network drops forwarded packets, as a source address check does",
+            DrainOutcome::Blocked => "forwarded packets do not arrive, as with a source address check",
             DrainOutcome::Moved => "the group has moved on to a third node",
             DrainOutcome::NoHolder => "no node has taken the group",
             DrainOutcome::NoGate => "its gate is not in the kernel",

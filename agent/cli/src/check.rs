@@ -461,7 +461,9 @@ fn group_line(settings: &Settings, group: &GroupSettings) -> String {
         .iter()
         .map(|AddressSettings { address, prefix, interface, source, routed }| {
             let routed = if *routed { ", announced with BGP" } else { "" };
-            let interface = if interface.is_empty() { String::new() } else { format!(" on {interface}") };
+            // With `--node`, an address stands in for the interface of its subnet.
+            let is_unknown = interface.is_empty() || *interface == address.to_string();
+            let interface = if is_unknown { String::new() } else { format!(" on {interface}") };
             let source = if *source { ", the source of connections" } else { "" };
             format!("{address}/{prefix}{interface}{source}{routed}")
         })
@@ -470,5 +472,6 @@ fn group_line(settings: &Settings, group: &GroupSettings) -> String {
     let failback = if group.auto_failback { "automatic failback" } else { "no automatic failback" };
     let addresses = if addresses.is_empty() { "no address".to_owned() } else { addresses.join(", ") };
     let probe = group.probe_port.map(|port| format!("; probe port {port}")).unwrap_or_default();
-    format!("{}: {addresses}{probe}; on {}; {failback}", group.name, prefer.join(", then "))
+    let drain = group.drain.map(|time| format!("; drains for {}", show_duration(time))).unwrap_or_default();
+    format!("{}: {addresses}{probe}; on {}; {failback}{drain}", group.name, prefer.join(", then "))
 }

@@ -29,6 +29,8 @@ pub(super) fn before_standby(
     let stranded = selected(&status, group)
         .filter(|group| group.holder.as_ref() == Some(&status.node) && group.ready.is_empty());
     let mut warnings = cut_off(stranded, |node| node != status.node);
+    let held = selected(&status, group).filter(|group| group.holder.as_ref() == Some(&status.node));
+    warnings.extend(held.filter_map(|group| ends_drain(group, group.ready.first()?)));
     warnings.extend(status.stop_warning);
     warn_and_confirm(&warnings, MOVE_PROMPT)
 }
@@ -40,7 +42,16 @@ pub(super) fn before_takeover(
     group: Option<&str>,
 ) -> Result<(), Failure> {
     let Some(status) = status(config, socket) else { return Ok(()) };
-    warn_and_confirm(&cut_off(selected(&status, group), |node| node == status.node), MOVE_PROMPT)
+    let mut warnings = cut_off(selected(&status, group), |node| node == status.node);
+    warnings.extend(selected(&status, group).filter_map(|group| ends_drain(group, &status.node)));
+    warn_and_confirm(&warnings, MOVE_PROMPT)
+}
+
+/// Returns a warning if a running drain would fail, because `successor` is a third node.
+fn ends_drain(group: &GroupStatus, successor: &str) -> Option<String> {
+    let drain = group.drain.as_ref().filter(|drain| drain.is_running() && drain.connections > 0)?;
+    let is_third = drain.node != successor && group.holder.as_deref() != Some(successor);
+    is_third.then(|| format!("{}, which a switchover to {successor} resets", drain.summary(&group.name)))
 }
 
 fn selected<'a>(status: &'a Status, name: Option<&str>) -> impl Iterator<Item = &'a GroupStatus> {

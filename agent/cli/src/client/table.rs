@@ -107,8 +107,12 @@ pub(crate) fn stop_impact(status: &Status, node: &NodeStatus) -> String {
     for change in &node.stop_impacts {
         by_next.entry(change.next.as_ref()).or_default().push(&change.group);
     }
-    let sentences: Vec<String> =
+    let mut sentences: Vec<String> =
         by_next.into_iter().map(|(next, groups)| describe_failover(&groups, next)).collect();
+    let mut drains = status.groups.iter().filter_map(|group| group.drain.as_ref());
+    if drains.any(|drain| drain.is_running() && drain.node == node.name) {
+        sentences.push("its remaining connections break".to_owned());
+    }
     if sentences.is_empty() { "nothing changes".to_owned() } else { sentences.join("; ") }
 }
 

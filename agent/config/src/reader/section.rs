@@ -333,12 +333,13 @@ impl<'t> Section<'t> {
 
     pub(crate) fn duration(&self, key: &str, bounds: RangeInclusive<Duration>) -> Option<At<Duration>> {
         let found = self.get(key)?;
+        let [min, max] = [*bounds.start(), *bounds.end()].map(value::show_duration);
         let text = match found.get_ref() {
             DeValue::String(text) => text.to_string(),
             DeValue::Integer(number) => number.to_string(),
             DeValue::Float(number) => number.to_string(),
             DeValue::Boolean(_) | DeValue::Datetime(_) | DeValue::Array(_) | DeValue::Table(_) => {
-                self.wrong_type(key, found, &format!("an interval, as in {key} = \"10ms\""));
+                self.wrong_type(key, found, &format!("an interval from \"{min}\" to \"{max}\""));
                 return None;
             }
         };
@@ -348,14 +349,12 @@ impl<'t> Section<'t> {
                 self.findings.error(
                     span,
                     format!("`{key}` in {}: `{text}` {error}", self.title),
-                    "write an interval as \"500us\", \"10ms\" or \"1.5s\"; a bare number is seconds",
+                    format!("write an interval from \"{min}\" to \"{max}\", or remove the key for its default; a bare number is seconds"),
                 );
                 None
             }
             Ok(value) if bounds.contains(&value) => Some(At::new(value, span)),
             Ok(value) => {
-                let min = value::show_duration(*bounds.start());
-                let max = value::show_duration(*bounds.end());
                 self.findings.error(
                     span,
                     format!(

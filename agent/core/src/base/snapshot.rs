@@ -158,6 +158,8 @@ pub struct NodeView {
     /// The number of ping groups that the node last reported as reachable.
     pub score: u8,
     pub differences: Differences,
+    /// True if the node has begun to shut down. It may still be up for as long as a drain lasts.
+    pub is_leaving: bool,
     /// True if the node has shut down cleanly, and claims no group.
     pub has_left: bool,
     /// True if the node was fenced, and has not been seen since.

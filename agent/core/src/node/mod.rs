@@ -301,6 +301,7 @@ impl Node {
             own.incarnation = cluster.settings.incarnation;
             own.deadtime = cluster.deadtime();
             own.score = cluster.score;
+            own.is_leaving = out.leaving;
             own.is_duplicated = cluster.is_duplicated();
         }
         out.groups.clear();

@@ -60,6 +60,11 @@ fn a_shutdown_and_the_failback_after_it_drain() -> Result<()> {
         // Longer than a shutdown waits for its virtual IPs.
         clock::pause(Duration::from_secs(6))?;
         old.exchange()?;
+        let status = cluster.agent(BETA)?.cli(&["status"])?;
+        ensure!(
+            status.contains("xbeat was stopped on alpha") && status.contains("web is no longer served"),
+            "{status}"
+        );
         drop(old);
         ensure!(cluster.agent_mut(ALPHA)?.reap(TIMEOUT)?.success());
         expect_outcome(cluster, BETA, "finished")?;
@@ -121,7 +126,14 @@ fn a_switchover_to_a_third_node_resets_the_first_nodes_clients() -> Result<()> {
     const GAMMA: usize = 2;
     during_drain(Spec { witnesses: 0, ..spec(LONG) }, |cluster, first| {
         let second = Connections::to_node(cluster, BETA)?;
-        take_over(cluster, GAMMA)?;
+        let mut command = std::process::Command::new(agent_tests::lab::agent::xbeat_binary()?);
+        let output = command
+            .args(["takeover", GROUP, "--no-wait", "--config"])
+            .arg(cluster.agent(GAMMA)?.config_path())
+            .output()?;
+        let notes = String::from_utf8_lossy(&output.stderr);
+        ensure!(notes.contains("which a switchover to gamma resets"), "{notes}");
+        cluster.wait_service_from(GAMMA, TIMEOUT)?;
         first.expect_reset()?;
         cluster.events(ALPHA)?.wait(0, &[("event", "drain"), ("outcome", "moved")], TIMEOUT)?;
         second.exchange()

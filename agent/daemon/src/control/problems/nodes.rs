@@ -10,7 +10,7 @@ use agent_api::states::Word::{self, Known};
 use agent_api::status::{GroupStatus, NodeStatus, Status};
 use agent_api::time::precise;
 use agent_core::LinkState;
-use agent_core::PeerState::{Dead, Late, Up};
+use agent_core::PeerState::{Dead, Late, Leaving, Up};
 
 use super::network;
 use super::rejected::{self, is_down};
@@ -47,7 +47,7 @@ const fn is_up(node: &NodeStatus) -> bool {
 /// Returns why heartbeats do not flow in both directions. This node is blamed if it has no quorum or no
 /// usable link.
 fn unreachable(node: &NodeStatus, status: &Status) -> Option<Problem> {
-    let details = if is_down(node) {
+    let details = if is_down(node) || node.state == Known(Leaving) {
         down_reason(node, status)?
     } else {
         node.considers_us_dead.then(|| Details::NodeDeaf { ports: ports(node) })?
@@ -75,6 +75,9 @@ fn down_reason(node: &NodeStatus, status: &Status) -> Option<Details> {
         } else {
             Details::NodeNeverHeard { ports }
         });
+    }
+    if node.state == Known(Leaving) {
+        return Some(Details::NodeStopped { silent_ms: None });
     }
     if node.state != Known(Dead) {
         return None;

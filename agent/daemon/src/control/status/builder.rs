@@ -264,6 +264,7 @@ impl StatusInputs<'_> {
         let state = match (own, self.snapshot.leaving) {
             (true, false) => PeerState::Up,
             (true, true) => PeerState::Leaving,
+            (false, _) if self.is_about_to_exit(id) => PeerState::Leaving,
             (false, _) => view.state,
         };
         let shared =

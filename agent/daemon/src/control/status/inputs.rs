@@ -141,6 +141,17 @@ impl StatusInputs<'_> {
         id == self.agent.settings.me || self.is_reachable(id)
     }
 
+    /// Returns whether a node is up, and is not shutting down.
+    pub(in crate::control) fn stays_up(&self, id: NodeId) -> bool {
+        self.is_up(id) && !self.view(id).is_leaving
+    }
+
+    /// Returns whether a peer that is shutting down has released its groups, and still sends heartbeats.
+    pub(in crate::control) fn is_about_to_exit(&self, id: NodeId) -> bool {
+        let is_holder = self.snapshot.groups.iter().any(|group| group.holder == Some(id));
+        self.is_reachable(id) && self.view(id).is_leaving && !is_holder
+    }
+
     pub(in crate::control) fn is_reachable(&self, id: NodeId) -> bool {
         matches!(self.view(id).state, PeerState::Up | PeerState::Late)
     }

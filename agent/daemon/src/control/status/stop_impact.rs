@@ -129,7 +129,7 @@ fn able_standbys(
     if candidates.is_empty() {
         return Err(NoFailover::NoOtherNode);
     }
-    retain_able(&mut candidates, "no other eligible node is up", |id| inputs.is_up(id))?;
+    retain_able(&mut candidates, "no other eligible node is up", |id| inputs.stays_up(id))?;
     retain_able(&mut candidates, "its disk is in use on the other nodes", |id| {
         !view.used_externally.contains(id)
     })?;
@@ -158,7 +158,7 @@ fn check_quorum(inputs: &StatusInputs<'_>, stopped: NodeId, survivors: &[NodeId]
     let has_etcd = inputs.services.etcd.as_ref().is_some_and(|etcd| etcd.failure.is_none());
     let (reason, blamed) = match inputs.policy() {
         Policy::Majority => {
-            (quorum_loss_without(inputs, stopped), voters.iter().find(|id| !inputs.is_up(*id)))
+            (quorum_loss_without(inputs, stopped), voters.iter().find(|id| !inputs.stays_up(*id)))
         }
         Policy::TwoNode(TieBreak::Ping) if survivors.iter().all(|id| inputs.view(*id).score == 0) => {
             (Some("the other node reaches no ping group".to_owned()), None)
@@ -230,7 +230,7 @@ fn switchover_blocker(
     let me = inputs.agent.settings.me;
     let others = group.prefer.iter().copied().filter(|id| *id != me);
     let others: NodeSet =
-        others.filter(|id| inputs.is_reachable(*id) && !view.used_externally.contains(*id)).collect();
+        others.filter(|id| inputs.stays_up(*id) && !view.used_externally.contains(*id)).collect();
     let replicas = databases::connected_replicas(inputs, group).unwrap_or(others);
     let is_reserved = view.has_newest_data && view.reserved_for == Some(me);
     if others.is_empty() {
@@ -261,7 +261,7 @@ fn quorum_loss_without(inputs: &StatusInputs<'_>, stopped: NodeId) -> Option<Str
     }
     let settings = &inputs.agent.settings;
     let others = voters.iter().filter(|id| *id != stopped);
-    let (remaining, unreachable): (Vec<NodeId>, Vec<NodeId>) = others.partition(|id| inputs.is_up(*id));
+    let (remaining, unreachable): (Vec<NodeId>, Vec<NodeId>) = others.partition(|id| inputs.stays_up(*id));
     if 2 * remaining.len() > voters.len() {
         return None;
     }
