@@ -13,6 +13,7 @@
 //! | `recording` | injects a fault, reverts it, and records |
 //! | `rules` | judges a recording |
 //! | `expected` | known failures and deliberate exceptions |
+//! | `page` | generates the table in docs/failures.md |
 //! | `differential` | compares imported configurations with their originals, outside the matrix |
 
 mod cells;
@@ -23,6 +24,7 @@ mod faults;
 mod keepalived;
 mod manual;
 mod outages;
+mod page;
 mod recording;
 mod rules;
 mod runner;

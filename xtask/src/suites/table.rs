@@ -78,6 +78,7 @@ pub(crate) static SUITES: &[Suite] = &[
                 "bench-subject",
                 "integration::scenarios::expected",
                 "integration::scenarios::outages",
+                "integration::scenarios::page",
                 "integration::scenarios::rules",
                 "manual",
                 "xbeat",

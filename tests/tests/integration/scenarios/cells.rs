@@ -1,8 +1,22 @@
 //! The table. Each name is that of a function in `setups` or `faults`.
 
+use super::faults::{self, Fault};
+use super::setups::{self, Setup};
+
+pub(super) struct Cell {
+    /// `SETUP::FAULT`
+    pub(super) name: &'static str,
+    pub(super) setup: fn() -> Setup,
+    pub(super) fault: fn() -> Fault,
+}
+
 macro_rules! cells {
     ($($setup:ident: $($fault:ident)+;)+) => {
-        pub(super) const NAMES: &[&str] = &[$($(concat!(stringify!($setup), "::", stringify!($fault)),)+)+];
+        pub(super) const CELLS: &[Cell] = &[$($(Cell {
+            name: concat!(stringify!($setup), "::", stringify!($fault)),
+            setup: setups::$setup,
+            fault: faults::$fault,
+        },)+)+];
 
         $(mod $setup {
             use super::super::{faults, runner, setups};

@@ -36,13 +36,13 @@ mod tests {
     use std::fs;
     use std::path::Path;
 
-    use super::super::cells::NAMES;
+    use super::super::cells::CELLS;
     use super::*;
 
     #[test]
     fn each_entry_names_a_cell() {
         for Entry { cell, .. } in entries() {
-            assert!(NAMES.contains(&cell), "there is no cell {cell}");
+            assert!(CELLS.iter().any(|known| known.name == cell), "there is no cell {cell}");
         }
     }
 
