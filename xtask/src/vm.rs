@@ -108,7 +108,7 @@ pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
     build_ebpf::update_all(workspace)?;
     // The machines take all objects from one directory.
     build_ebpf::copy_all(workspace, workspace.target())?;
-    let with_tests = parts.contains(&Part::Ebpf);
+    let with_tests = parts.contains(&Part::Ebpf) || parts.contains(&Part::Drain);
     let programs = if args.unoptimized {
         binaries::build_unoptimized(workspace, with_tests)?
     } else {

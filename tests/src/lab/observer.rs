@@ -70,10 +70,20 @@ struct Shared {
 impl Network {
     /// Starts an observer on `host` that probes the first `nodes` hosts for `address` every 2 ms.
     pub fn observe(&self, host: usize, nodes: usize, address: IpAddr) -> Result<Observer> {
+        self.observe_every(Duration::from_millis(2), host, nodes, address)
+    }
+
+    pub fn observe_every(
+        &self,
+        interval: Duration,
+        host: usize,
+        nodes: usize,
+        address: IpAddr,
+    ) -> Result<Observer> {
         let IpAddr::V4(address) = address else { bail!("the observer supports only IPv4 addresses") };
         let macs = (0..nodes).map(|node| self.host(node)?.run(|| mac("eth0"))).collect::<Result<_>>()?;
         let own = Port { host, bridge: 0 }.ipv4();
-        Observer::start(self.host(host)?, own, macs, address, Duration::from_millis(2))
+        Observer::start(self.host(host)?, own, macs, address, interval)
     }
 }
 

@@ -130,9 +130,19 @@ fn run_on_host(inputs: Inputs<'_>, test: &str) -> Result<TestResult> {
     Ok(TestResult { passed: output.status.success(), tail: text.lines().map(str::to_owned).collect() })
 }
 
+fn run_drain_tests(pair: &mut Pair) -> Result<TestResult> {
+    let machine = pair.on(Node::Alpha);
+    let started = machine
+        .begin(GuestCommand::Test { name: "drain::basics".to_owned(), limit_s: TEST_TIMEOUT.as_secs() })?;
+    machine.collect(started, "the tests of drains", TEST_TIMEOUT + Duration::from_secs(10))
+}
+
 fn check_guests(row: &mut Row, pair: &mut Pair, inputs: Inputs<'_>) {
     if inputs.parts.contains(&Part::Ebpf) {
         check_ebpf(row, pair, inputs.has_tools());
+    }
+    if inputs.parts.contains(&Part::Drain) && inputs.has_tools() {
+        row.run(Check::Drain, || verdicts(&run_drain_tests(pair)?));
     }
     for node in Node::BOTH {
         pair.on(node).prioritise();

@@ -34,6 +34,9 @@ const MODULES: &[&str] = &[
     "veth",
     "llc",
     "stp",
+    "bridge",
+    "inet_diag",
+    "tcp_diag",
     "garp",
     "mrp",
     "8021q",
@@ -137,7 +140,7 @@ pub fn build(inputs: Inputs<'_>) -> Result<Vec<u8>> {
         ("init".to_owned(), inputs.programs.join("xbeat-vm-guest")),
         ("xbeat".to_owned(), inputs.programs.join("xbeat")),
     ];
-    if inputs.parts.contains(&Part::Ebpf) {
+    if inputs.parts.contains(&Part::Ebpf) || inputs.parts.contains(&Part::Drain) {
         programs.push((format!("tests/{TESTS}"), inputs.programs.join(TESTS)));
     }
     if let Some(last) = inputs.old_release {

@@ -67,6 +67,7 @@ pub enum Check {
     RevertedAfterReboot,
     /// The standby is a real server for IPVS direct routing.
     Ipvs,
+    Drain,
     /// A database on a replicated disk is switched over under writes.
     Moved,
     /// The machine with the database dies under writes.
@@ -75,7 +76,7 @@ pub enum Check {
 
 impl Check {
     /// All checks with their labels, in the order of the Markdown table.
-    pub const ALL: [(Self, &str); 33] = [
+    pub const ALL: [(Self, &str); 34] = [
         (Self::Boot, "boot"),
         (Self::Load, "object loads"),
         (Self::Frames, "XDP verdicts"),
@@ -107,6 +108,7 @@ impl Check {
         (Self::Reverted, "snapshot reverted"),
         (Self::RevertedAfterReboot, "snapshot reverted after a reboot"),
         (Self::Ipvs, "IPVS direct routing"),
+        (Self::Drain, "drain"),
         (Self::Moved, "service switchover"),
         (Self::Died, "service failover"),
     ];

@@ -6,6 +6,8 @@ pub enum Part {
     Ebpf,
     /// An agent's gate, beside other qdiscs and on a VLAN
     Gate,
+    /// Drains, between network namespaces of one machine
+    Drain,
     /// Restarts and upgrades with three NIC drivers
     Nics,
     /// Killed agents, panics, watchdogs, serial links and bonds
@@ -20,5 +22,5 @@ pub enum Part {
 
 impl Part {
     /// The parts that share one boot of two machines.
-    pub const ON_PAIR: [Self; 4] = [Self::Ebpf, Self::Gate, Self::Nics, Self::Failover];
+    pub const ON_PAIR: [Self; 5] = [Self::Ebpf, Self::Drain, Self::Gate, Self::Nics, Self::Failover];
 }

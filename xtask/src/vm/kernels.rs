@@ -39,6 +39,10 @@ const MODULE_PATHS: &[&str] = &[
     "/kernel/net/sched/sch_ingress.",
     "/kernel/net/sched/cls_bpf.",
     "/kernel/lib/dim/",
+    // The LAN of the drain tests, and the agents' list of sockets.
+    "/kernel/net/bridge/bridge.",
+    "/kernel/net/ipv4/inet_diag.",
+    "/kernel/net/ipv4/tcp_diag.",
     // Server NICs.
     "/kernel/drivers/net/ethernet/intel/igb/",
     "/kernel/drivers/net/vmxnet3/",

@@ -3,14 +3,26 @@
 use std::time::Duration;
 
 use agent_tests::lab::observer::Protocol;
-use agent_tests::lab::{GROUP, Nodes as _, TIMEOUT, clock};
+use agent_tests::lab::{GROUP, Nodes as _, Spec, TIMEOUT, clock};
 use anyhow::{Result, ensure};
 
 use super::fixture::{ALPHA, BETA, Connections, LONG, during_drain, expect_outcome, spec};
 
+const PROBE_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Returns a cluster that the single emulated CPU of the VM tier can run.
+fn slow_spec(drain: Duration) -> Spec {
+    Spec {
+        keepalive: Duration::from_millis(200),
+        deadtime: Duration::from_secs(2),
+        probe_interval: PROBE_INTERVAL,
+        ..spec(drain)
+    }
+}
+
 #[test]
 fn old_connections_finish_on_the_old_holder_and_new_ones_go_to_the_new() -> Result<()> {
-    during_drain(spec(LONG), |cluster, old| {
+    during_drain(slow_spec(LONG), |cluster, old| {
         let new = Connections::to_node(cluster, BETA)?;
         for node in [ALPHA, BETA] {
             cluster.wait_group(node, "the count", |group| {
@@ -40,13 +52,18 @@ fn old_connections_finish_on_the_old_holder_and_new_ones_go_to_the_new() -> Resu
 /// The observer sends to alpha's MAC address, whatever ARP says.
 #[test]
 fn the_kernel_ends_the_drain_of_a_dead_agent_and_never_answers_arp() -> Result<()> {
-    const DRAIN: Duration = Duration::from_secs(5);
-    during_drain(spec(DRAIN), |cluster, old| {
+    const DRAIN: Duration = Duration::from_secs(10);
+    during_drain(slow_spec(DRAIN), |cluster, old| {
         let deadline_ns = clock::now_ns() + clock::ns(DRAIN);
         cluster.kill_agent(ALPHA)?;
         // Otherwise the address would expire, which also ends the answers.
         cluster.host(ALPHA)?.ip("address add 10.77.0.100/32 dev lo")?;
-        let observer = cluster.observer()?;
+        let observer = cluster.network().observe_every(
+            PROBE_INTERVAL,
+            cluster.spec().router(),
+            2,
+            cluster.address()?,
+        )?;
         old.expect_reset()?;
         expect_outcome(cluster, BETA, "lost")?;
         let later_ns = deadline_ns + clock::ns(Duration::from_millis(300));
