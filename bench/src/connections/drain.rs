@@ -1,16 +1,19 @@
 //! Counts the requests that clients of a real proxy lose in planned switchovers and reboots.
 
 use std::net::IpAddr;
+use std::{panic, thread};
 
 use agent_tests::lab::proxies::{Manager, PlannedMove, Proxies, Proxy, Tally, VIPS};
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 use serde_json::Value;
 
 use crate::progress::Progress;
-use crate::report::{Report, package_versions};
+use crate::report::{Report, Versions, package_versions};
 
 const PROXIES: [Proxy; 2] = [Proxy::Haproxy, Proxy::Nginx];
 const SWITCHOVERS_PER_REBOOT: usize = 10;
+/// Without `drain`, every move loses requests, so more of them would show nothing new.
+const UNDRAINED_SWITCHOVERS_MAX: usize = 20;
 
 /// Measures `switchovers` switchovers, and a tenth as many reboots, for each software, proxy and address family.
 pub(super) fn measure(switchovers: usize, has_peers: bool, report: &mut Report) -> Result<()> {
@@ -20,33 +23,36 @@ pub(super) fn measure(switchovers: usize, has_peers: bool, report: &mut Report) 
     );
     let mut managers = vec![(Manager::XbeatWithDrain, "xbeat with drain"), (Manager::Xbeat, "xbeat")];
     managers.extend(has_peers.then_some((Manager::Keepalived, "keepalived")));
-    let moves = [
-        (PlannedMove::Switchover, switchovers),
-        (PlannedMove::Reboot, switchovers.div_ceil(SWITCHOVERS_PER_REBOOT)),
-    ];
     let setups: Vec<(Proxy, IpAddr)> =
         PROXIES.iter().flat_map(|proxy| VIPS.map(|vip| (*proxy, vip))).collect();
-    let mut progress = Progress::new("drain", managers.len() * setups.len());
+    let mut progress = Progress::new("drain", managers.len());
     let mut rows = Vec::new();
     for (manager, software) in managers {
-        for &(proxy, vip) in &setups {
+        progress.set_message(software.to_owned());
+        let drains = manager == Manager::XbeatWithDrain;
+        let switchovers = if drains { switchovers } else { switchovers.min(UNDRAINED_SWITCHOVERS_MAX) };
+        let moves = [switchovers, switchovers.div_ceil(SWITCHOVERS_PER_REBOOT)];
+        // The results are counts, not times, so the setups can share the machine.
+        let results: Vec<_> = thread::scope(|scope| {
+            let threads: Vec<_> =
+                setups.iter().map(|setup| scope.spawn(move || run(manager, *setup, moves))).collect();
+            threads
+                .into_iter()
+                .map(|thread| thread.join().unwrap_or_else(|panic| panic::resume_unwind(panic)))
+                .collect()
+        });
+        for ((proxy, vip), result) in setups.iter().zip(results) {
             let setup = format!("{}, {}", proxy.unit(), if vip.is_ipv4() { "IPv4" } else { "IPv6" });
-            progress.set_message(format!("{software}: {setup}"));
-            let mut proxies = Proxies::start(manager, proxy, vip)?;
-            report
-                .versions
-                .extend(package_versions(proxies.machines.get(0)?, &["haproxy", "nginx", "keepalived"])?);
-            let mut tally = Tally::default();
-            for (kind, count) in moves {
-                (0..count).try_for_each(|_| proxies.move_under_load(kind, &mut tally))?;
-            }
-            if manager == Manager::XbeatWithDrain && !tally.is_lossless() {
+            let (tally, versions) = result.with_context(|| format!("{software}: {setup}"))?;
+            report.versions.extend(versions);
+            if drains && !tally.is_lossless() {
                 report.failures.push(format!("{software} has lost requests with {setup}"));
             }
-            let counts = moves.map(|(_, count)| count.into());
-            rows.push([&[software.into(), setup.into()], &counts, &cells(&tally)[..]].concat());
-            progress.step();
+            rows.push(
+                [&[software.into(), setup.into()], &moves.map(Value::from), &cells(&tally)[..]].concat(),
+            );
         }
+        progress.step();
     }
     let columns = [
         "software",
@@ -62,6 +68,21 @@ pub(super) fn measure(switchovers: usize, has_peers: bool, report: &mut Report) 
     ];
     report.table("Requests during planned moves of a proxy's virtual IP", &columns, rows);
     Ok(())
+}
+
+/// Returns what the clients of one setup got, and the versions of its software.
+fn run(
+    manager: Manager,
+    (proxy, vip): (Proxy, IpAddr),
+    [switchovers, reboots]: [usize; 2],
+) -> Result<(Tally, Versions)> {
+    let mut proxies = Proxies::start(manager, proxy, vip)?;
+    let versions = package_versions(proxies.machines.get(0)?, &["haproxy", "nginx", "keepalived"])?;
+    let mut tally = Tally::default();
+    for (kind, count) in [(PlannedMove::Switchover, switchovers), (PlannedMove::Reboot, reboots)] {
+        (0..count).try_for_each(|_| proxies.move_under_load(kind, &mut tally))?;
+    }
+    Ok((tally, versions))
 }
 
 fn cells(tally: &Tally) -> [Value; 6] {

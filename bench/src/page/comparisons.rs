@@ -101,6 +101,15 @@ pub(super) const COMPARISONS: &[Comparison] = &[
         unit: Unit::Milliseconds { resolution: 3.0 },
     },
     Comparison {
+        what: "planned moves of HAProxy, with `drain`: failed requests",
+        region: "drain",
+        table: "",
+        ours: Cell { row: &["xbeat with drain", "haproxy, IPv4"], column: "failed" },
+        theirs: Cell { row: &["keepalived", "haproxy, IPv4"], column: "failed" },
+        peer: "keepalived",
+        unit: Unit::Count,
+    },
+    Comparison {
         what: "the holder of a routed VIP dies, 100 ms deadtime",
         region: "routed",
         table: "The holder's machine dies",

@@ -72,6 +72,7 @@ pub(super) const SECTIONS: &[Section] = &[
         command: "connections --peers --case cut,move --clients 1000,10000 --runs {20}",
         omit: &[],
     },
+    Section { name: "drain", command: "connections --peers --case drain --runs {100}", omit: &[] },
     Section {
         name: "load",
         command: "load --peers --only idle,fifo10,fifo50,fifo80 --seconds {30}",
