@@ -134,7 +134,8 @@ pub fn package() -> Result<PathBuf> {
 
 /// Returns the Debian package that users get.
 pub fn released_package() -> Result<PathBuf> {
-    find_artifact(&format!("dist/{}", deb_name()), "cargo xtask dist")
+    // A plain `dist/` would match the unoptimized package in `debug/dist` first.
+    find_artifact(&format!("debug/../dist/{}", deb_name()), "cargo xtask dist")
 }
 
 /// Returns the binary in [`released_package`]: optimized, and linked with musl.

@@ -118,7 +118,8 @@ fn managed_units_do_not_start_at_boot_and_removed_ones_are_released() -> Result<
     }
     let machine = Systemd::boot()?;
     prepare(&machine, &[ALONE, WEB, RESOURCE, HOOK].concat())?;
-    machine.exec(&["systemctl", "start", "xbeat"])?;
+    // The executor releases the units if it sees a disabled agent exit.
+    machine.exec(&["systemctl", "enable", "--now", "xbeat"])?;
     wait_running(&machine)?;
     wait_daemons(&machine, 1)?;
 

@@ -52,7 +52,9 @@ fn the_death_of_the_old_holder_resets_its_clients() -> Result<()> {
 fn the_old_connections_survive_the_death_of_the_new_holder() -> Result<()> {
     during_drain(spec(LONG), |cluster, old| {
         let new = Connections::to_node(cluster, BETA)?;
-        cluster.wait_group(ALPHA, "beta's connections", |group| group.connections == Some(2))?;
+        // The count must differ from that of alpha's own connections, which it showed as the holder.
+        let _more = Connections::to_node(cluster, BETA)?;
+        cluster.wait_group(ALPHA, "beta's connections", |group| group.connections == Some(4))?;
         inject(cluster, BETA, Kill::Both)?;
         new.expect_reset()?;
         expect_outcome(cluster, ALPHA, "returned")?;

@@ -107,6 +107,7 @@ fn gate_stays_open_through_twenty_restarts() {
             );
         }
         assert_eq!(lab.node.outgoing().deadtime_us, DEADTIME_US, "round {round}");
+        lab.complete_ops();
         lab.command(round, OperatorCommand::Pause);
         lab.run(start + 130, &[1, 2]);
         assert_eq!(lab.replies(), [(round, CommandReply::Done)]);

@@ -543,6 +543,7 @@ fn exclusive_services_added_by_a_reload_get_a_writer_list() {
     let mut lab = Lab::voting(&config(ServicesKind::None));
     lab.run(60, &[1, 2]);
     assert!(lab.own_claim().held() && lab.own_claim().writers().is_empty());
+    lab.complete_ops();
     let mut lab = reloaded(lab, config(ServicesKind::Exclusive));
     lab.run_for(20, &[1, 2]);
     lab.complete_ops();
