@@ -63,6 +63,22 @@ pub(crate) fn set_policy(policy: AllocPolicy) {
     POLICY.set(policy);
 }
 
+/// A guard that prefaults the calling thread's allocations, for data that realtime threads will use.
+#[must_use]
+pub struct Prefaulting(AllocPolicy);
+
+impl Prefaulting {
+    pub fn start() -> Self {
+        Self(POLICY.replace(AllocPolicy::Prefaulted))
+    }
+}
+
+impl Drop for Prefaulting {
+    fn drop(&mut self) {
+        POLICY.set(self.0);
+    }
+}
+
 impl ThreadReserve {
     /// # Safety
     /// `bytes` must be valid for ever, and nothing else may use them.

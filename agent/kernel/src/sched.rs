@@ -273,8 +273,8 @@ pub fn limit_arenas() {
     let _ = unsafe { libc::mallopt(libc::M_MMAP_THRESHOLD, MMAP_THRESHOLD) };
 }
 
-/// Locks all mapped memory except the cold sections, and future mappings as they are touched. Call this after
-/// everything is allocated and before the threads start. Locks nothing under a finite `RLIMIT_MEMLOCK`, where
+/// Locks all mapped memory except the cold sections, and future mappings as they are touched. Call this before
+/// the threads start, or their whole stacks become resident. Locks nothing under a finite `RLIMIT_MEMLOCK`, where
 /// a later allocation could fail.
 pub fn lock_memory() -> Result<(), Errno> {
     if lift_memlock_limit().is_some() {

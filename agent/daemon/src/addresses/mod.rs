@@ -280,6 +280,7 @@ impl AddressManager {
         };
         let (IpAddr::V6(vip), Some(index)) = (vip.settings.address, vip.index()) else { return };
         while !address::has_local_route(vip, index, &mut self.netlink) && clock::now() < deadline {
+            #[expect(clippy::disallowed_methods, reason = "the address's notification precedes its route")]
             thread::sleep(LOCAL_ROUTE_INTERVAL);
         }
     }

@@ -24,6 +24,7 @@ use agent_config::services::CheckMode;
 use agent_config::settings::{GroupSettings, Settings};
 use agent_config::{addresses, consistency, voters};
 use agent_core::{Config, ServicesKind, config};
+use agent_kernel::heap::Prefaulting;
 use agent_kernel::instance::InstanceError;
 use agent_kernel::net::changes::Changes;
 use agent_kernel::net::neighbours::Neighbours;
@@ -184,6 +185,7 @@ fn run_session(
     let wake = descriptor_error("an eventfd");
     let queues = queues::create(settings).map_err(&wake)?;
     let takeover = address_manager(settings, netlink, queues.takeover, &stats)?;
+    let prefaulting = prepare_memory(settings, &stats);
     // These handles are dropped last, so their threads are joined after the realtime thread has exited.
     let (_lines, serial) = serial::start(settings, &stats, &queues.rt.waker, queues.serial)
         .map_err(thread_error("serial"))?
@@ -242,14 +244,14 @@ fn run_session(
         watchdog: open_watchdog(settings)?,
         stats: Arc::clone(&stats),
     };
-    prepare_to_join(settings, incarnation, &stats);
+    prepare_to_join(settings, incarnation, prefaulting);
     let monitor = Monitor::new(network.interfaces, changes, setup, failed_restarts);
     threads::run(settings, parts, takeover, monitor, control, store)
 }
 
-fn prepare_to_join(settings: &Settings, incarnation: u64, stats: &Stats) {
+fn prepare_to_join(settings: &Settings, incarnation: u64, prefaulting: Prefaulting) {
+    drop(prefaulting);
     time_scale::init();
-    lock_memory(settings, stats);
     let me = settings.node_name(settings.me);
     info!("node {me} joins cluster {} with incarnation {incarnation}", settings.cluster);
 }
@@ -327,6 +329,12 @@ fn open_watchdog(settings: &Settings) -> Result<Option<Watchdog>, RunError> {
     let watchdog = Watchdog::open(path, settings.timing.deadtime)?;
     watchdog.diagnostics.iter().for_each(|warning| info!("{warning}"));
     Ok(Some(watchdog))
+}
+
+/// Locks the memory before any helper thread has a stack. The guard covers the rest of the setup.
+fn prepare_memory(settings: &Settings, stats: &Stats) -> Prefaulting {
+    lock_memory(settings, stats);
+    Prefaulting::start()
 }
 
 fn lock_memory(settings: &Settings, stats: &Stats) {

@@ -29,6 +29,9 @@ use crate::heartbeat::rt::RtQueues;
 
 /// Number of events per queued job of the takeover thread: adding a virtual IP also sends a gratuitous ARP.
 const EVENTS_PER_JOB: usize = 2;
+/// Number of the realtime thread's events per group and per link to a node: enough for ten failovers while the
+/// control thread is stalled.
+const EVENTS_PER_ITEM: usize = 128;
 
 pub(super) struct Queues {
     pub(super) bgp: bgp::Queues,
@@ -79,7 +82,7 @@ pub(super) fn create(settings: &Settings) -> Result<Queues, Errno> {
             jobs,
             outcomes: outcomes_out,
             commands: commands_out,
-            events: thread_events.add(EVENT_QUEUE_LARGE),
+            events: thread_events.add(rt_event_capacity(settings)),
             measurements,
             snapshots,
             links,
@@ -126,6 +129,11 @@ pub(super) fn create(settings: &Settings) -> Result<Queues, Errno> {
             clients: ends.control,
         },
     })
+}
+
+fn rt_event_capacity(settings: &Settings) -> usize {
+    let items = settings.groups.len() + settings.nodes.len() * settings.links.len();
+    EVENT_QUEUE_LARGE.min(EVENT_QUEUE_SMALL + EVENTS_PER_ITEM * items)
 }
 
 fn address_event_capacity(settings: &Settings) -> usize {

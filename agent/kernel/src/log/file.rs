@@ -10,7 +10,7 @@ use std::thread::Builder;
 use super::WRITE_TIMEOUT;
 
 /// The writer's stack size. All of it is locked in memory.
-const STACK_SIZE: usize = 256 * 1024;
+const STACK_SIZE: usize = 64 * 1024;
 /// Maximum number of queued lines; each logging thread queues one at a time.
 const LINES_MAX: usize = 64;
 
