@@ -5,11 +5,14 @@ mod build_paths;
 mod deb;
 mod image;
 pub(crate) mod linker;
+mod notices;
 mod repository;
+mod reproducible;
 mod rpm;
 mod tar;
 
 use std::{
+    collections::BTreeSet,
     fs,
     path::{Path, PathBuf},
     thread,
@@ -21,6 +24,7 @@ use self::{build_paths::BuildPaths, deb::Compression};
 use crate::{arch::Arch, binaries, build_ebpf, progress, setup::StaticTarget, shell, workspace::Workspace};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
+const NOTICES: &str = "usr/share/doc/xbeat/third-party";
 /// Documents that are installed in addition to the manual.
 const DOCUMENTS: [&str; 6] =
     ["README.md", "CHANGELOG.md", "SECURITY.md", "LICENSE-APACHE", "LICENSE-MIT", "LICENSE-GPL-2.0"];
@@ -34,6 +38,8 @@ struct Installed {
     root: PathBuf,
     /// The binary's architecture.
     arch: Arch,
+    /// The time of every file and package, in seconds since 1970.
+    date: u64,
 }
 
 #[derive(clap::Args, Default)]
@@ -74,12 +80,14 @@ pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
         anyhow::Ok(binary)
     })?;
     let installed = install(workspace, &binary, arch)?;
+    notices::write(workspace, arch, &installed.root.join(NOTICES))?;
     if let Some(keys) = &args.keyring {
         let mut install = shell::command("install");
         shell::output(
             install.args(["-D", "-m", "644"]).arg(keys).arg(installed.root.join(repository::KEYRING)),
         )?;
     }
+    reproducible::normalize(&installed.root, installed.date)?;
     let packages = workspace.target().join("dist");
     fs::create_dir_all(&packages)?;
     let artifacts = [
@@ -173,7 +181,7 @@ fn install(workspace: &Workspace, binary: &Path, arch: Arch) -> Result<Installed
     shell::output(
         shell::command("cp").arg("-r").arg(workspace.root().join("ansible/roles/xbeat")).arg(roles),
     )?;
-    Ok(Installed { root, arch })
+    Ok(Installed { root, arch, date: reproducible::source_date(workspace)? })
 }
 
 /// Installs `docs/` recursively, next to the examples that its pages link to.
@@ -195,9 +203,9 @@ fn install_pages(from: &Path, to: &Path) -> Result<()> {
 
 /// Builds a tarball to be unpacked in `/`. It has no directory entries, so that it changes no existing
 /// directory.
-fn tarball(Installed { root, arch }: &Installed, packages: &Path) -> Result<PathBuf> {
+fn tarball(Installed { root, arch, .. }: &Installed, packages: &Path) -> Result<PathBuf> {
     let file = packages.join(format!("xbeat-{VERSION}-{}.tar.gz", arch.rust()));
     let files = shell::output(shell::command("find").arg(root).args(["-type", "f", "-printf", "%P\n"]))?;
-    tar::write(&file, root, files.lines())?;
+    tar::write(&file, root, files.lines().collect::<BTreeSet<_>>().into_iter())?;
     Ok(file)
 }

@@ -39,6 +39,12 @@ impl Workspace {
         command
     }
 
+    /// Returns the directory of the pinned toolchain.
+    pub(crate) fn sysroot(&self) -> Result<PathBuf> {
+        shell::output(shell::command("rustc").current_dir(&self.root).args(["--print", "sysroot"]))
+            .map(PathBuf::from)
+    }
+
     pub(crate) fn root(&self) -> &Path {
         &self.root
     }

@@ -60,7 +60,8 @@ fn install_upgrade_remove(package: &Path, inspect: fn(&Systemd) -> Result<()>) -
     let are_replaced = old[0] != new[0] && old[1] != new[1];
     ensure!(are_replaced && old[2..] == new[2..], "executor, page, agent, service: {old:?}, then {new:?}");
 
-    systemd.exec(&["dpkg", "--purge", "xbeat"])?;
+    let output = systemd.exec(&["dpkg", "--purge", "xbeat"])?;
+    ensure!(output.contains("the cluster key, the configuration and the state are kept"), "{output}");
     for unit in ["xbeat", "xbeat-executor", "xbeat-web", "web"] {
         let state = systemd.run(&["systemctl", "is-active", unit])?;
         ensure!(state.stdout == b"inactive\n", "{unit} still runs: {state:?}");
@@ -79,7 +80,24 @@ mod released {
     #[test]
     fn the_released_package_is_installed_upgraded_and_removed() -> Result<()> {
         // Both packages have the same manual, and an edit of it should not repeat this build.
-        install_upgrade_remove(&released_package()?, |_| Ok(()))
+        install_upgrade_remove(&released_package()?, expect_notices)
+    }
+
+    fn expect_notices(systemd: &Systemd) -> Result<()> {
+        let directory = systemd.path("/usr/share/doc/xbeat/third-party");
+        let notices = std::fs::read_to_string(directory.join("crates.txt"))?;
+        let sbom: serde_json::Value =
+            serde_json::from_slice(&std::fs::read(directory.join("xbeat.cdx.json"))?)?;
+        let components = sbom["components"].as_array().into_iter().flatten();
+        let names: Vec<_> = components.filter_map(|component| component["name"].as_str()).collect();
+        ensure!(
+            names.contains(&"tokio") && names.contains(&"aya-ebpf") && !names.contains(&"proptest"),
+            "{names:?}"
+        );
+        for name in names {
+            ensure!(notices.contains(&format!("\n{name} ")), "{name} has no notice");
+        }
+        Ok(())
     }
 
     /// A new dependency can weigh megabytes. Raise the limit only for something that is worth it.

@@ -9,7 +9,7 @@ use std::{
 
 use anyhow::{Context as _, Result, ensure};
 
-use crate::{shell, workspace::Workspace};
+use crate::workspace::Workspace;
 
 /// The source directories outside the workspace's own crates, each with its name in the binary.
 pub(super) struct BuildPaths([(PathBuf, &'static str); 3]);
@@ -19,11 +19,9 @@ impl BuildPaths {
         let cargo_home =
             env::var_os("CARGO_HOME").map(PathBuf::from).or_else(|| Some(env::home_dir()?.join(".cargo")));
         let cargo_home = cargo_home.context("neither CARGO_HOME nor HOME is set")?;
-        let mut rustc = shell::command("rustc");
-        let sysroot = shell::output(rustc.current_dir(workspace.root()).args(["--print", "sysroot"]))?;
         Ok(Self([
             (cargo_home.join("registry/src"), "crates"),
-            (Path::new(&sysroot).join("lib/rustlib/src/rust"), "rust"),
+            (workspace.sysroot()?.join("lib/rustlib/src/rust"), "rust"),
             (workspace.target().to_owned(), "generated"),
         ]))
     }

@@ -1,5 +1,5 @@
-//! Builds OCI container images that contain only the binary: one per architecture, and a multi-architecture
-//! image.
+//! Builds OCI container images that contain only the binary and its notices: one per architecture, and a
+//! multi-architecture image.
 
 use std::{
     fs,
@@ -10,13 +10,13 @@ use anyhow::{Context as _, Result, ensure};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
-use super::{Installed, VERSION, tar};
+use super::{Installed, NOTICES, VERSION, reproducible::normalize, tar};
 use crate::{arch::Arch, shell};
 
-pub(super) fn write(Installed { root, arch }: &Installed, packages: &Path) -> Result<PathBuf> {
+pub(super) fn write(Installed { root, arch, .. }: &Installed, packages: &Path) -> Result<PathBuf> {
     let layout = Layout::new(packages)?;
     let layer = packages.join("layer.tar");
-    tar::write(&layer, root, ["usr/sbin/xbeat"].into_iter())?;
+    tar::write(&layer, root, ["usr/sbin/xbeat", NOTICES].into_iter())?;
     let content = format!("sha256:{}", hex::encode(Sha256::digest(fs::read(&layer)?)));
     shell::output(shell::command("gzip").arg("-9nf").arg(&layer))?;
     let compressed = layer.with_extension("tar.gz");
@@ -102,10 +102,14 @@ impl Layout {
 
     /// Writes the archive, with `descriptor` tagged with the version.
     fn pack(self, mut descriptor: Value, file: &Path) -> Result<PathBuf> {
-        descriptor["annotations"] = json!({ "org.opencontainers.image.ref.name": VERSION });
+        // Podman takes a bare tag for a name. This is the full name that every engine gives to `xbeat:VERSION`.
+        let name = format!("docker.io/library/xbeat:{VERSION}");
+        descriptor["annotations"] =
+            json!({ "org.opencontainers.image.ref.name": name, "io.containerd.image.name": name });
         let index = json!({ "schemaVersion": 2, "manifests": [descriptor] });
         fs::write(self.directory.join("index.json"), index.to_string())?;
         fs::write(self.directory.join("oci-layout"), r#"{"imageLayoutVersion":"1.0.0"}"#)?;
+        normalize(&self.directory, 0)?;
         tar::write(file, &self.directory, ["."].into_iter())?;
         fs::remove_dir_all(self.directory)?;
         Ok(file.to_owned())
@@ -125,12 +129,13 @@ mod tests {
         for arch in Arch::ALL {
             let root = directory.join(arch.rust());
             fs::create_dir_all(root.join("usr/sbin")).unwrap();
+            fs::create_dir_all(root.join(NOTICES)).unwrap();
             fs::write(root.join("usr/sbin/xbeat"), arch.rust()).unwrap();
             if arch == Arch::ARM64 {
                 let missing = join(&directory).unwrap_err().to_string();
                 assert!(missing.ends_with("`cargo xtask dist --processor arm64` makes it"), "{missing}");
             }
-            write(&Installed { root, arch }, &directory).unwrap();
+            write(&Installed { root, arch, date: 0 }, &directory).unwrap();
         }
         let image = join(&directory).unwrap();
         let unpack = |archive: &Path, into: &Path| {
@@ -144,6 +149,13 @@ mod tests {
         };
         let read = |file: &Path| serde_json::from_slice::<Value>(&fs::read(file).unwrap()).unwrap();
         let index = read(&blob(&read(&layout.join("index.json"))["manifests"][0]));
+        let names = read(&layout.join("index.json"))["manifests"][0]["annotations"].take();
+        assert!(
+            names["org.opencontainers.image.ref.name"]
+                .as_str()
+                .unwrap()
+                .ends_with(&format!("/xbeat:{VERSION}"))
+        );
         for arch in Arch::ALL {
             let manifests = index["manifests"].as_array().unwrap();
             let is_for = |entry: &&Value| entry["platform"]["architecture"] == arch.debian();

@@ -7,7 +7,7 @@ use std::{
 
 use anyhow::{Context, Result};
 
-use super::{Installed, VERSION};
+use super::{Installed, VERSION, reproducible::SOURCE_DATE};
 use crate::{
     progress,
     setup::{self, Need},
@@ -17,7 +17,7 @@ use crate::{
 
 pub(super) fn write(
     workspace: &Workspace,
-    Installed { root, arch }: &Installed,
+    Installed { root, arch, date }: &Installed,
     packages: &Path,
 ) -> Result<PathBuf> {
     setup::ensure(workspace, &[Need::Packagers])?;
@@ -29,12 +29,14 @@ pub(super) fn write(
     let architecture = arch.rust();
     let name = format!("xbeat-{VERSION}.{architecture}.rpm");
     let mut command = shell::command("rpmbuild");
-    command.args(["-bb", "--quiet", "--target", architecture]);
+    command.env(SOURCE_DATE, date.to_string()).args(["-bb", "--quiet", "--target", architecture]);
     for (variable, value) in [
         ("_topdir", build_dir.as_os_str()),
         ("_sourcedir", root.as_os_str()),
         ("_rpmdir", packages.as_os_str()),
         ("_rpmfilename", name.as_ref()),
+        ("_buildhost", "localhost".as_ref()),
+        ("use_source_date_epoch_as_buildtime", "1".as_ref()),
     ] {
         command.arg("--define").arg(format!("{variable} {}", value.display()));
     }

@@ -69,6 +69,8 @@ pub(crate) enum Need {
     Nextest,
     /// The dependency checker
     Deny,
+    /// Collects the licenses for the packages
+    About,
     /// The documentation site generator
     Mdbook,
     /// Tests the Prometheus alerts
@@ -138,6 +140,7 @@ impl Need {
             Self::BpfLinker => Source::Tool(&tools::BPF_LINKER),
             Self::Nextest => Source::Tool(&tools::NEXTEST),
             Self::Deny => Source::Tool(&tools::DENY),
+            Self::About => Source::Tool(&tools::ABOUT),
             Self::Mdbook => Source::Tool(&tools::MDBOOK),
             Self::Promtool => Source::Prometheus(tools::PROMTOOL),
             Self::Prometheus => Source::Prometheus("prometheus"),

@@ -48,6 +48,20 @@ impl Tool {
 
 pub(super) const NEXTEST: Tool = Tool::rust("cargo-nextest", "0.9.132");
 pub(super) const DENY: Tool = Tool::rust("cargo-deny", "0.19.0");
+/// Its output is packaged, so every build needs the same version. Unoptimized, it would match texts for very long.
+pub(super) const ABOUT: Tool = Tool {
+    on_path: OnPath::Never,
+    conda_package: None,
+    crate_options: Some(&[
+        "--features",
+        "cli",
+        "--config",
+        "profile.release.package.spdx.opt-level=3",
+        "--config",
+        "profile.release.package.regex-automata.opt-level=2",
+    ]),
+    ..Tool::rust("cargo-about", "0.9.3")
+};
 /// Without the server and the watcher, which take long to compile.
 pub(super) const MDBOOK: Tool = Tool {
     crate_options: Some(&["--no-default-features", "--features", "search"]),
