@@ -25,6 +25,7 @@ pub mod report;
 pub mod rig;
 pub mod routed;
 pub mod services;
+pub mod slow_runs;
 pub mod soak;
 pub mod stalls;
 pub mod usage;

@@ -21,6 +21,7 @@ use self::competitors::{Competitor, Machines};
 use crate::progress::Progress;
 use crate::report::{Report, Summary, rounded};
 use crate::rig::{self, Fault, Rig, Setup, VIP};
+use crate::slow_runs::SlowRuns;
 use crate::stalls::Stalls;
 
 const XBEAT: Setup = Setup::new(rig::Software::Xbeat, 10, 30);
@@ -59,6 +60,8 @@ pub struct Args {
     /// Runs per case
     #[arg(long, value_name = "N", default_value_t = 5)]
     runs: usize,
+    #[command(flatten)]
+    slow_runs: SlowRuns,
     /// Only these cases
     #[arg(long, value_enum, value_delimiter = ',', value_name = "CASE")]
     case: Vec<Case>,
@@ -207,8 +210,9 @@ fn cut(args: &Args, stalls: &Stalls, report: &mut Report) -> Result<()> {
                     .and_then(|mut testbed| measure_cut(&mut *testbed, *count, stalls, || Ok(())));
                 runs.extend(ok_or_note(run, &label, report)?);
                 progress.step();
-                // This software resets no client, so one run is enough.
-                if runs.last().is_some_and(|run| run.after.is_empty()) {
+                let resets_none = runs.last().is_some_and(|run| run.after.is_empty());
+                let medians = runs.iter().map(|run| Summary::from_samples(run.after.iter().copied()).median);
+                if resets_none || args.slow_runs.end(medians) {
                     break;
                 }
             }

@@ -29,6 +29,7 @@ use self::galera::Galera;
 use self::patroni::Patroni;
 use crate::progress::Progress;
 use crate::report::{Report, Summary, Versions, package_versions, rounded};
+use crate::slow_runs::SlowRuns;
 
 /// Longer than any software needs to serve again and to rejoin the old primary.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(180);
@@ -47,6 +48,8 @@ pub struct Args {
     /// Runs per fault with xbeat
     #[arg(long, value_name = "N", default_value_t = 5)]
     runs: usize,
+    #[command(flatten)]
+    slow_runs: SlowRuns,
     /// Also measure this xbeat binary, such as the last release; the runs of the two alternate
     #[arg(long, value_name = "FILE")]
     baseline: Option<PathBuf>,
@@ -154,6 +157,12 @@ struct Run {
     lost: usize,
     /// Time from the end of the fault until both nodes are in sync.
     recovery: Duration,
+}
+
+impl Run {
+    fn downtime_ms(&self) -> f64 {
+        self.downtime.as_secs_f64() * 1e3
+    }
 }
 
 impl fmt::Display for Run {
@@ -384,7 +393,7 @@ fn row(software: Software, synchronous: bool, fault: Fault, runs: &[Run]) -> Vec
         if synchronous { "yes" } else { "no" }.into(),
         runs.len().into(),
     ];
-    row.extend(Summary::from_samples(runs.iter().map(|run| run.downtime.as_secs_f64() * 1e3)).cells(0));
+    row.extend(Summary::from_samples(runs.iter().map(Run::downtime_ms)).cells(0));
     row.push(runs.iter().map(|run| run.lost).sum::<usize>().into());
     let recovery = Summary::from_samples(runs.iter().map(|run| run.recovery.as_secs_f64()));
     row.extend([rounded(recovery.median, 1), rounded(recovery.max, 1)]);
@@ -434,6 +443,9 @@ fn series(software: Software, synchronous: bool, faults: &[Fault], args: &Args) 
                         break 'runs;
                     }
                 }
+            }
+            if results.iter().all(|(_, runs)| args.slow_runs.end(runs.iter().map(Run::downtime_ms))) {
+                break;
             }
         }
         series.rows.extend(results.iter().map(|(variant, runs)| row(*variant, synchronous, fault, runs)));

@@ -21,7 +21,7 @@ use source::{Load, Source};
 /// The benchmark must inject its faults and read its captures under any load. It sleeps most of the time.
 const PRIORITY: i32 = 98;
 /// Number of times each holder's link is cut.
-const CUTS: usize = 4;
+const CUTS: usize = 20;
 /// Duration of a cut: longer than a starved node needs to detect it.
 const CUT: Duration = Duration::from_millis(1_500);
 /// Delay from restoring the link to the next cut.
@@ -33,7 +33,7 @@ const MARGIN: Duration = Duration::from_secs(2);
 /// Time for the last event to arrive.
 const DRAIN: Duration = Duration::from_millis(800);
 
-/// Count false and real failure detections under CPU, disk or memory load; about ten minutes
+/// Count false and real failure detections under CPU, disk or memory load; about 20 minutes
 #[derive(clap::Args)]
 pub struct Args {
     /// Measure keepalived too, if it is installed

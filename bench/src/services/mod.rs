@@ -23,6 +23,7 @@ use self::xbeat::Xbeat;
 use crate::failover::phase;
 use crate::progress::Progress;
 use crate::report::{Report, Summary, Versions, package_versions};
+use crate::slow_runs::SlowRuns;
 
 /// Longer than any software needs to start, or to recover a service.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -41,6 +42,8 @@ pub struct Args {
     /// Runs per case
     #[arg(long, value_name = "N", default_value_t = 30)]
     runs: usize,
+    #[command(flatten)]
+    slow_runs: SlowRuns,
     /// Only these cases
     #[arg(long, value_enum, value_delimiter = ',', value_name = "CASE")]
     case: Vec<Case>,
@@ -127,7 +130,7 @@ pub fn run(args: &Args) -> Result<Report> {
     for (case, manager) in all {
         let label = manager.label();
         progress.set_message(format!("{case:?}: {label}"));
-        let (runs, failures) = series(manager, case, args.runs, &progress)?;
+        let (runs, failures) = series(manager, case, args, &progress)?;
         let mut row: Vec<Value> = vec![case.title().into(), label.as_str().into(), runs.len().into()];
         row.extend(Summary::from_samples(runs.iter().map(|run| run.outage)).cells(0));
         row.extend(Summary::from_samples(runs.iter().filter_map(|run| run.detected)).cells(1));
@@ -183,14 +186,14 @@ fn versions() -> Result<Versions> {
 fn series(
     manager: &dyn Manager,
     case: Case,
-    count: usize,
+    args: &Args,
     progress: &Progress,
 ) -> Result<(Vec<Run>, Vec<String>)> {
     let mut testbed = None;
     let mut runs = Vec::new();
     let mut failures = Vec::new();
     let mut failures_in_a_row = 0;
-    for number in 0..count {
+    for number in 0..args.runs {
         match attempt(&mut testbed, manager, case, number) {
             Ok(run) => {
                 runs.push(run);
@@ -207,7 +210,7 @@ fn series(
             }
         }
         progress.step();
-        if failures_in_a_row == FAILURES_MAX {
+        if failures_in_a_row == FAILURES_MAX || args.slow_runs.end(runs.iter().map(|run| run.outage)) {
             break;
         }
     }
