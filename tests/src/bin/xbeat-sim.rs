@@ -10,11 +10,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use agent_core::{RULES, Rule};
 use agent_tests::simulator::batch::{Detection, Summary, detect_mutation, run_all};
 use agent_tests::simulator::{RunOptions, ScenarioKind, run};
-use clap::{Parser, ValueEnum as _};
+use clap::{ArgGroup, Parser, ValueEnum as _};
 
 /// Simulate clusters under random faults.
 #[derive(Parser)]
-#[command(name = "xbeat-sim")]
+#[command(name = "xbeat-sim", group(ArgGroup::new("mode").args(["seed", "mutations"])))]
 struct Args {
     /// Number of seeds to run
     #[arg(long, default_value_t = 1000)]
@@ -33,7 +33,7 @@ struct Args {
     #[arg(long, requires = "mutations")]
     effects: bool,
     /// Break the rule whose description in the mutation table contains this text
-    #[arg(long)]
+    #[arg(long, requires = "mode", value_parser = known_rule)]
     broken: Option<String>,
     /// Run only the seeds with this kind of scenario
     #[arg(long)]
@@ -61,6 +61,13 @@ fn main() -> ExitCode {
         (None, false) => run_batch(&args, threads),
     };
     if ok { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
+/// Rejects a text that selects no rule, with which the run would pass without breaking anything.
+fn known_rule(part: &str) -> anyhow::Result<String> {
+    let is_known = RULES.iter().any(|rule| rule.text.contains(part));
+    anyhow::ensure!(is_known, "no description in tests/broken/src/rules.rs contains that");
+    Ok(part.to_owned())
 }
 
 /// Returns the rules that `--broken` selects, or all rules.
