@@ -10,9 +10,9 @@ use super::{
 };
 use crate::old_releases::{LAST, V0_3};
 use crate::setup::Need::{
-    Ansible, AnsibleNewest, AnsibleOldest, BpfLinker, Browser, Databases, EbpfRust, Haproxy, HttpClients,
-    Mariadb11, Musl, Mysql, NetTools, Packagers, Peers, Pgbackrest, Postgresql17, Prometheus, Repositories,
-    Routers, Services, Valkey, Web,
+    About, Ansible, AnsibleNewest, AnsibleOldest, BpfLinker, Browser, Databases, EbpfRust, Haproxy,
+    HttpClients, Mariadb11, Musl, Mysql, NetTools, Packagers, Peers, Pgbackrest, Postgresql17, Prometheus,
+    Repositories, Routers, Services, Valkey, Web,
 };
 
 const GATEWAY_GUARDS: &[&str] = &[
@@ -971,7 +971,15 @@ pub(crate) static SUITES: &[Suite] = &[
         about: "The optimized static binary and its package, with the size limit",
         tier: Tier::All,
         work: Tests(Percent(70), &["integration::memory::released", "integration::package::released"]),
-        needs: &[Root, Installed(NetTools), Installed(Packagers), Installed(Musl), Agent, Dist],
+        needs: &[
+            Root,
+            Installed(NetTools),
+            Installed(Packagers),
+            Installed(Musl),
+            Installed(About),
+            Agent,
+            Dist,
+        ],
         guards: &["xtask/src/dist", "agent/kernel/src/cold.rs", "Cargo.toml", "Cargo.lock"],
         seconds: 600,
     },
