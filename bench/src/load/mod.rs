@@ -12,9 +12,10 @@ use anyhow::{Context as _, Result, ensure};
 use clap::ValueEnum as _;
 use serde_json::Value;
 
+use crate::loss::channel::Channel;
 use crate::progress::Progress;
 use crate::report::{Report, Summary, rounded};
-use crate::rig::{Competitor, Fault, Rig, Setup, Software, VIP};
+use crate::rig::{Competitor, Rig, Setup, Software, VIP};
 use crate::stalls::Stalls;
 use source::{Load, Source};
 
@@ -148,12 +149,13 @@ fn phase(source: Source, setups: &[Setup], quiet: Duration) -> Result<Vec<Option
         rig.cluster.capture(0)?.set_priority(PRIORITY);
         rig.cluster.capture(1)?.set_priority(PRIORITY);
     }
+    let mut channels = rigs.iter().map(|rig| Channel::new(&rig.cluster)).collect::<Result<Vec<_>>>()?;
     let from_ns = clock::now_ns();
     let cutting = (CUT + REST + STAGGER * u32::try_from(rigs.len())?) * u32::try_from(CUTS)?;
     let cuts = realtime::with_fifo(PRIORITY, || -> Result<_> {
         let mut load = Load::start(source, quiet + cutting + MARGIN)?;
         clock::pause(quiet)?;
-        let cuts = (0..CUTS).map(|_| cut_all(&mut rigs, &holders));
+        let cuts = (0..CUTS).map(|_| cut_all(&rigs, &mut channels, &holders));
         let cuts = cuts.collect::<Result<Vec<_>>>()?;
         load.check()?;
         Ok(cuts)
@@ -195,20 +197,24 @@ impl Outcome {
     }
 }
 
-/// Cuts the link of each pair's holder in sequence, then restores all links.
-fn cut_all(rigs: &mut [Rig], holders: &[Option<usize>]) -> Result<Vec<Cut>> {
+/// Cuts the link of each pair in sequence, then restores all links.
+///
+/// The carriers stay up. Changing one involves the kernel's network lock and its worker threads, which the
+/// load starves, and which only here are shared by the switch and all nodes.
+fn cut_all(rigs: &[Rig], channels: &mut [Channel<'_>], holders: &[Option<usize>]) -> Result<Vec<Cut>> {
     let from_ns = clock::now_ns();
     let due_ns =
         |index: usize, after: Duration| from_ns + clock::ns(STAGGER) * index as u64 + clock::ns(after);
     let mut cuts = Vec::new();
-    for (index, rig) in rigs.iter_mut().enumerate() {
+    for (index, rig) in rigs.iter().enumerate() {
         clock::sleep_until(due_ns(index, Duration::ZERO));
         let node = last_announcer(rig)?.or(holders[index]).unwrap_or(0);
-        cuts.push(Cut { node, at_ns: rig.inject(Fault::Cut, node)? });
+        cuts.push(Cut { node, at_ns: clock::now_ns() });
+        channels[index].set_partitioned(true)?;
     }
-    for (index, rig) in rigs.iter().enumerate() {
+    for (index, channel) in channels.iter_mut().enumerate() {
         clock::sleep_until(due_ns(index, CUT));
-        rig.restore()?;
+        channel.set_partitioned(false)?;
     }
     clock::pause(REST)?;
     Ok(cuts)

@@ -36,7 +36,7 @@ pub(super) enum Pattern {
 }
 
 /// The lossy network of one cluster.
-pub(super) struct Channel<'a> {
+pub(crate) struct Channel<'a> {
     cluster: &'a Cluster,
     /// The switch's port towards each node.
     ports: Vec<Lossy>,
@@ -85,13 +85,18 @@ impl Pattern {
 
 impl<'a> Channel<'a> {
     /// Attaches the injectors, which lose nothing yet.
-    pub(super) fn new(cluster: &'a Cluster) -> Result<Self> {
+    pub(crate) fn new(cluster: &'a Cluster) -> Result<Self> {
         let nodes = cluster.spec().nodes;
         let client = cluster.host(nodes)?.run(|| mac("eth0"))?;
         let ports = (0..nodes).map(|host| {
             Lossy::start(cluster.network(), Port { host, bridge: 0 }, LossModel::Independent(0.0), client)
         });
         Ok(Self { cluster, ports: ports.collect::<Result<_>>()?, holder: 0 })
+    }
+
+    /// Drops all frames between the nodes, or none.
+    pub(crate) fn set_partitioned(&mut self, is_partitioned: bool) -> Result<()> {
+        self.ports.iter_mut().try_for_each(|port| port.set(LossModel::Independent(is_partitioned.into())))
     }
 
     fn set(&mut self, pattern: Pattern, loss: f64) -> Result<()> {

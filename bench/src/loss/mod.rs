@@ -1,7 +1,7 @@
 //! `cargo xtask bench loss`: counts false failovers and the clients' lost time while frames between the nodes
 //! are lost. No node fails. All clusters run side by side, so a stall of the machine hits them alike.
 
-mod channel;
+pub(crate) mod channel;
 mod outcome;
 mod tables;
 
