@@ -45,31 +45,27 @@ const NOT_REPLICATING: &[Code] = &[Code::ReplicaStopped, Code::ReplicaDisconnect
 problems! {
     // The cluster
 
-    /// An operator has suspended health checks and failover. Groups stay where they are, whether they work or
-    /// not.
+    /// Health checks and failover are suspended.
     Maintenance = "maintenance" { since: Option<String> } =>
         warning("Maintenance mode is on< since {since}>: services are not checked, and nothing fails over.")
         .remedy("When you are done, run $(xbeat maintenance off).")
         .mutes_all().explains(&[&[Code::GroupUnchecked, Code::GroupUnknown]]);
 
-    /// Names the user who turned maintenance mode on. It is shown while the node on which the command ran is
-    /// up.
+    /// Names who turned maintenance mode on, while that node is up.
     MaintenanceOrigin = "maintenance_origin" { user: String } =>
         info("Maintenance mode was turned on by {user} on {node}.").shared();
 
-    /// The agent is shutting down, and first switches its groups over to other nodes.
+    /// The agent switches its groups over, and then stops.
     NodeLeaving = "node_leaving" {} =>
         warning("{node} is leaving the cluster.").mutes_all().explains(&[WAITING, &[Code::NoQuorum]]);
 
-    /// The configuration has no `[[group]]`, for example after a typo in a template. A witness does not
-    /// report this.
+    /// No `[[group]]` is configured. A witness does not report this.
     NoGroups = "no_groups" {} =>
         warning("The configuration has no groups, so nothing is served.")
         .remedy("Add a `[[group]]`, then run $(xbeat push).");
 
-    /// Two running hosts have the same node ID, as after a clone or a restore test. The cluster accepts only
-    /// one of them, which serves only what no other node can. The problem ends about 30 s after one has stopped.
-    /// If the two share an IP address, `arping` for it from a third host shows both MAC addresses.
+    /// Two hosts have the same node ID, as after cloning. If they share an IP address, `arping` from a third
+    /// host shows both MAC addresses. The problem ends about 30 s after one has stopped.
     DuplicateNode = "duplicate_node" { address: Option<String> } =>
         critical("Two hosts run as {node}, so the cluster cannot rely on it.< Rejected heartbeats come from {address}.>")
         .remedy("Power off the copy, or disconnect it from the cluster's networks.")
@@ -77,13 +73,13 @@ problems! {
 
     // The network of a node
 
-    /// The configuration names an interface that does not exist.
+    /// A configured interface does not exist.
     InterfaceMissing = "interface_missing" { interface: String } =>
         warning("Interface {interface} does not exist on {node}.")
         .remedy("Create it, or correct its name in the configuration. To list interfaces, run $(ip link) on {node}.")
         .shared().notifies_locally("interface {interface}").explains(&[OFFLINE, ISOLATED, CANNOT_RUN]);
 
-    /// The configuration has an address without `interface`, and the node has no address in that subnet.
+    /// No interface is in a configured address's subnet.
     NetworkMissing = "network_missing" { address: String } =>
         warning("{node} has no interface in the subnet of {address}.")
         .remedy("Configure that subnet, or set `interface` for the address and run $(xbeat push).")
@@ -95,100 +91,95 @@ problems! {
         .remedy("Run $(ip link set {interface} up) on {node}.")
         .shared().notifies_locally("interface {interface}").explains(&[OFFLINE, ISOLATED, CANNOT_RUN]);
 
-    /// The interface is up, but has no carrier. The fault is in the cable, the switch port or the hypervisor.
+    /// The cable, switch port or hypervisor provides no carrier.
     InterfaceNoCarrier = "interface_no_carrier" { interface: String } =>
         warning("Interface {interface} has no carrier on {node}.")
         .remedy("Check the cable and the switch port, then run $(ip link show {interface}) on {node}.")
         .shared().notifies_locally("interface {interface}").explains(&[OFFLINE, ISOLATED, CANNOT_RUN]);
 
-    /// The node cannot announce routes to one of its routers. It tries again every second.
+    /// A BGP session is down, and is retried every second.
     BgpSessionDown = "bgp_session_down" { router: String, reason: String } =>
         warning("The BGP session of {node} with {router} is down: {reason}.")
         .remedy("Check the router's neighbor settings and its log, then run $(xbeat doctor) on {node}.")
         .shared().notifies_locally("BGP session with {router}")
         .explains(&[&[Code::VipNotAnnounced, Code::VipNotRoutable]]);
 
-    /// The holder has no usable BGP session for a routed virtual IP. After the grace period, the group switches
-    /// over to a node that has one.
+    /// The holder cannot announce a routed virtual IP. After `grace`, a node that can takes over.
     VipNotAnnounced = "vip_not_announced" { addresses: Vec<String> } =>
         critical("Clients have no route to {addresses} of {group}: no BGP session of {node} can announce it.")
         .remedy("Enable that address family on the router. If {node} has no address of that family, set `next_hop` in [bgp] to an address that leads to {node}.")
         .effect("Clients have no route to its virtual IPs.").costs(Service)
         .shared().notifies_locally("route to {group}").explains(&[CANNOT_RUN, &[Code::VipUnreachable, Code::PortUnreachable, Code::StandbyServes]]);
 
-    /// A standby has no usable BGP session for a routed virtual IP, so it serves the group only as a last
-    /// resort.
+    /// A standby cannot announce a routed virtual IP, and is only a last resort.
     VipNotRoutable = "vip_not_routable" { addresses: Vec<String> } =>
         warning("{node} is not ready for {group}: none of its BGP sessions can announce {addresses}.")
         .remedy("Enable that address family on the router. If {node} has no address of that family, set `next_hop` in [bgp] to an address that leads to {node}.")
         .shared().notifies_locally("route to {group}").explains(&[CANNOT_RUN]);
 
-    /// There were too many failovers within `bid_time`, so the holder's routes are no better than those of a
-    /// previous holder. This ends when that node is back, or after `bid_time`. Failovers still work.
+    /// After too many failovers, the holder cannot outbid a previous holder's routes, until that node returns
+    /// or `bid_time` passes. Failovers still work.
     BgpBidExhausted = "bgp_bid_exhausted" {} =>
         warning("Routers may send clients of {group} to a previous holder instead of {node}, until their hold time ends.")
         .remedy("To find the cause of the failovers, run $(xbeat why {group}).").shared();
 
-    /// The node's own address on a unicast link is missing from its interface, for example after a DHCP lease
-    /// expired.
+    /// The node has lost its own address, as when a DHCP lease expires.
     NodeAddressMissing = "node_address_missing" { interface: String, address: String } =>
         warning("{node} has lost its IP address {address} on {interface}, and cannot send heartbeats there.")
         .remedy("Restore the address, unless the host is a copy of {node}: see $(ip address show {interface}) on {node}.")
         .shared().explains(&[ISOLATED]);
 
-    /// Sending heartbeats fails with EPERM, which means that a netfilter rule drops them.
+    /// A netfilter rule drops outgoing heartbeats.
     HeartbeatsBlocked = "heartbeats_blocked" { link: String, port: Option<u64> } =>
         warning("The firewall of {node} drops its outgoing heartbeats on {link}.")
         .remedy("Allow them< (UDP port {port})>: see $(nft list ruleset) on {node}.")
         .shared().explains(&[ISOLATED]);
 
-    /// Sending heartbeats fails, for example because there is no route.
+    /// Sending heartbeats fails.
     HeartbeatsNotSent = "heartbeats_not_sent" { link: String, error: String } =>
         warning("{node} cannot send heartbeats on {link}: {error}.")
         .remedy("Run $(xbeat doctor) on {node}.")
         .shared().explains(&[ISOLATED]);
 
-    /// The device of a serial link cannot be opened. The agent retries twice a second.
+    /// A serial device cannot be opened. The agent retries twice a second.
     SerialLineLost = "serial_line_lost" { device: String } =>
         warning("Serial device {device} is unavailable on {node}.")
         .remedy("Check the adapter and its cable: see $(ls -l {device}) on {node}.")
         .shared().explains(&[ISOLATED]);
 
-    /// The eBPF gate could not be attached, so the node serves no virtual IP on this interface.
+    /// An interface lacks the gate, and serves no virtual IP.
     GateMissing = "gate_missing" { interface: String } =>
         warning("{node} cannot attach the gate to {interface}, so it serves no virtual IP there.")
         .remedy("Run $(xbeat doctor) on {node}.")
         .shared().notifies_locally("interface {interface}").explains(&[CANNOT_RUN, &[Code::GateIncomplete]]);
 
-    /// Some interfaces lack the gate, and Linux answers for a virtual IP on all of them. The agent keeps
-    /// trying; with thousands of interfaces, the first pass takes about a minute.
+    /// Some interfaces lack the gate. The agent keeps trying, and needs about a minute for thousands of them.
     GateIncomplete = "gate_incomplete" { interface: String, count: u64 } =>
         warning("The gate is not attached to {interface} on {node} (interfaces affected: {count}). After a crash, a virtual IP may still answer there.")
         .remedy("List the interface in `gate_exclude`, or find the cause with $(journalctl -u xbeat) on {node}.")
         .shared();
 
-    /// A link's heartbeats arrive on another interface, so it does not test the one that it names. By
-    /// default, Linux answers ARP on every interface.
+    /// A link's heartbeats arrive on another interface, so its own is not tested. By default, Linux answers
+    /// ARP on every interface.
     HeartbeatsRerouted = "heartbeats_rerouted" { link: String, interface: String } =>
         info("Heartbeats for {link} reach {node} on a different interface, {interface}.")
         .remedy("If both interfaces are in one subnet, run $(sysctl -w net.ipv4.conf.all.arp_ignore=1 net.ipv4.conf.all.rp_filter=2) on {node}.")
         .shared();
 
-    /// An `ingress` qdisc keeps the gate from attaching completely. Before Linux 6.6, the gate needs a
-    /// `clsact` qdisc in its place.
+    /// Before Linux 6.6, an `ingress` qdisc conflicts with the gate.
     IngressQdisc = "ingress_qdisc" { interface: String } =>
         warning("An ingress qdisc on {interface} of {node} prevents the gate from attaching completely.")
         .remedy("Move its filters to a clsact qdisc, then run $(systemctl restart xbeat) on {node}.")
         .shared().explains(&[&[Code::GateUnavailable]]);
 
-    /// The agent could not load, pin or attach its eBPF programs, as in an unprivileged container. Its startup
-    /// log has the cause. The node still serves, and removes its virtual IPs itself when a lease ends.
+    /// The agent cannot use eBPF; its startup log says why. It still serves, and removes its virtual IPs
+    /// itself when a lease ends.
     GateUnavailable = "gate_unavailable" {} =>
         info("{node} runs without the gate: if its agent hangs or is killed while it serves, it keeps answering beside the next holder.")
         .remedy("Accept that with `xdp = \"off\"` in `[runtime]`, or find the cause with $(xbeat doctor) on {node}.")
         .shared();
 
-    /// Another machine answers ARP or neighbor solicitations for a virtual IP, or for the address of a node.
+    /// Another machine uses a virtual IP or a node's address.
     DuplicateAddress = "duplicate_address" { addresses: Vec<String>, owner: String, macs: Vec<String> } =>
         warning("Address conflict: another machine also uses {addresses} of {owner}, and receives part of the traffic.")
         .remedy("Find the machine with MAC address {macs}, and remove the IP address from it.")
@@ -196,54 +187,51 @@ problems! {
 
     // Membership
 
-    /// The sender's heartbeats have a format that this release cannot read.
+    /// This release cannot read the sender's heartbeats.
     IncompatibleRelease = "incompatible_release" { sender: String } =>
         warning("{sender} runs an incompatible release of xbeat.")
         .remedy("Stop all nodes, then start them with the same release.")
         .notifies().costs(Membership).explains(&[ABSENT]);
 
-    /// The node is up, but its heartbeats fail validation here. The reason is a label of
-    /// `xbeat_heartbeats_rejected_total`.
+    /// The node's heartbeats fail validation. `xbeat_heartbeats_rejected_total` counts them by reason.
     NodeRejected = "node_rejected" { reason: String, advice: Sentence } =>
         warning("{node} is up, but its heartbeats are rejected ({reason}): {advice}.")
         .notifies().costs(Membership).explains(&[ABSENT]);
 
-    /// Heartbeats from an unknown sender are rejected while a node is missing, so they may come from that
-    /// node.
+    /// Rejected heartbeats may come from a missing node.
     HeartbeatsRejected = "heartbeats_rejected" { count: u64, sender: Option<String>, reason: String, advice: Sentence } =>
         warning("{count} heartbeats were rejected<, the last from {sender}> ({reason}): {advice}.");
 
-    /// With `tie_break = "ping"`, a node of a pair serves only while its peer or the ping group answers, even
-    /// if the peer was stopped cleanly. The ping group is usually the gateway. A witness removes this dependency.
+    /// With `tie_break = "ping"`, a lone node serves only while the ping group answers, even if its peer
+    /// stopped cleanly. The ping group is usually the gateway. A witness removes this dependency.
     TieBreakUnreachable = "tie_break_unreachable" { targets: Vec<String>, ping: String, down: Option<String> } =>
         warning("No ping reply from {targets} ({ping}), without which {reporters} cannot serve alone.< {down} is down or unreachable too.>")
         .remedy("Check that host, and the network of {reporters}.< Or run $(systemctl start xbeat) on {down}.>")
         .explains(&[&[Code::NoQuorum, Code::GroupUnserved, Code::NoRedundancy]]);
 
-    /// This node cannot reach a majority of the voters, and serves nothing. It cannot distinguish failed
-    /// peers from a network partition. If the peers are permanently lost, shrink the cluster as
-    /// `docs/nodes.md` describes.
+    /// This node reaches no majority, and serves nothing. If its peers are permanently lost, shrink the
+    /// cluster as `docs/nodes.md` describes.
     NoQuorum = "no_quorum" { votes: u64, voters: u64, down: Vec<String>, last: Option<String>, tie_break: Option<String> } =>
         critical("Quorum lost: {node} has only {votes} of {voters} votes, and serves nothing.< Down or unreachable: {down}.>< It may not take over, because {tie_break}.>")
         .remedy("Check the network of {node}.< If it works, start the other nodes: $(systemctl start xbeat) on {last}.>")
         .notifies().costs(Membership)
         .explains(&[&[Code::NodeDown, Code::NodeStopped, Code::NodeNeverHeard, Code::GroupUnknown]]);
 
-    /// A node that has no record of the voters waits until it learns them from its peers.
+    /// The node waits to learn the voters from its peers.
     VotersUnknown = "voters_unknown" { waits_for: Sentence } =>
         warning("This node does not know the voters yet, and serves nothing: {waits_for}.")
         .explains(&[WAITING]);
 
-    /// A node is being added or removed. Votes change one at a time.
+    /// Voters are being added or removed, one at a time.
     VotersChanging = "voters_changing" { change: String, waits_for: Sentence } =>
         warning("The voters are changing ({change}): {waits_for}.").explains(&[&[Code::NoVote]]);
 
-    /// The configuration lists this node, but the cluster does not count its vote.
+    /// A configured node has no vote.
     NoVote = "no_vote" {} =>
         warning("{node} has no vote.").remedy("Give all nodes the same configuration: $(xbeat push).")
         .costs(Membership);
 
-    /// The node holds the reboot lock for `xbeat reboot` or `xbeat drill`.
+    /// `xbeat reboot` or `xbeat drill` holds the reboot lock.
     RebootPending = "reboot_pending" {} =>
         warning("{node} holds the reboot lock: no other node reboots until it has rejoined.");
 
@@ -253,19 +241,18 @@ problems! {
         .remedy("If it is permanently lost, power it off and run $(xbeat maintenance off --without {node}).")
         .costs(Membership).explains(&[&[Code::NoRedundancy]]);
 
-    /// The node has held the reboot lock for 30 minutes, and is still down. No other node reboots meanwhile.
+    /// The node is still down after 30 minutes, and blocks other reboots.
     RebootOverdue = "reboot_overdue" {} =>
         warning("{node} has not rejoined after a planned reboot or a drill.")
         .remedy("Start it. If it is permanently lost, power it off and run $(xbeat maintenance off --without {node}).")
         .notifies().costs(Membership).explains(&[&[Code::NoRedundancy]]);
 
-    /// Its fence device reports that the node is off, or this node fenced it and could not power it on again.
+    /// The node is off, or did not power on after fencing.
     NodePoweredOff = "node_powered_off" {} =>
         warning("{node} is powered off, according to its fence device.").remedy("Power it on.")
         .notifies().costs(Membership).explains(&[&[Code::NoRedundancy]]);
 
-    /// The peer is silent, and may be serving too: with `tie_break = "always"` or `"ping"`, two nodes cannot
-    /// distinguish a dead peer from a broken link. A witness prevents that.
+    /// With `tie_break = "always"` or `"ping"`, the silent peer may be serving too. A witness prevents that.
     SplitBrainPossible = "split_brain_possible" { silent_ms: Option<Duration> } =>
         warning("{node} is down or unreachable< ({silent_ms})>. If it is still running, both nodes serve (split brain).")
         .remedy("Check the link and the machine, then run $(systemctl status xbeat) on {node}.")
@@ -276,13 +263,13 @@ problems! {
         warning("xbeat was stopped on {node}< ({silent_ms} ago)>.").remedy("Run $(systemctl start xbeat) on {node}.")
         .costs(Membership).explains(&[&[Code::NoRedundancy]]);
 
-    /// No heartbeat has arrived within the deadtime. The machine, its network or its agent has failed.
+    /// No heartbeat has arrived within the deadtime.
     NodeDown = "node_down" { silent_ms: Option<Duration> } =>
         warning("{node} is down< ({silent_ms})>.")
         .remedy("Check the machine and its network, then run $(systemctl status xbeat) on {node}.")
         .notifies().costs(Membership).explains(&[&[Code::NoRedundancy]]);
 
-    /// No heartbeat from the node has arrived since this agent started.
+    /// No heartbeat has arrived since this agent started.
     NodeNeverHeard = "node_never_heard" { ports: Vec<String> } =>
         warning("No heartbeat has arrived from {node} since this agent started.")
         .remedy("<Allow UDP port {ports} between the nodes. >Run $(systemctl start xbeat) on {node}.")
@@ -294,26 +281,24 @@ problems! {
         .remedy("Check the link<, and allow UDP port {ports} in both firewalls>: see $(xbeat doctor) on {node}.")
         .notifies().costs(Membership).explains(&[&[Code::NoRedundancy]]);
 
-    /// On an interface through which the group's clients connect, the node exchanges no heartbeats with any peer,
-    /// while other nodes still do, or only it gets no answer from its gateway. The interface may have a carrier.
+    /// Only this node cannot reach its peers or gateway on the clients' network.
     ClientNetworkLost = "client_network_lost" {} =>
         warning("{node} is cut off from a network of the clients of {group}.")
         .remedy("Check its switch port, VLAN, uplink and firewall: see $(xbeat doctor) on {node}.")
         .notifies().explains(&[CANNOT_RUN, &[Code::VipUnreachable, Code::PortUnreachable]]);
 
-    /// The node loses far more packets on the clients' network than the others do. A database or an exclusive
-    /// group does not move for that.
+    /// The node loses far more packets on the clients' network than its peers.
     ClientNetworkLossy = "client_network_lossy" {} =>
         warning("{node} keeps losing packets on the network of the clients of {group}.")
         .remedy("Check its cable, switch port and load: see $(ip -s link) on {node}.")
         .notifies().explains(&[&[Code::GroupOnStandby]]);
 
-    /// The node is up, but one of its redundant links carries no heartbeats.
+    /// A redundant link carries no heartbeats.
     LinkDown = "link_down" { link: String, port: Option<u64> } =>
         warning("No heartbeats arrive from {node} on {link}< (UDP port {port})>.")
         .remedy("Check that link and its firewalls: see $(xbeat doctor) on {node}.").notifies();
 
-    /// Heartbeats arrive at least one deadtime after they were sent, and are ignored.
+    /// Heartbeats arrive at least a deadtime late, and are ignored.
     HeartbeatsDelayed = "heartbeats_delayed" {} =>
         warning("Heartbeats from {node} arrive too late, and are ignored: the network delays them, or {node} keeps stalling.")
         .remedy("Run $(xbeat doctor) on {node}.").notifies();
@@ -324,7 +309,7 @@ problems! {
         .remedy("Fix the cause, or choose a longer deadtime with $(xbeat tune).")
         .notifies_locally("late heartbeats of {node}");
 
-    /// The nodes have different files, or one has not reloaded its file yet.
+    /// The nodes have loaded different configurations.
     ConfigDiffers = "config_differs" { parts: Vec<String>, effects: Vec<String> } =>
         warning("The configuration of {node} differs from this node's: {parts}.< It {effects}.>")
         .remedy("Make the files the same, then run $(xbeat reload) on each node.");
@@ -335,24 +320,23 @@ problems! {
 
     // Fencing
 
-    /// The node was fenced from shared storage. It registers again when it boots.
+    /// The node is fenced from shared storage until it reboots.
     NodeStorageFenced = "node_storage_fenced" {} =>
         warning("{node} is fenced from its shared storage.").remedy("Reboot {node}.");
 
-    /// A fence device fails its periodic check, or failed to fence. Exclusive services cannot fail over
-    /// without it.
+    /// A fence device has failed. Exclusive services need it to fail over.
     FenceDeviceFailed = "fence_device_failed" { agent: String, reason: String, down: Option<String> } =>
         warning("Fence device {agent} for {node} has failed: {reason}.")
         .remedy("Test the device and its `[[fence]]` with $(xbeat check).< Only if you have verified that {down} is powered off, run $(xbeat confirm-down {down}).>")
         .notifies().explains(&[&[Code::GroupUnserved, Code::NoRedundancy]]);
 
-    /// The node cannot register with its shared storage, and so cannot run exclusive services.
+    /// The node cannot access shared storage, or run exclusive services.
     UnfencingFailed = "unfencing_failed" { agent: String, reason: String } =>
         warning("{agent} cannot unfence {node}, so it has no access to its shared storage: {reason}.")
         .remedy("Check the storage, then run $(xbeat check) on {node}.")
         .shared().notifies_locally("disks").explains(&[CANNOT_RUN]);
 
-    /// The node cannot reach etcd, whose vote a failover needs.
+    /// A failover needs etcd, which is unreachable.
     EtcdDown = "etcd_down" { reason: String } =>
         warning("{node} cannot reach etcd, which a failover needs: {reason}.")
         .remedy("Check etcd and the network to it, then run $(xbeat check) on {node}.")
@@ -360,12 +344,12 @@ problems! {
 
     // The agent and its machine
 
-    /// The executor does not respond. Services keep running, but are not monitored.
+    /// Services keep running, but are not monitored.
     ExecutorDown = "executor_down" { reason: Sentence } =>
         warning("Services are not monitored on {node}: {reason}.")
         .shared().notifies_locally("executor").explains(&[CANNOT_RUN, &[Code::GroupUnchecked]]);
 
-    /// An upgrade replaced only one of the agent and the executor. Services keep running while those restart.
+    /// The agent's and the executor's versions differ. Restarting them stops no service.
     ExecutorOutdated = "executor_outdated" { executor: String, agent: String } =>
         warning("Version mismatch on {node}: the executor runs xbeat {executor}, but the agent runs {agent}.")
         .remedy("Run $(xbeat restart && systemctl restart xbeat-executor) on {node}.").shared();
@@ -382,32 +366,31 @@ problems! {
         warning("Another agent on {node} uses the same state directory.")
         .remedy("Give each agent its own `state_dir` in `[runtime]`.").shared().notifies_locally("state_dir");
 
-    /// The configuration, the key file or a BGP password was edited, and has an error. The running agent is not
-    /// affected. With an invalid BGP password, a new agent starts, but without that session.
+    /// An edited configuration or key file would keep the next agent from starting. An invalid BGP password
+    /// would only disable its session. The running agent is not affected.
     FileInvalid = "file_invalid" { file: String, error: String } =>
         warning("{file} is invalid on {node}, so the agent would fail to restart: {error}.")
         .remedy("Run $(xbeat check) on {node}.").shared().notifies_locally("file {file}")
         .explains(&[&[Code::FileNotReloaded]]);
 
-    /// The edited configuration is valid, but the running agent cannot apply it. The reason includes the remedy.
+    /// The edited configuration is valid, but cannot be reloaded.
     ReloadRefused = "reload_refused" { reason: Sentence } =>
         warning("The configuration was changed on {node}, but a reload would be refused: {reason}.")
         .shared().explains(&[&[Code::FileNotReloaded]]);
 
-    /// The edited key file signs with a key that the agent has not loaded, or lacks the one that it signs with.
-    /// Peers with the loaded keys would lose this node, and in a pair both nodes would serve.
+    /// The edited key file drops the signing key, or signs with one that is not loaded. A reload would
+    /// isolate this node, and cause split brain in a pair.
     KeysIncompatible = "keys_incompatible" { file: String } =>
         warning("{file} on {node} does not fit the keys in use: a reload or restart would cut {node} off.")
         .remedy("Copy the file back from another node. To replace the key, run $(xbeat rotate-key).")
         .shared().explains(&[&[Code::FileNotReloaded]]);
 
-    /// A change that is not reloaded yet needs new BGP sessions, and the holder would have no other.
+    /// A reload would reset all of the holder's BGP sessions.
     BgpResetPending = "bgp_reset_pending" { routers: Vec<String> } =>
         warning("A reload on {node} resets BGP with {routers}, so clients would have no route until it is back.")
         .remedy("Switch over first, with $(xbeat standby --all) on {node}.").shared();
 
-    /// The configuration, the key file or a BGP password was edited. The change takes effect at the next reload
-    /// or start.
+    /// An edited configuration, key file or BGP password takes effect at the next reload or start.
     FileNotReloaded = "file_not_reloaded" { file: String, parts: Vec<String> } =>
         warning("{file} was changed on {node}< ({parts})>, but not reloaded.")
         .remedy("Run $(xbeat reload) on {node}.").shared();
@@ -417,7 +400,7 @@ problems! {
         warning("The last restart of the agent on {node} failed: {reason}.")
         .remedy("Fix the cause, then run $(xbeat restart) on {node}.").shared();
 
-    /// A `[[program]]` has exited. The executor restarts it with a backoff.
+    /// A `[[program]]` has exited, and restarts with a backoff.
     ProgramFailed = "program_failed" { program: String, reason: String } =>
         warning("Program {program} failed on {node}: {reason}.")
         .remedy("See $(journalctl -u xbeat-executor) on {node}.").shared().notifies_locally("program {program}");
@@ -428,56 +411,52 @@ problems! {
         .remedy("Make the hook check whether its daemon is already running: see $(systemd-cgls -u xbeat-executor) on {node}.")
         .shared();
 
-    /// Notifications cannot be delivered, and are queued and retried.
+    /// Undelivered notifications are queued and retried.
     NoticeUndelivered = "notice_undelivered" { to: String, waiting: u64, failing_ms: Option<Duration>, reason: String } =>
         warning("{node} cannot deliver notifications to {to}< (for {failing_ms})>, and has queued {waiting}: {reason}.")
         .remedy("Fix the cause, then run $(xbeat notice --test) on {node}.").shared();
 
-    /// There are too many client connections to track. After a failover, the newest get no TCP reset, and
-    /// wait for their own timeout.
+    /// The newest connections would get no TCP reset after a failover.
     ConnectionTableFull = "connection_table_full" { limit: u64 } =>
         warning("The connection table is full ({limit} connections or more). After a failover, the newest connections get no TCP reset, and must time out.");
 
     // Prerequisites of services. `xbeat check` also reports these, without a subject.
 
-    /// A script or resource agent that the configuration names is not installed.
+    /// A script or resource agent is not installed.
     ProgramMissing = "program_missing" { program: String } =>
         warning("<{group} on {node}: >{program} does not exist.").remedy("Install its package, or copy it there.")
         .shared().notifies().explains(&[CANNOT_RUN]);
 
-    /// The file has no execute permission, or is not a regular file.
+    /// A program is not an executable file.
     ProgramNotExecutable = "program_not_executable" { program: String } =>
         warning("<{group} on {node}: >{program} is not executable.").remedy("Run $(chmod +x {program}).")
         .shared().notifies().explains(&[CANNOT_RUN]);
 
-    /// A script has Windows line endings. The kernel takes the carriage return as part of the interpreter's
-    /// name.
+    /// Windows line endings break a script's `#!` line.
     ProgramHasCrlf = "program_has_crlf" { program: String } =>
         warning("<{group} on {node}: >{program} has Windows line endings.").remedy("Run $(sed -i 's/\\r$//' {program}).")
         .shared().notifies().explains(&[CANNOT_RUN]);
 
-    /// The `#!` line of a script names an interpreter that is not installed.
+    /// A script's interpreter is not installed.
     InterpreterMissing = "interpreter_missing" { program: String, interpreter: String } =>
         warning("<{group} on {node}: >{program} needs {interpreter}, which does not exist.").remedy("Install it.")
         .shared().notifies().explains(&[CANNOT_RUN]);
 
-    /// A `[[notice]]` with `mail` needs a mail transfer agent.
+    /// Mail notifications need `sendmail`.
     SendmailMissing = "sendmail_missing" {} =>
         warning("sendmail is not installed.").remedy("Install a mail server (Debian: postfix, or msmtp-mta for a relay).");
 
-    /// systemd has no unit file of this name.
+    /// systemd has no such unit.
     UnitMissing = "unit_missing" { unit: String } =>
         warning("<{group} on {node}: >systemd has no unit {unit}.").remedy("Install its package.")
         .shared().notifies().explains(&[CANNOT_RUN]);
 
-    /// systemd does not start a masked unit. On Debian, the init script of a masked unit reports success and
-    /// does nothing.
+    /// A masked unit cannot start, although Debian's init script reports success.
     UnitMasked = "unit_masked" { unit: String } =>
         warning("<{group} on {node}: >{unit} is masked.").remedy("Run $(systemctl unmask {unit}).")
         .shared().notifies().explains(&[CANNOT_RUN]);
 
-    /// A unit has `Type=oneshot` without `RemainAfterExit=yes`, so it counts as failed once its program
-    /// exits.
+    /// A unit with `Type=oneshot` needs `RemainAfterExit=yes`.
     UnitOneshot = "unit_oneshot" { unit: String } =>
         warning("<{group} on {node}: >{unit} has Type=oneshot, so it counts as stopped once its program exits.")
         .remedy("Add RemainAfterExit=yes to its `[Service]` section: $(systemctl edit {unit}).")
@@ -488,34 +467,33 @@ problems! {
         warning("<{group} on {node}: >systemd would not start {unit}, because {condition} is not met.")
         .remedy("See $(systemctl cat {unit}).").shared().notifies().explains(&[CANNOT_RUN]);
 
-    /// The device of a file system is not visible on this node.
+    /// A file system's device is not visible.
     DiskMissing = "disk_missing" { device: String } =>
         warning("<{group} on {node}: >the disk {device} is not visible.").remedy("Attach it, and check with $(lsblk -f).")
         .shared().notifies().explains(&[CANNOT_RUN]);
 
-    /// The OCF agent calls Pacemaker's tools, and cannot work without them.
+    /// The OCF agent needs Pacemaker's tools.
     AgentNeedsPacemaker = "agent_needs_pacemaker" { agent: String, reason: String, alternative: String } =>
         warning("<{group} on {node}: >{agent} {reason}.").remedy("Instead, {alternative}.").shared();
 
-    /// The promotable OCF agent relies on Pacemaker's notifications or promotion scores, so a switchover may
-    /// lose data.
+    /// Without Pacemaker, this OCF agent may lose data in a switchover.
     AgentPromotionUnsafe = "agent_promotion_unsafe" { agent: String, needs: Vec<String>, alternative: String } =>
         warning("<{group} on {node}: >{agent} relies on Pacemaker ({needs}), so a switchover may lose data.")
         .remedy("Instead, {alternative}.").shared();
 
-    /// An nftables rule drops all traffic to a port that a health check names.
+    /// An nftables rule blocks a health check's port.
     FirewallDropsClients = "firewall_drops_clients" { port: u64, table: String } =>
         warning("<{group} on {node}: >the firewall drops connections to TCP port {port} (nft table {table}).")
         .remedy("Remove that rule: see $(nft -a list ruleset).").shared();
 
-    /// The unit looks like a database, or keeps data on shared storage, and the configuration does not say whether it is exclusive.
+    /// `exclusive` is unset for a unit that may write shared data.
     ExclusiveUndecided = "exclusive_undecided" { unit: String, directory: Option<String> } =>
         warning("{unit} of {group} may keep data that two nodes must not write at once< ({directory} is shared)>.")
         .remedy("If two instances would write to the same data, set `exclusive = true` next to its `unit`; otherwise set `exclusive = false`.");
 
     // Settings of database servers. `xbeat check` reports these too.
 
-    /// The role with which replicas connect does not exist.
+    /// The replication role does not exist.
     PostgresqlRoleMissing = "postgresql_role_missing" { role: String, create: Shell, password: Shell, passfile: String, user: String } =>
         warning("PostgreSQL has no role {role}, which replicas need.")
         .remedy("On each node, {passfile} needs the line `*:*:*:{role}:PASSWORD`, owner {user} and mode 0600. \
@@ -525,26 +503,22 @@ problems! {
     PostgresqlRoleUnprivileged = "postgresql_role_unprivileged" { role: String, grant: Shell } =>
         warning("The PostgreSQL role {role} lacks privileges that replicas need.").remedy("Run $({grant}).");
 
-    /// The server's settings do not allow replication. Changing them needs a restart, which xbeat does not
-    /// trigger.
+    /// Replication needs other settings, and a manual restart.
     PostgresqlNotReplicable = "postgresql_not_replicable" { settings: Vec<String>, alter: Shell, unit: Option<String> } =>
         warning("Replicas cannot connect to PostgreSQL without {settings}.")
         .remedy("Run $({alter}), then restart the server<: $(systemctl restart {unit})>.");
 
-    /// `pg_rewind` needs `wal_log_hints` or data checksums. Without them, each failover costs a full base
-    /// backup.
+    /// Without `wal_log_hints` or data checksums, each failover costs a base backup.
     PostgresqlCannotRewind = "postgresql_cannot_rewind" { alter: Shell, unit: Option<String> } =>
         warning("Without `wal_log_hints`, an old primary needs a full base backup after each failover.")
         .remedy("Run $({alter}), then restart the server<: $(systemctl restart {unit})>.");
 
-    /// The primary lacks TLS or a SCRAM password, so a host that spoofs its address could obtain the
-    /// replication password.
+    /// Without TLS and SCRAM, an impostor could obtain the replication password.
     PostgresqlNoChannelBinding = "postgresql_no_channel_binding" { primary: String, role: String, reason: String, fix: Shell } =>
         warning("<{group} on {node}: >PostgreSQL on {primary} {reason}, so a machine that spoofs its address could obtain the password of {role}.")
         .remedy("Set `channel_binding = \"disable\"` next to `directory`, or run $({fix}) on {primary}.").shared();
 
-    /// A replica rejects the primary's replication login, which is tested every minute. The primary needs it
-    /// after a switchover or failover.
+    /// A replica rejects the primary's replication login, which is tested every minute.
     PostgresqlCannotRejoin = "postgresql_cannot_rejoin" { replica: String, reason: String, passfile: String } =>
         warning("<{group} on {node}: >PostgreSQL could not rejoin as a replica, because {replica} rejects its login: {reason}.")
         .remedy("Check the password in {passfile}< on {node}>, and pg_hba.conf on {replica}.").shared();
@@ -559,56 +533,54 @@ problems! {
         warning("<{group} on {node}: >some databases or roles have synchronous_commit = off or local. A failover may lose their newest rows.")
         .remedy("List them with `\\drds` in psql.").shared();
 
-    /// Clients cannot write to the primary, because `default_transaction_read_only` is on.
+    /// `default_transaction_read_only` is on.
     PostgresqlReadOnly = "postgresql_read_only" {} =>
         warning("<{group} on {node}: >PostgreSQL is read-only, because default_transaction_read_only is on.").shared();
 
-    /// An upgrade of the operating system has changed the sort order of text, so indexes may miss rows.
+    /// A system upgrade has changed the sort order, so indexes may miss rows.
     PostgresqlCollationChanged = "postgresql_collation_changed" { database: String, reindex: Shell, refresh: Shell } =>
         warning("<{group} on {node}: >the collation version of database {database} has changed, so its indexes may miss rows.")
         .remedy("Run $({reindex}), then $({refresh}).").shared();
 
-    /// The node lacks an extension that a database uses. Queries that need it fail while this node is the
-    /// primary.
+    /// The node lacks an extension, so queries that use it fail there.
     PostgresqlExtensionMissing = "postgresql_extension_missing" { extension: String, database: String } =>
         warning("<{group} on {node}: >extension {extension} is not installed, but database {database} uses it.")
         .remedy("Install its package, as on the other nodes.").shared();
 
-    /// A replica cannot replay with a lower limit than its primary's, so xbeat has raised it in
-    /// `postgresql.auto.conf`. It restores your value for the next start once the primary's is low enough.
+    /// xbeat has raised a replica's limit to match the primary's. Once that is low enough, your value returns
+    /// at the next start.
     PostgresqlLimitRaised = "postgresql_limit_raised" { setting: String, value: String } =>
         warning("<{group} on {node}: >xbeat has raised {setting} to {value}, to match the primary.")
         .remedy("Configure the same value on all nodes. To lower it, restart the primary first.").shared();
 
-    /// A new primary archives the WAL that its predecessor had not, and keeps trying while that fails. Until
-    /// then, earlier base backups cannot be recovered beyond that file.
+    /// Archiving the previous primary's WAL fails, and is retried. Meanwhile, earlier backups cannot be
+    /// recovered beyond it.
     PostgresqlArchivePending = "postgresql_archive_pending" { file: String } =>
         warning("<{group} on {node}: >WAL file {file} of the previous primary is not archived yet, so earlier backups cannot be recovered beyond it.")
         .remedy("Check the archiver's errors in the server's log, and remove any incomplete file of that name from the archive. Otherwise take a new base backup.")
         .shared().notifies();
 
-    /// A new primary lacks WAL that its predecessor had not archived, or the archive has refused a file for ten
-    /// minutes while it accepted others. A base backup of the primary ends this problem.
+    /// The WAL archive may have a gap. A base backup of the primary ends this problem.
     PostgresqlBackupNeeded = "postgresql_backup_needed" { file: String, dismiss: Shell } =>
         warning("<{group} on {node}: >a new base backup is needed, because the WAL archive may have a gap that ends at {file}.")
         .remedy("Take one. If you take it from a replica, then run $({dismiss})< on {node}>.").shared().notifies();
 
-    /// The option breaks replication in MariaDB or MySQL, or loses rows at a failover.
+    /// An option breaks replication, or loses rows in a failover.
     MysqlOptionHarmful = "mysql_option_harmful" { option: String, harm: String, unit: String } =>
         warning("<{group} on {node}: >`{option}` {harm}.")
         .remedy("Remove it from the option files of both nodes, then run $(systemctl restart {unit}).").shared();
 
-    /// A later option file overrides what xbeat has written.
+    /// A later option file overrides xbeat's.
     MysqlOptionsOverridden = "mysql_options_overridden" { file: String, options: Vec<String> } =>
         warning("<{group} on {node}: >other option files override {options} of {file}.")
         .remedy("Remove those overrides, and make `!includedir` for that directory the last line of my.cnf.").shared();
 
-    /// The server must listen on the node's address and on the virtual IP, which is absent while it is a replica.
+    /// The server must listen on all addresses, because the virtual IP moves.
     MysqlBindAddress = "mysql_bind_address" { addresses: String, section: String, file: String, unit: String } =>
         warning("<{group} on {node}: >the server listens only on {addresses}, so the other node or the clients cannot connect.")
         .remedy("Set `bind-address = *` in `[{section}]` of {file}, then run $(systemctl restart {unit}).").shared();
 
-    /// The option file with the replication account is missing or unusable.
+    /// The replication account's option file is missing or unusable.
     MysqlLoginUnusable = "mysql_login_unusable" { reason: String, file: String } =>
         warning("<{group} on {node}: >{reason}.").remedy("Correct {file} on both nodes, and the account on the primary.").shared();
 
@@ -617,85 +589,76 @@ problems! {
         warning("<{group} on {node}: >the servers require TLS, but no certificate authority is configured.")
         .remedy("Set `ssl-ca` in {file}.").shared();
 
-    /// The server rejects xbeat, which connects over the Unix socket as the server's own user.
+    /// The server rejects xbeat on its Unix socket.
     MysqlAccessDenied = "mysql_access_denied" { error: String, statements: Statements } =>
         warning("<{group} on {node}: >the server denies xbeat access ({error}).")
         .remedy("As root of the primary, run: {statements}").shared();
 
-    /// The server's version or flavor does not match the configured `type`.
+    /// The server's version or flavor does not match `type`.
     MysqlVersionUnsupported = "mysql_version_unsupported" { version: String, required: String } =>
         warning("<{group} on {node}: >server version {version} is not supported with this `type`.")
         .remedy("Correct `type`, or install {required} on both nodes.").shared();
 
-    /// This release series has no known incompatibility, but xbeat's tests do not cover it.
+    /// This series is untested, but has no known incompatibility.
     MysqlVersionUntested = "mysql_version_untested" { version: String, tested: String } =>
         info("<{group} on {node}: >server version {version} is untested with xbeat.")
         .remedy("Test a failover and a clone, or install {tested}.").shared();
 
-    /// Every local user can read the password of the replication account, which can read all data.
+    /// Every local user can read the replication password.
     MysqlLoginExposed = "mysql_login_exposed" { file: String, user: String } =>
         warning("<{group} on {node}: >every local user can read the password in {file}.")
         .remedy("Run $(chgrp {user} {file}) and $(chmod 640 {file}), and change the password.").shared();
 
-    /// xbeat needs an X.509 version 3 certificate, signed by the authority in `ssl-ca`. The commands in
-    /// MariaDB's manual create version 1.
+    /// xbeat needs an X.509 version 3 certificate from `ssl-ca`. MariaDB's manual creates version 1.
     MysqlCertificateUnusable = "mysql_certificate_unusable" { address: String, reason: String, sign: Shell } =>
         warning("<{group} on {node}: >TLS to the server at {address} failed: {reason}.")
         .remedy("Create a certificate for `ssl_cert` of both servers: $({sign})").shared();
 
-    /// The certificate does not name the primary's address, so a MariaDB replica would also log in without
-    /// TLS. xbeat's own connections and clones always require it.
+    /// The certificate lacks the primary's address, so a MariaDB replica cannot enforce TLS.
     MysqlTlsNotEnforced = "mysql_tls_not_enforced" { address: String, sign: Shell } =>
         warning("<{group} on {node}: >the server's certificate does not name {address}, so a replica cannot verify it, and would also log in without TLS.")
         .remedy("Create a certificate for `ssl_cert` of both servers: $({sign})").shared();
 
-    /// The certificate does not name the primary's address, so a MySQL replica accepts any from the authority
-    /// in `ssl-ca`. It still requires TLS.
+    /// The certificate lacks the primary's address, so a MySQL replica accepts any from `ssl-ca`.
     MysqlCertificateUnnamed = "mysql_certificate_unnamed" { address: String } =>
         info("<{group} on {node}: >the server's certificate does not name {address}, so any certificate of its authority is accepted.")
         .remedy("Use that authority only for this pair.").shared();
 
-    /// The server has not been restarted since xbeat wrote its options. xbeat restarts it before it next
-    /// starts to replicate.
+    /// Before the server next replicates, xbeat restarts it to apply options.
     MysqlRestartPending = "mysql_restart_pending" { option: String } =>
         info("<{group} on {node}: >the server runs without `{option}`, which it needs as a replica.")
         .remedy("xbeat restarts it when it becomes a replica.").shared();
 
-    /// Without `sync_relay_log = 1`, a replica acknowledges commits before they are on disk, so a power loss
-    /// of both nodes can lose them.
+    /// A replica acknowledges commits before they are on disk.
     MysqlRelayLogUnsynced = "mysql_relay_log_unsynced" {} =>
         info("<{group} on {node}: >a power loss of both nodes can lose the last acknowledged rows.")
         .remedy("`sync_relay_log = 1` prevents that, at the cost of about five disk flushes for each commit.").shared();
 
-    /// Without `mariadb-backup`, a replica is cloned by a logical dump, which cannot copy every table
-    /// exactly.
+    /// Some tables cannot be cloned without `mariadb-backup`.
     MysqlBackupMissing = "mysql_backup_missing" { tables: Vec<String> } =>
         warning("<{group} on {node}: >mariadb-backup is not installed, and a dump cannot copy {tables}.")
         .remedy("Install the package mariadb-backup on both nodes.").shared();
 
-    /// Variables from `SET PERSIST` take precedence over every option file.
+    /// `SET PERSIST` overrides xbeat's options.
     MysqlPersistedVariables = "mysql_persisted_variables" { count: u64, statements: Statements } =>
         warning("<{group} on {node}: >`SET PERSIST` overrides settings of xbeat ({count}).").remedy("Run: {statements}").shared();
 
-    /// MEMORY tables are empty after a restart of the replica, which stops replication. The remedy names ten
-    /// tables at a time.
+    /// A replica's restart empties MEMORY tables, which stops replication. The remedy names ten at a time.
     MysqlMemoryTables = "mysql_memory_tables" { count: u64, statements: Statements } =>
         warning("<{group} on {node}: >MEMORY tables ({count}) are empty after a restart of the replica, which stops replication.")
         .remedy("Run: {statements}").shared();
 
-    /// Some tables do not use InnoDB. MariaDB makes writes to them visible before the replica has them.
-    /// MySQL's clone plugin leaves them empty, so no replica is cloned.
+    /// Non-InnoDB tables can lose writes in MariaDB, and prevent clones in MySQL.
     MysqlNonTransactionalTables = "mysql_non_transactional_tables" { count: u64, statements: Statements } =>
         warning("<{group} on {node}: >non-InnoDB tables, such as MyISAM or Aria ({count}), may lose writes in a failover or a clone.")
         .remedy("Run: {statements}").shared();
 
-    /// Without a unique key, the replica scans the whole table for each changed row, and a failover waits for
-    /// it.
+    /// Without a unique key, the replica scans the table for each changed row.
     MysqlTablesWithoutKey = "mysql_tables_without_key" { count: u64, statements: Statements } =>
         warning("<{group} on {node}: >tables without a unique key ({count}) slow the replica down, and a failover waits for it.")
         .remedy("Run: {statements}").shared();
 
-    /// Some users may write on the read-only replica, which would stop replication.
+    /// Some users can write to the replica, which would stop replication.
     MysqlReplicaWriters = "mysql_replica_writers" { count: u64, statements: Statements } =>
         warning("<{group} on {node}: >some users ({count}) may write on a read-only replica.").remedy("Run: {statements}").shared();
 
@@ -704,19 +667,17 @@ problems! {
         warning("<{group} on {node}: >the primary has reached its connection limit, and refuses new clients.")
         .remedy("Raise `max_connections`, or shrink the clients' connection pools.").shared();
 
-    /// A server outside the group acknowledges commits, so the group's replica may lack them.
+    /// A server outside the group acknowledges commits.
     MysqlForeignSemisync = "mysql_foreign_semisync" { variable: String } =>
         warning("<{group} on {node}: >another server acknowledges commits instead of the replica, which therefore cannot take over.")
         .remedy("Turn `{variable}` off on that server.").shared();
 
-    /// The replica applies rows more slowly than clients write them. A promotion must first apply the
-    /// backlog.
+    /// The replica's growing backlog would delay a promotion.
     MysqlApplySlow = "mysql_apply_slow" {} =>
         warning("<{group} on {node}: >the replica applies rows more slowly than clients write them, and a failover would wait for it.")
         .remedy("Check its disk and its load.").shared();
 
-    /// The applier is blocked, usually by a lock that a session on the replica holds. A failover terminates
-    /// those sessions.
+    /// The replica applies nothing, usually because a session holds a lock. A failover ends that session.
     MysqlApplyStalled = "mysql_apply_stalled" {} =>
         warning("<{group} on {node}: >the replica receives rows, but applies none.")
         .remedy("Run `SHOW PROCESSLIST` on the replica to see what blocks it.").shared();
@@ -732,94 +693,89 @@ problems! {
 
     // Services and checks
 
-    /// The node's data are older than what a synchronous primary acknowledged, as after its volume was reverted to
-    /// a snapshot. It does not serve, and catches up once a node with all commits does.
+    /// The node lacks acknowledged commits, as after a revert to a snapshot. It catches up once a node with
+    /// all commits serves.
     DataReverted = "data_reverted" { local: String, acknowledged: String, primary: String } =>
         critical("{group} on {node}: its database lacks acknowledged commits, and does not serve. It has {local}, but {primary} acknowledged {acknowledged}.")
         .remedy("Start a node that has them. To give them up, run $(xbeat resync {group} --from {node}).")
         .shared().notifies().costs(Standby).explains(&[NOT_REPLICATING, CANNOT_RUN, &[Code::ServiceFailed]]);
 
-    /// The primary is running, but commits hang or fail: its disk is hung or full, it does not respond, or it
-    /// was set read-only. The details name one of the database causes.
+    /// The primary runs, but commits hang or fail. See its database cause.
     DatabaseUnwritable = "database_unwritable" { database: String, reason: Sentence, cause: Option<String> } =>
         critical("Database {database} of {group} on {node}< ({cause})>: {reason}.")
         .shared().notifies().explains(&[NOT_REPLICATING, CANNOT_RUN, &[Code::ServiceFailed, Code::CommitsBlocked]]);
 
-    /// The primary was restored or has lost commits, or the replica was written to. xbeat cannot know which copy
-    /// is the right one, so the replica keeps its data and does not replicate. Compare the two, and choose one.
+    /// The primary has lost commits, as in a restore, or the replica was written to. Replication stops until
+    /// you choose a copy.
     ReplicaAhead = "replica_ahead" { local: String, primary: String, holder: String } =>
         critical("<{group} on {node}: >the replica may have transactions that the primary lacks, and does not replicate.< It has {local}.>< The primary has {primary}.>")
         .remedy("<To keep the primary's data, run $(xbeat resync {group} --from {holder}). ><To keep the replica's, run $(xbeat resync {group} --from {node}).>")
         .shared().notifies().costs(Standby).explains(&[NOT_REPLICATING, &[Code::NoRedundancy]]);
 
-    /// The server cannot take its role as primary or replica. The reason includes the remedy, and the details
-    /// name one of the database causes.
+    /// The server cannot become a primary or replica. See its database cause.
     DatabaseBlocked = "database_blocked" { database: String, reason: Sentence, cause: Option<String> } =>
         warning("Database {database} of {group} on {node}< ({cause})>: {reason}.")
         .shared().notifies().explains(&[NOT_REPLICATING, CANNOT_RUN, &[Code::ServiceFailed]]);
 
-    /// The group's services cannot start on this node, for a reason that has no code of its own.
+    /// The services cannot start on this node.
     ServicesBlocked = "services_blocked" { reason: Sentence } =>
         warning("{group} on {node}: {reason}.")
         .shared().notifies().explains(&[CANNOT_RUN, &[Code::ResourceInUse, Code::SwitchoverFailed, Code::GroupStuck]]);
 
-    /// The kernel refuses to add the address. The node serves the group only as a last resort, and then
-    /// without that address.
+    /// The kernel refuses a virtual IP. As a last resort, the node serves without it.
     VipNotAdded = "vip_not_added" { addresses: Vec<String>, reason: String } =>
         warning("{node} cannot add {addresses} of {group}: {reason}.").remedy("Run $(xbeat doctor) on {node}.")
         .shared().notifies().costs(Standby).explains(&[CANNOT_RUN]);
 
-    /// The holder cannot open the group's `probe_port`. It retries every second, and switches the group over
-    /// if another node can serve it.
+    /// The holder cannot open `probe_port`, and switches over if possible.
     ProbePortUnanswered = "probe_port_unanswered" { port: u64, error: String } =>
         critical("{node} holds {group}, but cannot answer load balancers on probe port {port}: {error}.")
         .remedy("Change `probe_port`, or stop the program that uses it: see $(ss -tanp sport = {port}) on {node}.")
         .shared().notifies().costs(Service).explains(&[CANNOT_RUN]);
 
-    /// A standby cannot open the group's `probe_port`, so it takes the group only as a last resort. If another
-    /// program answers on that port, load balancers may send clients to this node.
+    /// A standby cannot open `probe_port`, and is only a last resort. If another program answers there, load
+    /// balancers may send it clients.
     ProbePortUnavailable = "probe_port_unavailable" { port: u64, error: String } =>
         warning("{node} cannot open probe port {port} of {group}: {error}.")
         .remedy("Change `probe_port`, or stop the program that uses it: see $(ss -tanp sport = {port}) on {node}.")
         .shared().notifies().costs(Standby).explains(&[CANNOT_RUN]);
 
-    /// The service survived both a stop and a kill. Do not start it on another node: it may still be writing.
+    /// The service survived a kill, and may still be writing. Do not start it elsewhere.
     ServiceStuck = "service_stuck" { service: Option<String>, reason: Option<String> } =>
         warning("A service of {group}< ({service})> does not stop on {node}<: {reason}>.")
         .remedy("Stop it manually, then run $(xbeat cleanup {group}) on {node}.")
         .shared().notifies().explains(&[CANNOT_RUN, &[Code::GroupStuck, Code::SwitchoverFailed]]);
 
-    /// A health check fails. Depending on its `mode`, the services restart, or the node serves only as a last resort, or not at all.
+    /// A health check fails. The effect depends on its `mode`.
     CheckFailed = "check_failed" { check: String, reason: Option<String> } =>
         warning("Check {check} of {group} fails on {node}<: {reason}>.")
         .remedy("Fix the cause, then test with $(xbeat check) on {node}.")
         .shared().notifies().explains(&[CANNOT_RUN]);
 
-    /// The service has failed too often, or cannot start. The node serves the group only as a last resort. On
-    /// that node, `xbeat status` also shows the unit's last log lines; they are never sent to other nodes.
+    /// A service fails too often or cannot start, so the node is a last resort. Only its own `xbeat status`
+    /// shows the unit's log.
     ServiceFailed = "service_failed" { service: Option<String>, unit: Option<String>, reason: Option<String> } =>
         warning("<{service} of >{group} fails on {node}<: {reason}>.")
         .remedy("Fix the cause< in {unit}>, then run $(xbeat cleanup {group}) on {node}.")
         .shared().notifies().explains(&[CANNOT_RUN]);
 
-    /// The services have started, but their health check has not passed yet.
+    /// A health check has not passed since the services started.
     CheckPending = "check_pending" { check: String, reason: String } =>
         warning("{group} is starting on {node}, and waits for check {check}: {reason}.")
         .remedy("If this persists, see $(xbeat events) on {node}.").shared().explains(&[WAITING]);
 
-    /// An operator or a package script stopped the service. xbeat waits 15 s for it to restart, or 5 minutes
-    /// during a package upgrade.
+    /// An operator or a package script stopped the service.
     ServiceStoppedExternally = "service_stopped_externally" { service: String, reason: Option<String>, restart_ms: Option<Duration>, failover_ms: Option<Duration> } =>
         warning("{service} of {group} was stopped outside xbeat on {node}<: {reason}>.< xbeat starts it within {restart_ms}.>\
                  < A ready node takes over after {failover_ms}.>")
         .shared().explains(&[WAITING]);
 
-    /// A second instance runs on a node that does not hold the group. For an exclusive service, that endangers its data.
+    /// A second instance runs on a standby. That endangers an exclusive service's data.
     ServiceStartedExternally = "service_started_externally" { service: String, unit: String } =>
         warning("{service} of {group} was started outside xbeat on {node}, which does not serve the group.")
         .remedy("Run $(systemctl stop {unit}) on {node}.").shared().explains(&[&[Code::ResourceInUse]]);
 
-    /// Connections are queued at a service that is busy or waits for another one. xbeat does not restart it.
+    /// Connections queue at a busy or waiting service. xbeat does not restart it.
     ServiceNotAccepting = "service_not_accepting" { service: String, address: String, waited_ms: Duration } =>
         warning("{service} of {group} on {node} has accepted no connection on {address} for {waited_ms}.")
         .remedy("Check its log to see what it is waiting for.").shared();
@@ -834,7 +790,7 @@ problems! {
 
     // Replication
 
-    /// Clients hang in COMMIT until a majority has recorded that only the primary has the newest data.
+    /// Commits hang until a majority has stored that the replica is out of sync.
     CommitsBlocked = "commits_blocked" { database: String } =>
         warning("Commits to database {database} of {group} are blocked on {node}, because no replica is connected.")
         .remedy("They resume once a majority of the agents is up: run $(systemctl start xbeat) on each node.")
@@ -845,18 +801,18 @@ problems! {
         warning("Database {database} of {group}: {lag}. A failover now would lose those writes.")
         .remedy("Check the network to {node}, and its disk.").shared().notifies();
 
-    /// The replica is being rewound or cloned, and can take over afterwards.
+    /// The replica is being rewound or cloned.
     ReplicaResyncing = "replica_resyncing" { database: String, progress: String } =>
         warning("Database {database} of {group}: {progress}.")
         .shared().costs(Standby).explains(&[NOT_REPLICATING, &[Code::NoRedundancy]]);
 
-    /// The replica's server is not running. xbeat keeps trying to start it.
+    /// xbeat keeps trying to start the replica's server.
     ReplicaStopped = "replica_stopped" { database: String } =>
         warning("The replica of database {database} of {group} is stopped on {node}.")
         .remedy("See $(journalctl -u xbeat-executor) on {node}.")
         .shared().notifies().costs(Standby).explains(&[&[Code::ReplicaDisconnected, Code::NoRedundancy]]);
 
-    /// The replica's node is up, but its server receives nothing from the primary. xbeat keeps trying.
+    /// The replica receives nothing from the primary. xbeat keeps trying.
     ReplicaDisconnected = "replica_disconnected" { database: String, primary: String } =>
         warning("Database {database} of {group}: {node} is not replicating from {primary}.")
         .remedy("If this persists, run $(xbeat check) on {node}.")
@@ -864,7 +820,7 @@ problems! {
 
     // Groups that wait
 
-    /// Only one node has the newest data. No other may take over, because that could lose committed writes.
+    /// Only the node with the newest data may serve.
     GroupReserved = "group_reserved" { newest_write_ms: Option<Duration>, peer: Option<String> } =>
         warning("{group} is reserved for {node}, the only node with its newest data.< The newest write on this node is {newest_write_ms} old.>")
         .remedy("<If $(xbeat status) on {peer} shows it as up, only this node's network is broken. >Start {node}. \
@@ -872,53 +828,52 @@ problems! {
                  $(xbeat maintenance off --without {node}) on a node with a replica.")
         .explains(&[WAITING]);
 
-    /// In maintenance mode a group stays with its holder, and a restarted holder does not start it again.
+    /// In maintenance mode, a restarted holder does not start its group.
     GroupHeldByMaintenance = "group_held_by_maintenance" {} =>
         warning("{node} was restarted in maintenance mode, and no other node may serve {group}.")
         .remedy("Run $(xbeat maintenance off).").explains(&[WAITING]);
 
-    /// In maintenance mode, a group stays with a holder whose agent is stopped or unreachable. Its services and
-    /// ordinary virtual IPs keep running if only the agent is down.
+    /// Nothing fails over in maintenance mode. If only the agent is down, its services keep running.
     HolderDownInMaintenance = "holder_down_in_maintenance" {} =>
         warning("{group} stays on {node}, whose agent is down or unreachable: nothing fails over in maintenance mode.")
         .remedy("Run $(systemctl start xbeat) on {node}. Only if it is permanently lost: power it off, and run \
                  $(xbeat maintenance off --without {node}), which discards any writes that it has not replicated.")
         .explains(&[WAITING]);
 
-    /// BGP sessions and probe ports close with the agent, and in maintenance mode no other node takes over.
+    /// BGP sessions and probe ports close with the agent, even in maintenance mode.
     GroupNeedsAgent = "group_needs_agent" {} =>
         critical("Clients cannot reach {group}: its BGP routes or its probe port need the agent of {node}, which is down.")
         .remedy("Run $(systemctl start xbeat) on {node}.").costs(Service);
 
-    /// Another program uses a disk or a unit of the group. xbeat does not interfere with it.
+    /// Another program uses the group's disk or unit. xbeat leaves it alone.
     ResourceInUse = "resource_in_use" {} =>
         warning("A resource of {group} is in use outside xbeat on {node}, so the group cannot run there.")
         .remedy("See $(xbeat status) on {node}.").notifies().costs(Standby).explains(&[CANNOT_RUN]);
 
-    /// Exclusive services start only after their previous node is confirmed to be off.
+    /// Exclusive services wait until the previous holder is fenced.
     AwaitingFence = "awaiting_fence" {} =>
         warning("{group} waits until {node} is fenced, because its services may still run there.").explains(&[WAITING]);
 
-    /// The previous holder's watchdog resets it, unless its agent stops the services first.
+    /// Exclusive services wait until the previous holder stops them or is reset.
     AwaitingWatchdog = "awaiting_watchdog" { remaining_ms: Duration } =>
         warning("{group} waits up to {remaining_ms} for the watchdog of {node}, because its services may still run there.")
         .remedy("Only if you have verified that {node} is powered off, run $(xbeat confirm-down {node}).").explains(&[WAITING]);
 
-    /// The previous holder is up, and is stopping the exclusive services.
+    /// The previous holder is stopping its exclusive services.
     AwaitingStop = "awaiting_stop" {} =>
         warning("{group} waits until {node} has stopped its services.").explains(&[WAITING]);
 
-    /// The previous holder has no working fence device, so only an operator can confirm that it is off.
+    /// An operator must confirm that the previous holder is off.
     AwaitingConfirmation = "awaiting_confirmation" {} =>
         warning("{group} waits for {node}: its services may still run there, and it cannot be fenced.")
         .remedy("Start its agent. Or power it off, then run $(xbeat confirm-down {node}).").explains(&[WAITING]);
 
-    /// A switchover was cancelled, and the group keeps running on its current holder.
+    /// A switchover was cancelled, and the holder keeps serving.
     SwitchoverFailed = "switchover_failed" { service: Option<String>, reason: Option<String> } =>
         warning("{group} stays on {node}, because its services did not stop for a switchover< ({service}: {reason})>.")
         .remedy("Fix the cause, then run $(xbeat cleanup {group}) on {node}.").notifies();
 
-    /// Both nodes of a pair served while they were partitioned. This is reported for a day.
+    /// Both nodes served during a partition. This is reported for a day.
     SplitBrainOccurred = "split_brain_occurred" { lasted_ms: Duration, ended_ms: Duration } =>
         warning("Split brain: both nodes served {group} for {lasted_ms}, until {ended_ms} ago.")
         .remedy("Check whether clients changed data on both, then run $(xbeat cleanup {group}).").notifies();
@@ -930,25 +885,22 @@ problems! {
 
     // Probes from other nodes. A node is not a client, so a failed probe never causes a failover.
 
-    /// Other nodes used to get ARP or NDP replies for the virtual IP, or ping replies if it is routed, and now
-    /// get none.
+    /// The virtual IP no longer answers other nodes' probes.
     VipUnreachable = "vip_unreachable" { addresses: Vec<String> } =>
         warning("{node} serves {group}, but {reporters} can no longer reach {addresses}.")
         .remedy("Check the network and the routes of {node}, or switch over: $(xbeat standby {group}) on {node}.").shared().notifies()
         .explains(&[&[Code::GroupUnreachable]]);
 
-    /// The node has never received an ARP or NDP reply for the virtual IP on the interface where it would
-    /// serve it. It remains eligible to take over.
+    /// The node has never reached the virtual IP, but may still take over.
     VipNotVisible = "vip_not_visible" { addresses: Vec<String>, interface: String, holder: String } =>
         warning("{node} cannot see {addresses} of {group} on {interface}, although {holder} serves it. After a failover, clients may not reach {node}.")
         .remedy("Compare the VLANs and the switch ports of both nodes.").shared();
 
-    /// Clients connect to ports that the other nodes' probes cannot reach, so those probes are no longer
-    /// reported.
+    /// Clients reach ports that other nodes cannot, so those probes are ignored.
     PortsAdmitOnlyClients = "ports_admit_only_clients" {} =>
         info("The ports of {group} on {node} are open to clients, but not to the other nodes.").shared();
 
-    /// Other nodes used to be able to connect to a port that a health check names, and now cannot.
+    /// Other nodes no longer reach a health check's port.
     PortUnreachable = "port_unreachable" { addresses: Vec<String> } =>
         warning("{node} serves {group}, but {reporters} can no longer connect to {addresses}.")
         .remedy("Check the firewall of {node}, or switch over: $(xbeat standby {group}) on {node}.").shared().notifies()
@@ -960,84 +912,80 @@ problems! {
 
     // The state of a group. These are shown only while their cause is unknown.
 
-    /// The probes of all other nodes fail, and the holder has seen no TCP client for 30 s. It accompanies
-    /// `vip_unreachable` or `port_unreachable`.
+    /// All other nodes' probes fail, and the holder has seen no TCP client for 30 s.
     GroupUnreachable = "group_unreachable" {} =>
         critical("Neither clients nor the other nodes reach {group} on {node}.")
         .effect("No client gets through.").shared().notifies().costs(Service);
 
-    /// The holder cannot run the group, and no other node can take over.
+    /// No node can run the group.
     GroupFailed = "group_failed" {} =>
         critical("{group} is not served: it fails on {node}, and no other node can take over.")
         .remedy("See $(xbeat status) on {node}.").notifies().costs(Service)
         .explains(&[&[Code::GroupFailing, Code::GroupOnStandby]]);
 
-    /// The holder's services do not stop, and no other node starts the group while they may still run.
+    /// The holder's services do not stop, which blocks a failover.
     GroupStuck = "group_stuck" {} =>
         critical("{group} is not served: its services do not stop on {node}.")
         .remedy("See $(xbeat status) on {node}.").notifies().costs(Service);
 
-    /// The group has been starting, stopping or waiting after a failure for too long: 30 s in a restart, or 5
-    /// minutes in a switchover.
+    /// A restart has taken over 30 s, or a switchover over 5 minutes.
     GroupStalled = "group_stalled" { state: String, lasted_ms: Option<Duration> } =>
         critical("{group} is not served: it has been {state} on {node}< for {lasted_ms}>.")
         .remedy("See $(xbeat events) on {node}.").notifies().costs(Service);
 
-    /// A switchover or a restart is in progress. If it takes too long, this becomes `group_stalled`.
+    /// A switchover or restart is in progress.
     GroupInTransition = "group_in_transition" { state: String, lasted_ms: Duration } =>
         critical("{group} is not served: it has been {state} on {node} for {lasted_ms}.").costs(Service);
 
-    /// This node has quorum, and no node holds the group's lease.
+    /// There is a quorum, but no holder.
     GroupUnserved = "group_unserved" { reason: Option<String>, down: Vec<String> } =>
         critical("No node serves {group}.< On {reporters}: {reason}.>< Down or unreachable: {down}.>")
         .remedy("See $(xbeat why).").notifies().costs(Service);
 
-    /// Another node may serve the group, but this node receives no heartbeats from it.
+    /// An unreachable node may be serving the group.
     GroupUnknown = "group_unknown" {} =>
         warning("This node cannot determine which node serves {group}.").remedy("Run $(xbeat status) on a node that reaches the others.").costs(Service);
 
-    /// The holder has the lease, but nothing checks the services: in maintenance mode, or without an executor.
+    /// Services are not checked in maintenance mode, or without an executor.
     GroupUnchecked = "group_unchecked" {} =>
         warning("{node} holds {group}, but its services are not being checked.");
 
-    /// A service, a check or an interface fails on the node.
+    /// A service, check or interface fails.
     GroupFailing = "group_failing" {} =>
         warning("{group} fails on {node}, which now serves it only as a last resort.")
         .remedy("See $(xbeat status) on {node}.").notifies().costs(Standby).explains(&[&[Code::NoRedundancy]]);
 
-    /// The node gave the group up for a fault that has cleared, but may return with the group, as overload
-    /// does. It ranks lower for 5 s, doubling with each repetition up to ten minutes. It still takes over
-    /// from a holder that dies or has a worse fault.
+    /// The node ranks lower for up to ten minutes, in case its fault returns. It still replaces a dead or
+    /// less healthy holder.
     GroupOnProbation = "group_on_probation" {} =>
         warning("{node} gave {group} up for a fault that has cleared, and ranks lower until its probation ends.")
         .remedy("If you have fixed the cause, run $(xbeat cleanup {group}) on {node}.")
         .explains(&[&[Code::GroupOnStandby]]);
 
-    /// The node was on standby, and took the group because no other node could.
+    /// A node on standby serves because no other could.
     StandbyServes = "standby_serves" { ready: Option<String> } =>
         warning("{node} serves {group} as the last resort, although it is on standby.")
         .remedy("<Run $(xbeat takeover {group}) on {ready} to switch over. >To keep it there, run $(xbeat takeover {group}) on {node}.");
 
-    /// An operator ran `xbeat standby`, so the node serves the group only as a last resort.
+    /// An operator ran `xbeat standby`.
     GroupOnStandby = "group_on_standby" {} =>
         warning("{node} is on standby for {group}, and serves it only as a last resort.")
         .remedy("To fail back, run $(xbeat takeover {group}) on {node}.");
 
-    /// The group is served, but would not survive the next failure.
+    /// The group would not survive another failure.
     NoRedundancy = "no_redundancy" { critical_nodes: Vec<String>, reason: String } =>
         warning("No redundancy for {group}: {reason}. Single point of failure: {critical_nodes}.")
         .effect("No redundancy left.").costs(Standby);
 
     // Clients
 
-    /// Long-lived clients have not reconnected since the last failover, and the group has
-    /// `alert_missing_clients = true`.
+    /// Long-lived clients have not reconnected, and `alert_missing_clients` is set.
     ClientsLost = "clients_lost" { count: u64 } =>
         warning("Clients of {group} that have not reconnected to {node}: {count}.")
         .remedy("Restart the applications on the machines that $(xbeat clients {group}) lists, or dismiss this with $(xbeat cleanup {group}) on {node}.")
         .shared().notifies_locally("clients of {group}");
 
-    /// Long-lived clients have not reconnected since the last failover. They may simply have been shut down.
+    /// Long-lived clients have not reconnected since the failover, or were shut down.
     ClientsMissing = "clients_missing" { count: u64 } =>
         info("Clients of {group} that have not reconnected to {node}: {count}.")
         .remedy("See $(xbeat clients {group}) on {node}.").shared();
@@ -1048,18 +996,17 @@ problems! {
     DetailsUnavailable = "details_unavailable" { code: String } =>
         warning("{reporters} reports {code}< for {group}>.").remedy("See $(xbeat status) on {reporters}.").shared();
 
-    /// A node that has just started or returned needs a few heartbeats to send its report. Until then its
-    /// problems are unknown, and it does not count as ready to take over.
+    /// A node that has just started or returned is not ready until its report arrives, within a few
+    /// heartbeats.
     ReportPending = "report_pending" {} =>
         info("The report of {node} has not arrived yet.");
 
-    /// Heartbeats arrive from the node, but its report does not. Its problems are unknown. Either its control
-    /// thread hangs, or the votes leave no room in its heartbeats, as with 32 nodes and 63 groups.
+    /// The node's problems are unknown: its control thread hangs, or votes fill its heartbeats, as with 32
+    /// nodes and 63 groups.
     ReportMissing = "report_missing" {} =>
         warning("The report of {node} does not arrive, so its problems are unknown.").remedy("See $(xbeat status) on {node}.");
 
-    /// An earlier release sends its problems only when they change. After an upgrade of this node, they are
-    /// therefore unknown here until they change, or that node is upgraded too.
+    /// A peer on an earlier release reports its problems only when they change, or once it is upgraded.
     ReportUnavailable = "report_unavailable" {} =>
         info("{node} runs an earlier release, and its problems are unknown here.").remedy("See $(xbeat status) on {node}.");
 
