@@ -2,13 +2,16 @@
 //!
 //! A stall of the machine adds calls to some intervals, and empties a few. So each figure is the lower quartile
 //! of its intervals: rounds for the realtime thread, and seconds for the others.
+//!
+//! Each agent's rounds have the phase of its start. If both fall together, the heartbeats cross: a node finds no
+//! new one in its slot, and searches its sockets too. Such a pair is not measured.
 
 use std::fs;
 use std::process::{Child, Command};
 use std::time::Duration;
 
 use agent_tests::lab::{Cluster, Spec, clock, process};
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tempfile::NamedTempFile;
@@ -19,6 +22,10 @@ use super::{Class, Measured};
 const KEEPALIVE: Duration = Duration::from_millis(200);
 const DEADTIME: Duration = Duration::from_secs(1);
 const TRACE_TIME: Duration = Duration::from_secs(12);
+/// Minimum time between the heartbeats of the two agents. A traced round takes about a millisecond.
+const OFFSET_MIN: Duration = Duration::from_millis(5);
+/// Maximum number of pairs that are started to get that offset.
+const PAIRS_MAX: usize = 8;
 /// Minimum number of intervals for a quartile.
 const INTERVALS_MIN: usize = 8;
 const SENDS: [&str; 3] = ["sendto", "sendmsg", "sendmmsg"];
@@ -32,7 +39,7 @@ const FILTER: &str = "--trace=!clock_gettime,adjtimex,clock_adjtime";
 #[derive(Clone, Copy, Debug)]
 struct Call<'a> {
     thread: u32,
-    second: u64,
+    at: Duration,
     name: &'a str,
 }
 
@@ -41,9 +48,34 @@ impl<'a> Call<'a> {
     fn parse(line: &'a str) -> Option<Self> {
         let mut words = line.split_whitespace();
         let thread = words.next()?.parse().ok()?;
-        let second = words.next()?.split_once('.')?.0.parse().ok()?;
+        let at = Duration::try_from_secs_f64(words.next()?.parse().ok()?).ok()?;
         let (name, _) = words.next()?.split_once('(')?;
-        Some(Self { thread, second, name })
+        Some(Self { thread, at, name })
+    }
+}
+
+/// The output of strace for one agent.
+struct Trace {
+    text: String,
+    rt_thread: u32,
+}
+
+impl Trace {
+    fn calls(&self) -> impl Iterator<Item = Call<'_>> {
+        self.text.lines().filter_map(Call::parse)
+    }
+
+    fn heartbeats(&self) -> Vec<Duration> {
+        let sends = self.calls().filter(|call| call.thread == self.rt_thread && SENDS.contains(&call.name));
+        sends.map(|call| call.at).collect()
+    }
+
+    /// Returns whether most heartbeats were sent together with one of the peer's.
+    fn is_in_phase_with(&self, peer: &Self) -> bool {
+        let own = self.heartbeats();
+        let others = peer.heartbeats();
+        let crossing = own.iter().filter(|at| others.iter().any(|other| at.abs_diff(*other) < OFFSET_MIN));
+        2 * crossing.count() > own.len()
     }
 }
 
@@ -65,10 +97,10 @@ impl Tracer {
     }
 
     /// Detaches, and returns the trace.
-    fn finish(&mut self) -> Result<String> {
+    fn finish(mut self) -> Result<Trace> {
         kill(Pid::from_raw(self.strace.id().try_into()?), Signal::SIGTERM)?;
         self.strace.wait()?;
-        Ok(fs::read_to_string(self.output.path())?)
+        Ok(Trace { text: fs::read_to_string(self.output.path())?, rt_thread: self.rt_thread })
     }
 }
 
@@ -77,26 +109,32 @@ pub(super) fn is_installed() -> bool {
 }
 
 pub(super) fn measure(measured: &mut Measured) -> Result<()> {
+    for _ in 0..PAIRS_MAX {
+        let (holder, standby) = trace_pair()?;
+        if !holder.is_in_phase_with(&standby) {
+            add_trace(measured, "holder", &holder)?;
+            return add_trace(measured, "standby", &standby);
+        }
+    }
+    bail!("in each of {PAIRS_MAX} pairs, both agents sent their heartbeats at the same time")
+}
+
+/// Returns the traces of a new pair's holder and standby.
+fn trace_pair() -> Result<(Trace, Trace)> {
     let mut cluster =
         Cluster::new(Spec { keepalive: KEEPALIVE, deadtime: DEADTIME, monitored: false, ..Spec::default() })?;
     let holder = cluster.start()?;
     cluster.stop_monitoring();
-    let tracers = [
-        ("holder", Tracer::attach(cluster.agent(holder)?.pid()?)?),
-        ("standby", Tracer::attach(cluster.agent(cluster.other(holder))?.pid()?)?),
-    ];
+    let standby = Tracer::attach(cluster.agent(cluster.other(holder))?.pid()?)?;
+    let holder = Tracer::attach(cluster.agent(holder)?.pid()?)?;
     clock::pause(TRACE_TIME)?;
-    for (role, mut tracer) in tracers {
-        add_trace(measured, role, &tracer.finish()?, tracer.rt_thread)?;
-    }
-    Ok(())
+    Ok((holder.finish()?, standby.finish()?))
 }
 
-fn add_trace(measured: &mut Measured, role: &str, trace: &str, rt_thread: u32) -> Result<()> {
-    let (rt, others): (Vec<_>, Vec<_>) =
-        trace.lines().filter_map(Call::parse).partition(|call| call.thread == rt_thread);
+fn add_trace(measured: &mut Measured, role: &str, trace: &Trace) -> Result<()> {
+    let (rt, others): (Vec<_>, Vec<_>) = trace.calls().partition(|call| call.thread == trace.rt_thread);
     let rounds: Vec<_> = rt.split_inclusive(|call| SENDS.contains(&call.name)).collect();
-    let seconds: Vec<_> = others.chunk_by(|call, next| call.second == next.second).collect();
+    let seconds: Vec<_> = others.chunk_by(|call, next| call.at.as_secs() == next.at.as_secs()).collect();
     for (class, intervals) in [(Class::Round, rounds), (Class::Background, seconds)] {
         let calls = lower_quartile(&intervals, |_| true)?;
         let wakeups = lower_quartile(&intervals, |name| SLEEPS.contains(&name))?;
@@ -118,10 +156,10 @@ fn lower_quartile(intervals: &[&[Call<'_>]], is_selected: fn(&str) -> bool) -> R
 
 #[cfg(test)]
 mod tests {
-    use super::{Class, Measured, add_trace};
+    use super::{Class, Measured, Trace, add_trace};
 
     /// Returns a trace of 12 rounds, of which the first `disturbed` have an extra wake-up and read.
-    fn trace(disturbed: u64) -> String {
+    fn trace(disturbed: u64) -> Trace {
         let mut text = String::new();
         for second in 0..12 {
             if second < disturbed {
@@ -132,18 +170,27 @@ mod tests {
                  7 {second}.3 <... ppoll resumed>) = 0 (Timeout)\n7 {second}.4 sendto(3) = 135\n"
             );
         }
-        text
+        Trace { text, rt_thread: 7 }
+    }
+
+    #[test]
+    fn crossing_heartbeats_are_recognized() {
+        for (sent, is_in_phase) in [(".4004", true), (".3996", true), (".41", false), (".39", false)] {
+            let peer = Trace { text: trace(0).text.replace(".4", sent), rt_thread: 7 };
+            assert_eq!(trace(0).is_in_phase_with(&peer), is_in_phase, "{sent}");
+        }
     }
 
     #[test]
     fn stalls_are_ignored_and_steady_calls_are_counted() {
         for (disturbed, calls, wakeups) in [(0, 2.0, 1.0), (7, 2.0, 1.0), (12, 4.0, 2.0)] {
             let mut measured = Measured::default();
-            add_trace(&mut measured, "holder", &trace(disturbed), 7).expect("enough rounds");
+            add_trace(&mut measured, "holder", &trace(disturbed)).expect("enough rounds");
             let round = &measured.figures[&Class::Round];
             assert_eq!((round["system calls, holder"], round["wake-ups, holder"]), (calls, wakeups));
             assert_eq!(measured.figures[&Class::Background]["system calls, holder"], 1.0);
         }
-        assert!(add_trace(&mut Measured::default(), "holder", "", 7).is_err(), "strace could not attach");
+        let empty = Trace { text: String::new(), rt_thread: 7 };
+        assert!(add_trace(&mut Measured::default(), "holder", &empty).is_err(), "strace could not attach");
     }
 }
