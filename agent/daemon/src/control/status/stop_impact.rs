@@ -261,15 +261,17 @@ fn quorum_loss_without(inputs: &StatusInputs<'_>, stopped: NodeId) -> Option<Str
     }
     let settings = &inputs.agent.settings;
     let others = voters.iter().filter(|id| *id != stopped);
-    let (remaining, unreachable): (Vec<NodeId>, Vec<NodeId>) = others.partition(|id| inputs.stays_up(*id));
+    let (remaining, missing): (Vec<NodeId>, Vec<NodeId>) = others.partition(|id| inputs.stays_up(*id));
     if 2 * remaining.len() > voters.len() {
         return None;
     }
     let votes = format!("only {} of {} votes would be left", remaining.len(), voters.len());
-    let names: Vec<&str> = unreachable.iter().map(|id| settings.node_name(*id)).collect();
+    let names: Vec<&str> = missing.iter().map(|id| settings.node_name(*id)).collect();
+    let state =
+        if missing.iter().any(|id| inputs.is_up(*id)) { "leaving or unreachable" } else { "unreachable" };
     Some(match names.as_slice() {
         [] => votes,
-        [name] => format!("{votes}, since {name} is unreachable"),
-        names => format!("{votes}, since {} are unreachable", names.join(" and ")),
+        [name] => format!("{votes}, since {name} is {state}"),
+        names => format!("{votes}, since {} are {state}", names.join(" and ")),
     })
 }
