@@ -1,7 +1,7 @@
 //! Checks that xbeat's default settings do not change a NIC, and that the gate works alongside other tools'
 //! qdiscs and on a VLAN.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 
@@ -15,6 +15,8 @@ use super::protocol::{GuestCommand, INTERFACE, VLAN_ID};
 /// A restart must be shorter than `initdead`, and takes about 4 s on an emulated processor.
 const DEFAULTS: Setup = Setup { initdead: Duration::from_secs(12), ..Setup::DEFAULTS };
 const TIMEOUT: Duration = Duration::from_secs(30);
+/// A format of the handover file that this release can read.
+const HANDOVER_FORMAT: u32 = 4;
 
 /// The properties of a NIC that attaching XDP may change.
 #[derive(Debug, PartialEq, Eq)]
@@ -125,7 +127,15 @@ fn lifecycle(pair: &mut Pair) -> Result<String> {
     Ok(mode)
 }
 
-/// Upgrades from release 0.3.0, which attaches XDP by default. Returns the mode that the interface keeps.
+/// Loads the new release's eBPF programs, as a restart does first, and returns the time taken. The old agent
+/// allows 10 s for that, which the verifier may exceed on an emulated processor.
+fn load_programs(pair: &mut Pair, node: Node) -> Result<Duration> {
+    let began = Instant::now();
+    exec(pair, node, &format!("xbeat check --resumes {HANDOVER_FORMAT} --config {FILES}/xbeat.toml"))?;
+    Ok(began.elapsed())
+}
+
+/// Upgrades from release 0.3.0, which attaches XDP by default. Returns a summary with the mode that is kept.
 fn upgrade(pair: &mut Pair) -> Result<String> {
     let node = Node::Alpha;
     let [last, this] = RELEASES.map(|path| GuestCommand::Install { path: path.to_owned() });
@@ -138,6 +148,7 @@ fn upgrade(pair: &mut Pair) -> Result<String> {
     ensure!(pair.wait_holder()? == node, "the group left release 0.3.0");
     let mode = pair.status(node)?.receive_mode().to_owned();
     let before = nic_state(pair, node)?;
+    let load_time = load_programs(pair, node)?;
     restart(pair, node)?;
     let status = pair.status(node)?;
     ensure!(status.receive_mode() == mode, "{mode} became {}", status.receive_mode());
@@ -149,7 +160,7 @@ fn upgrade(pair: &mut Pair) -> Result<String> {
     poll_until("XDP to be detached", TIMEOUT, || {
         Ok((!exec(pair, node, "ip link show eth0")?.contains("xdp")).then_some(()))
     })?;
-    Ok(mode)
+    Ok(format!("{mode}, loaded in {load_time:.1?}"))
 }
 
 /// Kills the holder's agent on an interface with an `ingress` qdisc. Without TCX only incoming packets are
