@@ -328,6 +328,7 @@ fn the_files_of_the_state_directory_are_read() {
 }
 
 /// Updates the creation time recorded in the file. With a different one, it would be ignored as a copy.
+#[expect(clippy::disallowed_methods, reason = "earlier releases read the time this way")]
 fn update_creation_time(path: &Path) {
     let created = fs::metadata(path).unwrap().created().unwrap().duration_since(UNIX_EPOCH).unwrap();
     let text = fs::read_to_string(path).unwrap();
