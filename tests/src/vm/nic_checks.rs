@@ -1,7 +1,7 @@
 //! Checks that xbeat's default settings do not change a NIC, and that the gate works alongside other tools'
 //! qdiscs and on a VLAN.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 
@@ -11,6 +11,7 @@ use super::initramfs::RELEASES;
 use super::machine::poll_until;
 use super::pair::Pair;
 use super::protocol::{GuestCommand, INTERFACE, VLAN_ID};
+use crate::lab::clock;
 
 /// A restart must be shorter than `initdead`, and takes about 4 s on an emulated processor.
 const DEFAULTS: Setup = Setup { initdead: Duration::from_secs(12), ..Setup::DEFAULTS };
@@ -130,9 +131,9 @@ fn lifecycle(pair: &mut Pair) -> Result<String> {
 /// Loads the new release's eBPF programs, as a restart does first, and returns the time taken. The old agent
 /// allows 10 s for that, which the verifier may exceed on an emulated processor.
 fn load_programs(pair: &mut Pair, node: Node) -> Result<Duration> {
-    let began = Instant::now();
+    let began_ns = clock::now_ns();
     exec(pair, node, &format!("xbeat check --resumes {HANDOVER_FORMAT} --config {FILES}/xbeat.toml"))?;
-    Ok(began.elapsed())
+    Ok(Duration::from_nanos(clock::now_ns() - began_ns))
 }
 
 /// Upgrades from release 0.3.0, which attaches XDP by default. Returns a summary with the mode that is kept.
