@@ -395,7 +395,8 @@ fn expect_known(cluster: &Cluster, node: usize, count: usize) -> Result<()> {
 }
 
 /// An init script whose service accepts connections and reads nothing. A file marks it as unhealthy. It is
-/// slow to stop, so the gate is closed by then and drops the kernel's resets.
+/// slow to stop, so the gate is closed by then and drops the kernel's resets. A killed process counts as running
+/// until it is a zombie, because only then are all its sockets closed.
 const UNRESPONSIVE_SERVICE: &str = r#"#!/bin/sh
 pid=$(cat "$0.pid" 2>/dev/null)
 case $1 in
@@ -411,7 +412,7 @@ stop)
     sleep 0.3
     [ -z "$pid" ] || kill -9 "$pid" 2>/dev/null
     rm -f "$0.pid" "$0.ill" ;;
-status) [ ! -e "$0.ill" ] && [ -n "$pid" ] && grep -q . "/proc/$pid/cmdline" 2>/dev/null || exit 3 ;;
+status) [ ! -e "$0.ill" ] && [ -n "$pid" ] && grep -q '^State:.[^ZX]' "/proc/$pid/status" 2>/dev/null || exit 3 ;;
 esac
 "#;
 
