@@ -332,12 +332,9 @@ fn the_files_of_the_state_directory_are_read() {
 fn update_creation_time(path: &Path) {
     let created = fs::metadata(path).unwrap().created().unwrap().duration_since(UNIX_EPOCH).unwrap();
     let text = fs::read_to_string(path).unwrap();
-    let lines = text.lines().map(|line| {
-        if line.starts_with("made = ") {
-            format!("made = {}\n", created.as_nanos())
-        } else {
-            format!("{line}\n")
-        }
+    let lines = text.lines().map(|line| match line.split_once(" = ") {
+        Some((key @ ("made" | "birth_time_ns"), _)) => format!("{key} = {}\n", created.as_nanos()),
+        _ => format!("{line}\n"),
     });
     fs::write(path, lines.collect::<String>()).unwrap();
 }
