@@ -13,13 +13,13 @@ use super::cluster::Cluster;
 use super::config::GROUP;
 use super::upgrade::replace_binary;
 
-/// `status` checks the daemon's command line, which is empty once it is killed, even before it is reaped.
+/// `status` checks the daemon's state, since nothing may reap it. Its command line would be empty during `exec`.
 pub const SCRIPT: &str = r#"#!/bin/sh
 pid=$(cat "$0.pid" 2>/dev/null)
 case $1 in
 start) sleep 10000 >/dev/null 2>&1 & echo $! >"$0.pid" ;;
 stop) [ -z "$pid" ] || kill "$pid" 2>/dev/null; rm -f "$0.pid" ;;
-status) [ -n "$pid" ] && grep -q . "/proc/$pid/cmdline" 2>/dev/null || exit 3 ;;
+status) [ -n "$pid" ] && grep -q '^State:.[^ZX]' "/proc/$pid/status" 2>/dev/null || exit 3 ;;
 esac
 "#;
 

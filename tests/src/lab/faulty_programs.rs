@@ -21,7 +21,7 @@ pid=$(cat "$me.pid" 2>/dev/null)
 case $1 in
 start) [ ! -e "$me.slow" ] || sleep 2; sleep 10000 >/dev/null 2>&1 & echo $! >"$me.pid" ;;
 stop) [ -z "$pid" ] || kill "$pid" 2>/dev/null; rm -f "$me.pid" ;;
-status) [ -n "$pid" ] && grep -q . "/proc/$pid/cmdline" 2>/dev/null || exit 3 ;;
+status) [ -n "$pid" ] && grep -q '^State:.[^ZX]' "/proc/$pid/status" 2>/dev/null || exit 3 ;;
 esac
 "#;
 const CHECK: &str = "maybe_fail fails\n[ ! -e \"$me.hangs\" ] || sleep 100\n";

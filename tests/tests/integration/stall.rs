@@ -21,7 +21,7 @@ pid=$(cat "$0.pid" 2>/dev/null)
 case $1 in
 start) sleep 10000 >/dev/null 2>&1 & echo $! >"$0.pid"; echo start >>"$0.log" ;;
 stop) [ -z "$pid" ] || kill "$pid" 2>/dev/null; rm -f "$0.pid" ;;
-status) [ -n "$pid" ] && grep -q . "/proc/$pid/cmdline" 2>/dev/null || exit 3 ;;
+status) [ -n "$pid" ] && grep -q '^State:.[^ZX]' "/proc/$pid/status" 2>/dev/null || exit 3 ;;
 esac
 "#;
 
