@@ -191,6 +191,10 @@ fn the_stop_warning_names_the_affected_groups() {
     ] {
         assert_eq!(status_for(config, others).stop_warning.as_deref(), warning, "{others:?}");
     }
+    let status = status_with(Instant(1), WITNESS, &[Up, Up], Releases::default(), |snapshot| {
+        snapshot.nodes[2].is_leaving = true;
+    });
+    assert_eq!(status.stop_warning, Some(minority.replace("unreachable", "leaving or unreachable")));
 }
 
 /// Returns, for each node, where web goes if that node stops.
