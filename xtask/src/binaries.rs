@@ -18,7 +18,7 @@ pub(crate) fn debug(workspace: &Workspace, binaries: &[(&str, &str)]) -> Result<
 }
 
 fn build(workspace: &Workspace, options: &[&str], binaries: &[(&str, &str)]) -> Result<()> {
-    let mut command = workspace.cargo();
+    let mut command = workspace.compiler();
     command.arg("build").args(options);
     for (package, binary) in binaries {
         command.args(["--package", package, "--bin", binary]);

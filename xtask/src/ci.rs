@@ -40,7 +40,7 @@ pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
     phases.end("format and layers");
 
     let lints = "clippy --workspace --all-targets --keep-going -- -D warnings";
-    progress::step("lints", workspace.cargo().args(lints.split(' ')))?;
+    progress::step("lints", workspace.compiler().args(lints.split(' ')))?;
     phases.end("clippy");
 
     let mut prepared = test::prepare(
@@ -114,7 +114,7 @@ fn tool(workspace: &Workspace, need: Need) -> Option<PathBuf> {
 }
 
 fn document(workspace: &Workspace) -> Result<()> {
-    let mut command = workspace.cargo();
+    let mut command = workspace.compiler();
     command.env("RUSTDOCFLAGS", "-D warnings").args(["doc", "--workspace", "--no-deps"]);
     progress::step("documentation", &mut command)
 }

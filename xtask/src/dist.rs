@@ -132,7 +132,7 @@ fn lock(workspace: &Workspace) -> Result<fs::File> {
 /// Builds the binary of the packages. It is linked with musl, so it runs on every distribution.
 pub(crate) fn build_packed(workspace: &Workspace, arch: Arch) -> Result<PathBuf> {
     let target = StaticTarget::ensure(workspace, arch)?;
-    let mut command = workspace.cargo();
+    let mut command = workspace.compiler();
     command.args(["rustc", "--package", "xbeat", "--bin", "xbeat", "--profile", "static"]);
     target.apply(&mut command);
     let paths = BuildPaths::locate(workspace)?;

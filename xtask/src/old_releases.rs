@@ -80,7 +80,7 @@ fn share_dependencies(workspace: &Workspace, source: &Path) -> Result<()> {
 }
 
 fn compile(workspace: &Workspace, release: &Workspace, binary: &Path) -> Result<()> {
-    let mut command = release.cargo();
+    let mut command = release.compiler();
     command.env("CARGO_BUILD_BUILD_DIR", workspace.target()).env("CARGO_INCREMENTAL", "0");
     // Releases after the first have the object in their tree.
     if !release.object().exists() {

@@ -39,6 +39,14 @@ impl Workspace {
         command
     }
 
+    /// Returns cargo for a step that only compiles. Servers that tests start must not inherit its environment.
+    pub(crate) fn compiler(&self) -> Command {
+        let mut command = self.cargo();
+        // rustc allocates with jemalloc. Huge pages save it page faults, which are slow in a virtual machine.
+        command.env("MALLOC_CONF", "thp:always,metadata_thp:always");
+        command
+    }
+
     /// Returns the directory of the pinned toolchain.
     pub(crate) fn sysroot(&self) -> Result<PathBuf> {
         shell::output(shell::command("rustc").current_dir(&self.root).args(["--print", "sysroot"]))

@@ -116,10 +116,8 @@ fn build_tests(workspace: &Workspace, plan: &Plan) -> Result<()> {
         return Ok(());
     }
     build_ebpf::update_all(workspace)?;
-    let mut command = workspace.cargo();
+    let mut command = workspace.compiler();
     command.arg("build").args(nextest::cargo_options(plan));
-    // rustc allocates with jemalloc. Huge pages save it page faults, which are slow in a virtual machine.
-    command.env("MALLOC_CONF", "thp:always,metadata_thp:always");
     progress::step("building the tests", &mut command)
 }
 
