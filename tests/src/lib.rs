@@ -1,5 +1,5 @@
-//! Test infrastructure for xbeat: the cluster simulator, the network namespace lab, the VM lab, and helpers
-//! that test the eBPF programs.
+//! Test infrastructure for xbeat: the network namespace lab, the VM lab, and helpers that test the eBPF
+//! programs.
 
 pub mod corpus;
 pub mod frames;
@@ -7,6 +7,4 @@ pub mod gate;
 pub mod kernel;
 pub mod lab;
 pub mod privileged;
-pub mod rng;
-pub mod simulator;
 pub mod vm;

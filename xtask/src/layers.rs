@@ -90,6 +90,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ),
     ("agent-ebpf/src", &[]),
     ("tests/src", &[]),
+    ("tests/simulator/src", &[]),
     ("bench/src", &[]),
     ("xtask/src", &[]),
 ];

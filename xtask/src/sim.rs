@@ -9,7 +9,7 @@ use crate::{binaries, shell, workspace::Workspace};
 const BINARY: &str = "xbeat-sim";
 
 pub(crate) fn run(workspace: &Workspace, options: &[OsString]) -> Result<()> {
-    binaries::release(workspace, &[("agent-tests", BINARY)])?;
+    binaries::release(workspace, &[("simulator", BINARY)])?;
     let mut command = shell::command(workspace.release_binary(BINARY));
     // With or without `--` before the simulator's rarer options.
     let options = options.iter().filter(|option| *option != "--");

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use agent_tests::lab::machines::{NODES, SERVERS};
 use agent_tests::lab::replicated::{self, Pair, Partition};
-use agent_tests::rng::Rng;
 use anyhow::Result;
+use test_support::rng::Rng;
 
 use super::{SLICE_MEGABYTES, SLICES};
 

@@ -23,10 +23,10 @@ use agent_tests::lab::postgresql::{self, ADDRESS, TABLE};
 use agent_tests::lab::replicated::archive::{self, RestoreHost, Verdict};
 use agent_tests::lab::replicated::{self, Clients, Pair};
 use agent_tests::lab::shared_directory::SharedDirectory;
-use agent_tests::rng::Rng;
 use anyhow::{Context as _, Result, ensure};
 use clap::ValueEnum as _;
 use serde_json::Value;
+use test_support::rng::Rng;
 
 use self::fault::{Fault, Injector, Kind};
 use self::monitor::{Monitor, Transition};

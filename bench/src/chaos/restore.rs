@@ -11,8 +11,8 @@ use agent_tests::lab::clock;
 use agent_tests::lab::machines::NODES;
 use agent_tests::lab::postgresql::GROUP;
 use agent_tests::lab::replicated::{Kind, archive};
-use agent_tests::rng::Rng;
 use anyhow::{Context as _, Result, ensure};
+use test_support::rng::Rng;
 
 use super::monitor::OPERATOR_CALLS;
 use super::{Chaos, HEAL_TIMEOUT, POLL, backup};

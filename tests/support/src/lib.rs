@@ -3,6 +3,7 @@
 
 #![forbid(unsafe_code)]
 
+pub mod rng;
 pub mod vm_part;
 
 use std::fmt::Display;

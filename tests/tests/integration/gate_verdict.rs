@@ -11,7 +11,7 @@ use agent_tests::gate::{GateKernel, GateVerdict, arp, ethernet, ipv4, ipv6, neig
 use agent_tests::kernel::{INGRESS, Outcome, XDP};
 use agent_tests::lab::clock::now_ns as now;
 use agent_tests::privileged::skip;
-use agent_tests::rng::Rng;
+use test_support::rng::Rng;
 
 const V4: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 100);
 const OTHER_V4: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 7);

@@ -85,7 +85,6 @@ mod serial;
 mod service_failover;
 mod services;
 mod services_postgresql;
-mod simulator;
 mod stall;
 mod state_directory;
 mod stop_warnings;

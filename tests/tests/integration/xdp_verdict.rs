@@ -21,8 +21,8 @@ use agent_tests::{
     },
     kernel::{DROP, INGRESS, Kernel, Outcome, PASS, PRODUCT, XDP},
     privileged::skip,
-    rng::Rng,
 };
+use test_support::rng::Rng;
 
 /// The XDP program; `None` where this machine cannot load it.
 fn kernel() -> Option<Kernel> {

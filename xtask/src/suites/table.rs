@@ -93,9 +93,9 @@ pub(crate) static SUITES: &[Suite] = &[
         name: "simulator",
         about: "Whole clusters under faults, in simulated time",
         tier: Tier::Default,
-        work: Tests(Compute, &["agent-tests::simulator", "integration::simulator"]),
+        work: Tests(Compute, &["simulator"]),
         needs: &[],
-        guards: &["agent/core/", "tests/src/simulator/"],
+        guards: &["agent/core/", "tests/simulator/"],
         seconds: 10,
     },
     Suite {
@@ -720,14 +720,14 @@ pub(crate) static SUITES: &[Suite] = &[
         tier: Tier::All,
         work: Command("sim --mutations"),
         needs: &[],
-        guards: &["tests/broken/", "tests/src/simulator/", "agent/core/src/"],
+        guards: &["tests/broken/", "tests/simulator/", "agent/core/src/"],
         seconds: 900,
     },
     Suite {
         name: "loss-rates",
         about: "Simulated false alarms under packet loss, beside the estimates of `check --loss`",
         tier: Tier::All,
-        work: Tests(Compute, &["agent-tests::simulator::loss_tests::rates"]),
+        work: Tests(Compute, &["simulator::loss_tests::rates"]),
         needs: &[],
         guards: &[
             "agent/core/src/node/poller.rs",
@@ -742,7 +742,7 @@ pub(crate) static SUITES: &[Suite] = &[
         tier: Tier::All,
         work: Command("sim --first {seed} --seeds 1000"),
         needs: &[],
-        guards: &["agent/core/src/lease/", "agent/core/src/", "tests/src/simulator/"],
+        guards: &["agent/core/src/lease/", "agent/core/src/", "tests/simulator/"],
         seconds: 400,
     },
     Suite {
@@ -1166,7 +1166,7 @@ pub(crate) static SUITES: &[Suite] = &[
         tier: Tier::Long,
         work: Command("sim --first {seed} --seeds 50000"),
         needs: &[],
-        guards: &["agent/core/src/", "tests/src/simulator/"],
+        guards: &["agent/core/src/", "tests/simulator/"],
         seconds: 3000,
     },
     Suite {

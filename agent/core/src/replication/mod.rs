@@ -21,7 +21,7 @@
 //!
 //! An engine is the adapter for one kind of database: it observes the server and executes actions, but makes
 //! no decisions. The executor has three engines, and the simulator is a fourth
-//! (`tests/src/simulator/database_engine.rs`). The realtime thread never calls this code, so it may allocate.
+//! (`tests/simulator/src/database_engine.rs`). The realtime thread never calls this code, so it may allocate.
 
 mod controller;
 mod decision;

@@ -8,9 +8,9 @@ use std::process::ExitCode;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use agent_core::{RULES, Rule};
-use agent_tests::simulator::batch::{Detection, Summary, detect_mutation, run_all};
-use agent_tests::simulator::{RunOptions, ScenarioKind, run};
 use clap::{ArgGroup, Parser, ValueEnum as _};
+use simulator::batch::{Detection, Summary, detect_mutation, run_all};
+use simulator::{RunOptions, ScenarioKind, run};
 
 /// Simulate clusters under random faults.
 #[derive(Parser)]

@@ -8,11 +8,10 @@ use agent_common::window::PeerWindow;
 use agent_common::wire::{FRAME_MAX, Names, encode};
 use agent_common::{Ack, Beat, KeyId, LinkId, NodeId, NodeState, Reject, receive};
 use agent_core::Instant;
-
-use crate::rng::Rng;
+use test_support::rng::Rng;
 
 use super::{Arrival, Kernel};
-use crate::simulator::packet::{LINKS, Packet};
+use crate::packet::{LINKS, Packet};
 
 const INITDEAD_US: u32 = 1000;
 

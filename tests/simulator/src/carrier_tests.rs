@@ -4,12 +4,12 @@
 use agent_common::GroupSet;
 use agent_core::config::{Policy, TieBreak};
 use agent_core::{Config, HASTY_CARRIER, OperatorCommand, ServicesKind};
+use test_support::rng::Rng;
 
 use super::directed::{quiet_plan, serving};
 use super::machine::Message;
 use super::plan::{MS, Plan, nanos};
 use super::world::World;
-use crate::rng::Rng;
 
 const SECOND: u64 = 1000 * MS;
 const PAIR: Policy = Policy::TwoNode(TieBreak::Always);

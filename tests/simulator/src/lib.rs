@@ -35,6 +35,7 @@
 //! - Once a machine is cloned or reverted, only effects are checked: open gates and running services.
 //! - Heartbeats are not encoded or signed, and adding a virtual IP never fails.
 //! - An agent learns at once that its clock is slewed. The real agent polls the kernel at least once a second.
+#![forbid(unsafe_code)]
 #![allow(clippy::cast_possible_truncation, reason = "ids of a simulated cluster are below 8")]
 
 mod agent_loop;
@@ -87,6 +88,8 @@ mod reports;
 mod rolling_restart;
 mod run;
 mod scenario;
+#[cfg(test)]
+mod seed_tests;
 mod services;
 mod snapshots;
 mod stalls;

@@ -1,8 +1,8 @@
 //! Runs a quick subset of the cluster simulator: seeds must hold every invariant, runs must be deterministic,
 //! and deliberately broken rules must be detected.
 
-use agent_tests::simulator::batch::{detect_mutation, run_all};
-use agent_tests::simulator::{RunOptions, run};
+use crate::batch::{detect_mutation, run_all};
+use crate::{RunOptions, run};
 
 /// Regression seeds, each of which once found a bug.
 const FIXED: [u64; 10] = [1, 2, 3, 5, 8, 13, 21, 34, 1039, 2407];

@@ -6,8 +6,7 @@ use agent_common::{LinkId, LinkSet};
 use agent_core::config::{Policy, TieBreak};
 use agent_core::etcd_vote::{Entry, EtcdResponse};
 use agent_core::{Config, ORDER_PER_LINK, break_rule, is_broken};
-
-use crate::rng::Rng;
+use test_support::rng::Rng;
 
 use super::clock::Clock;
 use super::event_queue::{Queue, SimEvent};

@@ -8,12 +8,12 @@ use agent_common::Cause;
 use agent_core::OperatorCommand;
 use agent_core::config::Policy;
 use agent_core::reports::Accuracy;
+use test_support::rng::Rng;
 
 use super::directed::{CONVERGENCE_TIME, quiet_plan};
 use super::plan::{MS, nanos};
 use super::reporting::Reporting;
 use super::world::{RunOptions, World};
-use crate::rng::Rng;
 
 /// Covers the transit of a heartbeat, wake-up latencies and clock drift.
 const TOLERANCE: Duration = Duration::from_millis(1);

@@ -1,7 +1,7 @@
 //! The simulated network. Each directed path (sender, receiver, link) can be cut, and can lose, delay,
 //! duplicate and reorder frames.
 
-use crate::rng::Rng;
+use test_support::rng::Rng;
 
 use super::packet::{LINKS, NODES};
 

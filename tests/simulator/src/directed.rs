@@ -11,6 +11,7 @@ use agent_core::{
     AddressRef, Config, Event, Failure, GroupState, OperatorCommand, ServicesCommand, ServicesReport,
     ServicesState, Snapshot,
 };
+use test_support::rng::Rng;
 
 use super::machine::{Message, Services};
 use super::net::Path;
@@ -18,7 +19,6 @@ use super::packet::GROUPS;
 use super::plan::{MS, NodeList, Plan, ScenarioKind, US};
 use super::report::Invariant;
 use super::world::{RunOptions, World};
-use crate::rng::Rng;
 
 const WEB: Option<GroupId> = Some(GroupId::FIRST);
 pub(super) const ADDRESS: AddressRef = AddressRef { group: GroupId::FIRST, index: 0 };

@@ -9,8 +9,7 @@ use agent_core::config::{
     ServicesKind, Start, TieBreak, Timing,
 };
 use agent_core::replication::Capabilities;
-
-use crate::rng::Rng;
+use test_support::rng::Rng;
 
 use super::net::Path;
 

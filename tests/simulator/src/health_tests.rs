@@ -3,12 +3,12 @@
 use agent_common::GroupId;
 use agent_core::config::{Policy, TieBreak};
 use agent_core::{FailedChecks, OperatorCommand, ServicesReport};
+use test_support::rng::Rng;
 
 use super::directed::{quiet_plan, serving};
 use super::machine::Message;
 use super::plan::{MS, Plan};
 use super::world::World;
-use crate::rng::Rng;
 
 pub(super) const SECOND: u64 = 1000 * MS;
 const WEB: Option<GroupId> = Some(GroupId::FIRST);

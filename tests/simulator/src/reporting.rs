@@ -8,9 +8,9 @@ use agent_common::NodeId;
 use agent_core::reports::{
     Entry, EntryKind, Fact, FactKind, NodeReport, Recorder, Reports, WallTime, Why, entries,
 };
+use test_support::rng::Rng;
 
 use super::packet::{GROUPS, NODES};
-use crate::rng::Rng;
 
 /// The state of all nodes' control threads.
 pub(super) struct Reporting {

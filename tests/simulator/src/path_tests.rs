@@ -4,13 +4,13 @@
 use agent_common::{Fault, GroupId, LinkSet, Progress};
 use agent_core::config::Policy;
 use agent_core::{Config, OperatorCommand};
+use test_support::rng::Rng;
 
 use super::directed::{quiet_plan, serving};
 use super::health_tests::{SECOND, assert_backoff, fail_checks};
 use super::net::Path;
 use super::plan::{MS, Plan, nanos};
 use super::world::World;
-use crate::rng::Rng;
 
 const WEB: Option<GroupId> = Some(GroupId::FIRST);
 const WITNESS: u8 = 2;
