@@ -6,7 +6,7 @@
 use std::panic::resume_unwind;
 use std::sync::Arc;
 
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::task::JoinSet;
 
 /// The size of the blocking pool. Each service, check, hook, program and device blocks at most one thread.
@@ -15,13 +15,23 @@ pub(crate) const THREADS_MAX: usize = 4096;
 /// Runs `work` on a blocking thread. If the future is dropped, the work is not started, or its result is
 /// discarded.
 pub(crate) async fn run<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    let (sender, mut result) = oneshot::channel();
+    run_boxed(Box::new(move || drop(sender.send(work())))).await;
+    match result.try_recv() {
+        Ok(done) => done,
+        // The runtime is shutting down, and will drop the caller.
+        Err(_) => std::future::pending().await,
+    }
+}
+
+/// Not generic, because tokio's task code would be compiled again for each caller.
+async fn run_boxed(work: Box<dyn FnOnce() + Send>) {
     let mut tasks = JoinSet::new();
     tasks.spawn_blocking(work);
-    match tasks.join_next().await {
-        Some(Ok(done)) => done,
-        Some(Err(error)) if error.is_panic() => resume_unwind(error.into_panic()),
-        // The runtime is shutting down, and will drop the caller.
-        Some(Err(_)) | None => std::future::pending().await,
+    if let Some(Err(error)) = tasks.join_next().await
+        && error.is_panic()
+    {
+        resume_unwind(error.into_panic());
     }
 }
 
@@ -69,6 +79,14 @@ mod tests {
 
     use super::*;
     use crate::util::testing::TEST_TIMEOUT;
+
+    #[tokio::test]
+    #[should_panic(expected = "in the work")]
+    async fn a_panic_reaches_the_caller() {
+        tokio::time::timeout(TEST_TIMEOUT, run::<()>(|| resume_unwind(Box::new("in the work"))))
+            .await
+            .unwrap();
+    }
 
     #[tokio::test]
     async fn hung_work_blocks_only_its_own_limiter() {
