@@ -182,6 +182,11 @@ impl Agent {
     pub fn has_logged(&self, text: &str) -> bool {
         self.log.lock().unwrap_or_else(PoisonError::into_inner).iter().any(|line| line.contains(text))
     }
+
+    /// Waits for a line with this text. A thread copies the log, and may lag behind the agent's replies.
+    pub fn wait_logged(&self, text: &str) -> Result<()> {
+        clock::wait_until(&format!("the log line {text:?}"), || Ok(self.has_logged(text)))
+    }
 }
 
 impl Drop for Agent {

@@ -384,10 +384,10 @@ fn expect_forged_messages_ignored(cluster: &Cluster, holder: usize) -> Result<()
     expect_known(cluster, other, EACH).context("a replayed message was accepted")
 }
 
-/// Checks for half a second that a node knows exactly `count` connections.
+/// Checks that a node knows exactly `count` connections, for longer than the second between its counts.
 fn expect_known(cluster: &Cluster, node: usize, count: usize) -> Result<()> {
     for _ in 0..10 {
-        clock::pause(Duration::from_millis(50))?;
+        clock::pause(Duration::from_millis(120))?;
         let known = connections(cluster, node, 0)?;
         ensure!(known == Some(count as u64), "{} knows {known:?}, not {count}", cluster.name(node));
     }

@@ -115,6 +115,7 @@ fn a_cluster_without_groups_is_a_warning_except_on_its_witness() -> Result<()> {
         expect_cause(cluster, ALPHA, "no_groups", "xbeat push")?;
         let check = cluster.agent(ALPHA)?.cli(&["status", "--check"]);
         ensure!(check.is_err(), "the check is OK: {check:?}");
+        cluster.agent(GAMMA)?.wait_listening()?;
         clock::wait_for("a witness without problems", TIMEOUT, || {
             Ok((cluster.agent(GAMMA)?.status()?["problems"] == json!([])).then_some(()))
         })

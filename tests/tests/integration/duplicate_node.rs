@@ -113,7 +113,7 @@ fn a_duplicate_node_with_a_higher_incarnation_exits() -> Result<()> {
         ensure!(event.text("address") == Some(address.as_str()), "{event:?}");
         ensure!(event.text("interface") == Some("eth0"), "{event:?}");
         let warning = format!("another node uses this node's id at {address} on eth0");
-        ensure!(cluster.agent(DUPLICATED)?.has_logged(&warning), "{:#?}", cluster.agent(DUPLICATED)?.log());
+        cluster.agent(DUPLICATED)?.wait_logged(&warning)?;
         let counted = |node| cluster.count(node, "xbeat_rival_heartbeats_total", &[]);
         ensure!(counted(DUPLICATED)? >= 1.0 && counted(HOLDER)? == 0.0, "only one node has a duplicate");
         Ok(())

@@ -11,7 +11,7 @@ use std::time::Duration;
 use agent_tests::lab::foreign_bpf::classifiers;
 use agent_tests::lab::netns::Netns;
 use agent_tests::lab::observer::{Observer, Tenure};
-use agent_tests::lab::{Cluster, GROUP, LinkSpec, Port, Spec, TIMEOUT, Xdp, bpf, clock, scenario};
+use agent_tests::lab::{Cluster, GROUP, LinkSpec, Port, Spec, TIMEOUT, Xdp, bpf, clock, realtime, scenario};
 use anyhow::{Context as _, Result, ensure};
 use nix::sys::signal::Signal;
 
@@ -43,7 +43,8 @@ impl<'a> Watched<'a> {
     }
 
     fn periods(&self) -> Vec<Tenure> {
-        self.observer.tenures(self.from_ns)
+        // This takes a lock that the realtime receiver needs for its timestamps.
+        realtime::with_fifo(1, || self.observer.tenures(self.from_ns))
     }
 
     /// Waits until the latest response comes from `node`.
@@ -262,7 +263,7 @@ fn without_xdp_the_agent_withdraws_the_address() -> Result<()> {
         let survivor = watched.cluster.other(holder);
         let agent = watched.cluster.agent(holder)?;
         assert_eq!(agent.status()?["gate"], "userspace");
-        ensure!(agent.has_logged("the gate is in userspace only"), "not logged");
+        agent.wait_logged("the gate is in userspace only")?;
         watched.cut_off(holder)?;
         watched.wait_served_by(survivor)?;
         clock::wait_for("the address to be withdrawn", TIMEOUT, || {

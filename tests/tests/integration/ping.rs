@@ -108,7 +108,7 @@ fn targets_are_pinged_over_ipv6_and_without_privilege_where_that_is_allowed() ->
         let target = &status["pings"][0]["targets"][0];
         ensure!(target["address"] == "fd77:1::4" && target["rtt_us"].is_u64(), "{target}");
         for (node, words) in [(0, "an unprivileged socket"), (1, "a raw socket")] {
-            ensure!(cluster.agent(node)?.has_logged(words), "{words}: {:#?}", cluster.agent(node)?.log());
+            cluster.agent(node)?.wait_logged(words)?;
         }
         Ok(())
     })

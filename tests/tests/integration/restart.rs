@@ -37,6 +37,7 @@ impl<'a> Baseline<'a> {
     fn begin(cluster: &'a mut Cluster, holder: usize, replaced: usize) -> Result<Self> {
         let others: Vec<usize> = (0..cluster.spec().nodes).filter(|node| *node != replaced).collect();
         let incarnation = cluster.agent(replaced)?.status()?["incarnation"].clone();
+        wait_stable_epoch(cluster)?;
         let epoch = cluster.agent(holder)?.status()?["groups"][0]["epoch"].clone();
         let steady = cluster.check_stability(holder, &others)?;
         Ok(Self { cluster, holder, replaced, steady, incarnation, epoch })
@@ -63,6 +64,11 @@ impl<'a> Baseline<'a> {
     fn process(&self) -> Result<Value> {
         process(self.cluster, self.replaced)
     }
+}
+
+/// If two nodes campaigned at once, the holder raises its epoch a deadtime later.
+fn wait_stable_epoch(cluster: &Cluster) -> Result<()> {
+    clock::pause(cluster.spec().deadtime * 3 / 2)
 }
 
 fn process(cluster: &Cluster, node: usize) -> Result<Value> {
@@ -261,6 +267,7 @@ fn reloads_add_and_remove_services_and_groups_without_downtime() -> Result<()> {
         }
         let holder = cluster.start()?;
         let _executor = ExecutorGuard::for_agent(cluster.agent(holder)?)?;
+        wait_stable_epoch(cluster)?;
         let epoch = group(cluster, holder, GROUP)?.context("no group")?["epoch"].clone();
         let from_ns = clock::now_ns();
 
@@ -288,7 +295,7 @@ fn reloads_add_and_remove_services_and_groups_without_downtime() -> Result<()> {
             output.contains("sleeper keeps running unmanaged on this node") && output.contains(&command),
             "{output}"
         );
-        ensure!(cluster.agent(holder)?.has_logged(&command), "the message is also logged");
+        cluster.agent(holder)?.wait_logged(&command)?;
 
         // Remove the first group. The other one keeps running, although its index changes.
         edit(cluster, holder, "[[group]]\nname = \"old\"\n", "")?;
@@ -544,6 +551,7 @@ fn a_committed_membership_change_survives_a_crash() -> Result<()> {
         cluster.move_all_to(0)?;
         wait_voters(cluster, &["alpha", "beta"])?;
         for (node, text) in files.into_iter().enumerate() {
+            cluster.agent(node)?.wait_listening()?;
             cluster.edit_config(node, |_| text)?;
             cluster.agent(node)?.cli(&["reload"])?;
         }

@@ -158,7 +158,7 @@ fn a_missing_device_is_opened_when_it_appears() -> Result<()> {
     scenario(pair(), |cluster| {
         cluster.cable(0)?.unplug(Side::Near);
         cluster.start()?;
-        ensure!(cluster.agent(0)?.has_logged("there is no such device"), "the missing device must be logged");
+        cluster.agent(0)?.wait_logged("there is no such device")?;
         ensure!(cluster.link(0, 1, LINE)?["state"] != "up");
         cluster.cable(0)?.plug(Side::Near)?;
         cluster.wait_link([0, 1], LINE, "up")
@@ -220,7 +220,14 @@ fn a_ring_survives_any_single_cable_failure() -> Result<()> {
         // Neighbours must rediscover each other first.
         clock::pause(Duration::from_secs(2))?;
         let counts = || -> Result<[u64; 3]> {
-            Ok([total("frames", &["direction=\"sent\""])?, total("forwarded", &[])?, total("returned", &[])?])
+            let scrapes = (0..3).map(|node| cluster.metrics(node)).collect::<Result<Vec<_>>>()?;
+            let counters = [("frames", &["direction=\"sent\""][..]), ("forwarded", &[]), ("returned", &[])];
+            Ok(counters.map(|(name, labels)| {
+                scrapes
+                    .iter()
+                    .map(|scrape| scrape.sum(&format!("xbeat_serial_{name}_total"), labels) as u64)
+                    .sum()
+            }))
         };
         let before = counts()?;
         clock::pause(Duration::from_secs(3))?;

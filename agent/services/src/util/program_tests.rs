@@ -14,7 +14,7 @@ use super::{
     CAPTURE_TIMEOUT, Capture, KEPT_BYTES, ProgramExit, Running, as_user, capture_output, receiver, run,
     user_command,
 };
-use crate::util::testing::TestCgroup;
+use crate::util::testing::{TestCgroup, until};
 
 fn shell(text: &str) -> Command {
     let mut command = Command::new("/bin/sh");
@@ -81,10 +81,13 @@ async fn control_characters_are_removed_from_the_output() {
 #[tokio::test]
 async fn daemon_keeps_running_and_does_not_block_its_starter() {
     let Some(test_cgroup) = TestCgroup::new("daemon") else { return };
-    let text = "setsid sh -c 'sleep 0.3; echo late; sleep 60' & echo started";
-    let exit = run(shell(text), &test_cgroup.0, Duration::from_secs(20)).await.unwrap().unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let daemon = "until [ -e go ]; do sleep 0.02; done; echo late && touch wrote; sleep 60";
+    let text = format!("cd {}; setsid sh -c '{daemon}' & echo started", directory.path().display());
+    let exit = run(shell(&text), &test_cgroup.0, Duration::from_secs(20)).await.unwrap().unwrap();
     assert_eq!(exit.output, "started\n");
-    tokio::time::sleep(Duration::from_millis(600)).await;
+    File::create(directory.path().join("go")).unwrap();
+    until(|| directory.path().join("wrote").exists()).await;
     assert!(test_cgroup.0.is_populated().unwrap(), "a closed pipe ended it");
 }
 
@@ -115,7 +118,7 @@ async fn endless_output_keeps_its_beginning_and_its_end() {
 async fn without_a_cgroup_the_process_group_is_killed() {
     let file = tempfile::NamedTempFile::new().unwrap();
     let text = format!("(while :; do echo x >>{}; sleep 0.01; done) & sleep 60", file.path().display());
-    assert_eq!(run(shell(&text), &Cgroup::NONE, Duration::from_millis(500)).await.unwrap(), None);
+    assert_eq!(run(shell(&text), &Cgroup::NONE, Duration::from_secs(2)).await.unwrap(), None);
     let written = || file.as_file().metadata().unwrap().len();
     let before = written();
     assert!(before > 0, "it never ran");

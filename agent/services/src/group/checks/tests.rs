@@ -86,7 +86,7 @@ async fn services_have_started_once_they_pass_and_fail_with_their_checks() {
         .run_until(async {
             let mut checks = Checks::new(&settings, &Cgroup::NONE, || {});
             assert_eq!((checks.healthy_until(), checks.have_results()), (None, true));
-            let timeout = tokio::time::sleep(Duration::from_millis(300));
+            let timeout = until(|| checks.reports()[0].failure.is_some());
             let failure = checks.wait_until_passing(timeout).await.unwrap_err().to_string();
             assert!(failure.starts_with("/bin/sh: ") && failure.contains("No such file"), "{failure}");
 
