@@ -68,6 +68,8 @@ fn a_physical_clone_under_writes_has_every_kind_of_table() -> Result<()> {
         cluster.sh(0, "systemctl stop visits truncate; mysql -e \"XA COMMIT 'x'; INSERT INTO shop.elsewhere VALUES (2)\"")?;
         cluster.expect_same_tables()?;
         ensure!(!is_listening(cluster, 0)? && !is_listening(cluster, 1)?, "the port has stayed open");
+        // An upgrade, by this command or by Debian's at the start, would rewrite the file.
+        cluster.sh(1, "mariadb-upgrade; test /run/mysqld/mysqld.pid -nt /var/lib/mysql/*_upgrade_info")?;
 
         // The second clone finds files of the old data outside the data directory.
         cluster.sh(1, "xbeat takeover db; mysql -e 'INSERT INTO shop.elsewhere VALUES (3)'")?;

@@ -17,6 +17,7 @@ use super::super::instance::Instance;
 use super::super::login::Login;
 use super::super::schema::LIST_TIMEOUT;
 use super::super::server::Server;
+use super::super::version::Version;
 use super::directory;
 use super::programs::{self, path_option};
 use super::progress::CloneTracker;
@@ -33,6 +34,8 @@ const RECONNECT_INTERVAL: Duration = Duration::from_secs(1);
 const BACKUP_OPTION_FILE: &str = "backup-my.cnf";
 /// Prefixes of `mariadb-backup`'s metadata files, before and since MariaDB 11.1.
 const METADATA_PREFIXES: [&str; 2] = ["xtrabackup", "mariadb_backup"];
+/// The script with which Debian and Ubuntu run `mariadb-upgrade` after each start.
+const DEBIAN_START: &str = "/etc/mysql/debian-start";
 
 /// The reason why a physical backup is not possible, with the remedy.
 #[derive(Debug, Error)]
@@ -118,8 +121,13 @@ impl Receiver {
         ];
         programs::run(server, programs::tool("mariadb-backup", &prepare)).await?;
         let prepared = clone.clone();
-        let binlog_info =
-            server.blocking(move |instance| remove_backup_metadata(&instance, &prepared)).await?;
+        let version = server.instance.version().await?;
+        let binlog_info = server
+            .blocking(move |instance| {
+                write_upgrade_info(&instance, &prepared, version)?;
+                remove_backup_metadata(&instance, &prepared)
+            })
+            .await?;
         let position = position(source, &binlog_info).await?;
         // This also verifies that the clone starts, before it replaces anything.
         TemporaryServer::start(server, &clone, &clone, &[]).await?.finish_at(position).await
@@ -149,6 +157,17 @@ async fn request(source: Login) {
         }
         tokio::time::sleep(RECONNECT_INTERVAL).await;
     }
+}
+
+/// Marks the clone as upgraded, on systems that upgrade at each start: the primary, of the same series, has done
+/// so. The backup omits that mark. Without it, the running replica would rebuild its system tables, and recovery
+/// from a crash meanwhile would log the interrupted DDL as an errant transaction.
+fn write_upgrade_info(instance: &Instance, clone: &Path, version: Version) -> io::Result<()> {
+    if !instance.owner.exists(Path::new(DEBIAN_START))? {
+        return Ok(());
+    }
+    let name = if version.series() < [11, 0] { "mysql_upgrade_info" } else { "mariadb_upgrade_info" };
+    instance.owner.replace(&clone.join(name), &version.to_string(), 0o640)
 }
 
 /// Turns a prepared backup into a data directory. Returns the contents of its `binlog_info` file.
