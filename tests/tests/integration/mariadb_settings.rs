@@ -77,7 +77,9 @@ fn restart_without_dns(cluster: &Cluster, unit: &str) -> Result<()> {
     cluster.sh(0, block_dns)?;
     cluster.query(0, "FLUSH LOCAL HOSTS")?;
     cluster.sh(1, &format!("systemctl restart {unit}"))?;
-    cluster.wait_status_text(2, "`skip_name_resolve` prevents that")
+    cluster.wait_status_text(2, "`skip_name_resolve` prevents that")?;
+    ensure!(cluster.logged(1, "is rewinding")? == 0, "{}", cluster.describe());
+    Ok(())
 }
 
 /// The manual of 0.3.0 did not have the setting.

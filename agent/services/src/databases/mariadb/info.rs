@@ -107,6 +107,13 @@ impl ReplicaStatus {
             || self.receive_error.is_some_and(|error| RELAY_LOG_WRITE_ERRORS.contains(&error.0))
     }
 
+    /// Returns whether the I/O thread fails for a reason that no resync fixes, such as a wrong password or a
+    /// closed port. An attempt that hangs has no error until it times out.
+    pub(super) fn cannot_connect(&self) -> bool {
+        let is_failing = self.io_thread == IoThread::Connecting || self.receive_error.is_some();
+        is_failing && !self.is_binlog_missing
+    }
+
     fn from_row(
         row: &Row,
         DialectSyntax { source, replica, received_column: received, .. }: &DialectSyntax,
@@ -273,4 +280,28 @@ fn semi_sync_query(dialect: Dialect) -> String {
         "SELECT @@rpl_semi_sync_{source}_enabled AS waits, @@rpl_semi_sync_{replica}_enabled AS confirms, {} AS safe",
         conditions.collect::<Vec<_>>().join(" AND ")
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_hanging_or_refused_connection_is_no_reason_for_a_resync() {
+        for (io_thread, error, expected) in [
+            (IoThread::Connecting, None, true),
+            (IoThread::Stopped, Some(1045), true),
+            (IoThread::Stopped, Some(1236), false),
+            (IoThread::Stopped, None, false),
+            (IoThread::Connected, None, false),
+        ] {
+            let status = ReplicaStatus {
+                io_thread,
+                receive_error: error.map(ErrorCode),
+                is_binlog_missing: error == Some(1236),
+                ..ReplicaStatus::from_row(&Row::default(), dialect::syntax(Dialect::Mariadb))
+            };
+            assert_eq!(status.cannot_connect(), expected, "{io_thread:?} {error:?}");
+        }
+    }
 }

@@ -11,7 +11,7 @@ use agent_kernel::clock;
 
 use super::activity::Activity;
 use super::data_directory::{self, DiskState};
-use super::info::{IoThread, ServerInfo};
+use super::info::{IoThread, ReplicaStatus, ServerInfo};
 use super::instance::Instance;
 use super::login::{self, Login};
 use super::peer::{Peer, PeerState};
@@ -215,9 +215,7 @@ impl MariadbEngine {
 fn replica_state(run: String, info: &ServerInfo) -> ReplicaState {
     let status = info.replica_status.as_ref();
     let is_applying = info.unapplied() > 0 && status.is_some_and(|status| status.is_applier_running);
-    // No resync fixes a wrong password or a closed port.
-    let cannot_connect =
-        status.is_some_and(|status| status.receive_error.is_some() && !status.is_binlog_missing);
+    let cannot_connect = status.is_some_and(ReplicaStatus::cannot_connect);
     ReplicaState {
         run,
         is_streaming: info.is_streaming(),
