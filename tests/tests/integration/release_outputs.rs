@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use agent_tests::lab::agent::xbeat_binary;
 use agent_tests::lab::executor::ExecutorGuard;
 use agent_tests::lab::upgrade::{last_release, replace_binary};
-use agent_tests::lab::{Cluster, Spec, TIMEOUT, clock, scenario};
+use agent_tests::lab::{Cluster, Spec, TIMEOUT, Xdp, clock, scenario};
 use agent_tests::privileged;
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
@@ -138,8 +138,8 @@ fn service(cluster: &Cluster, node: usize) -> Result<PathBuf> {
 
 /// Takes a cluster of `release` through [`STATES`], and calls `inspect` with the index of each.
 fn run_states(release: &Path, mut inspect: impl FnMut(&Cluster, usize) -> Result<()>) -> Result<()> {
-    // The realtime class would depend on the bandwidth that other tests leave.
-    scenario(Spec { realtime: false, ..Spec::with_witness() }, |cluster| {
+    // The realtime class would depend on the bandwidth that other tests leave, and `xdp = "auto"` on the release.
+    scenario(Spec { realtime: false, xdp: Xdp::Native, ..Spec::with_witness() }, |cluster| {
         // All nodes need the same command, so the script finds its node by the address.
         let script = cluster.scratch().root().join("service-runs");
         let text = "#!/bin/sh\ncase $(ip -4 -o address show eth0) in *10.77.0.1/*) n=alpha ;; *) n=beta ;; esac\n\
