@@ -409,8 +409,10 @@ fn show(cluster: &mut Cluster, fault: &Fault, hook: &Hook) -> Result<()> {
         "none".to_owned()
     } else {
         let notifications = hook.wait(notified + 1)?;
-        // A node may have learned a more precise cause since.
-        expect_notified(&notifications[notified], &agreed(cluster, alive, fault.seen)?)?
+        // The old holder's own report replaces the others' estimates, before or after the notification.
+        let notification = &notifications[notified];
+        expect_notified(notification, &seen)
+            .or_else(|_| expect_notified(notification, &agreed(cluster, alive, fault.seen)?))?
     };
     let status = in_status(cluster, alive)?;
     (fault.repair)(cluster)?;
