@@ -4,6 +4,7 @@ use std::process::{Child, Stdio};
 use std::time::Duration;
 
 use agent_tests::lab::machines::{NODES, SERVERS};
+use agent_tests::lab::postgresql::USER;
 use agent_tests::lab::replicated::{self, Pair, Partition};
 use anyhow::Result;
 use test_support::rng::Rng;
@@ -158,7 +159,12 @@ impl Injector {
             Kind::Burst => {
                 let statement =
                     pair.kind.ballast((fault.salt % u64::from(SLICES)) as u32, SLICE_MEGABYTES, fault.salt);
-                return self.spawn(pair, node, &pair.kind.admin(&statement));
+                let mut command = pair.kind.admin(&statement);
+                if matches!(pair.kind, replicated::Kind::Mariadb(_)) {
+                    // The node may be a replica by now, and root ignores `read_only`.
+                    command.extend(["--user", USER]);
+                }
+                return self.spawn(pair, node, &command);
             }
             Kind::KillAgent => signal("KILL", "xbeat"),
             Kind::StopAgent => signal("STOP", "xbeat"),
