@@ -60,6 +60,11 @@ fn hang_disk(pair: &mut Pair, clients: &Clients) -> Result<()> {
     pair.freeze_disk(ALPHA, true)?;
     wait_for_holder(pair, BETA)?;
     clients.wait_for_commit(pair)?;
+    pair.wait("the history to count most of `stall_timeout` as downtime", || {
+        let last_move = &pair.status(BETA)["groups"][0]["last_move"];
+        let names_disk = last_move["why"].as_str().is_some_and(|why| why.contains("its disk"));
+        Ok(names_disk && last_move["outage_ms"].as_u64() > Some(20_000))
+    })?;
     pair.freeze_disk(ALPHA, false)
 }
 

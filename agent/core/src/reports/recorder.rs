@@ -22,7 +22,7 @@ const SHUTDOWN_TIME: Duration = Duration::from_secs(2);
 pub struct Fault {
     pub cause: CauseDetails,
     /// When clients lost the service, if another thread knew that before the core did.
-    pub onset: Option<Instant>,
+    pub onset: Option<(Instant, Accuracy)>,
     pub lapse: Lapse,
 }
 
@@ -40,8 +40,8 @@ impl Fault {
     /// Returns when clients lost the service, given that the core saw it end `at` with this accuracy.
     pub fn service_end(&self, at: Instant, accuracy: Accuracy, deadtime: Duration) -> ServiceEnd {
         let last_renewal = at.before(deadtime);
-        let (at, accuracy, if_cut_off) = match (self.onset.filter(|onset| *onset < at), self.lapse) {
-            (Some(onset), _) => (onset, Accuracy::Measured, None),
+        let (at, accuracy, if_cut_off) = match (self.onset.filter(|(onset, _)| *onset < at), self.lapse) {
+            (Some((onset, accuracy)), _) => (onset, accuracy, None),
             // Clients may have had no service since the ping group failed, or may not have noticed that.
             (None, Lapse::Served) if self.cause.cause == Cause::Connectivity => {
                 (at, accuracy.or_longer(), None)

@@ -6,6 +6,7 @@
 //! ```text
 //! evidence, bgp   why this node lost a lease or did not serve, and since when
 //! commits         pauses of synchronous commits
+//! stalls          since when a primary has been unwritable
 //! restore         facts from the event log
 //! legacy          facts from and for peers of release 0.4.0
 //! ```
@@ -15,6 +16,7 @@ mod commits;
 mod evidence;
 mod legacy;
 mod restore;
+mod stalls;
 #[cfg(test)]
 mod tests;
 
@@ -165,6 +167,7 @@ impl TransitionHistory {
     ) {
         let NodeContext { settings, snapshot, .. } = context;
         let name = settings.group_name(group);
+        self.evidence.stalls.update(name, context.services.groups.get(name), now);
         let history = self.groups.entry(name.to_owned()).or_default();
         let evidence = GroupEvidence { evidence: &self.evidence, group, context };
         let view = snapshot.groups.get(group.index()).copied().unwrap_or_default();

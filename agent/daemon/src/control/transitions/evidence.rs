@@ -15,13 +15,14 @@ use agent_common::{Cause, GroupId, NodeId};
 use agent_config::addresses::monitored_interfaces;
 use agent_config::settings::Settings;
 use agent_core::config::{Policy, Timing};
-use agent_core::reports::{CauseDetails, Environment, Fault, Lapse, WallTime};
+use agent_core::reports::{Accuracy, CauseDetails, Environment, Fault, Lapse, WallTime};
 use agent_core::{Change, Instant, LeaseReason, PeerState, Transition};
 
 use crate::channels::thread_events::{InterfaceView, ThreadEvent};
 use crate::control::events::formatter::describe_add_failure;
 use crate::control::transitions::NodeContext;
 use crate::control::transitions::bgp::SessionHistory;
+use crate::control::transitions::stalls::Stalls;
 
 /// Maximum age of an observation that can explain the end of a lease.
 const RECENT: Duration = Duration::from_secs(5);
@@ -39,6 +40,7 @@ pub(in crate::control) struct Evidence {
     /// The interface that most recently lost its carrier.
     lost_carrier: Option<LostCarrier>,
     sessions: SessionHistory,
+    pub(super) stalls: Stalls,
     peers: BTreeMap<NodeId, Peer>,
     /// The last failure of each group on this node, since this node acquired the group.
     failures: BTreeMap<String, Failure>,
@@ -229,7 +231,10 @@ impl Evidence {
             carrier.map(|lost| lost.since),
             self.sessions.outage_at(group, at, settings).map(|outage| outage.began),
         ];
-        Fault { onset: onsets.into_iter().flatten().min(), lapse: lapse(&cause, group, settings), cause }
+        let measured = onsets.into_iter().flatten().map(|onset| (onset, Accuracy::Measured));
+        // A stall is reported after seconds, and a full disk before the last write.
+        let stall = self.stalls.at(group, at).map(|stall| (*stall.period.start(), Accuracy::Estimated));
+        Fault { onset: measured.chain(stall).min(), lapse: lapse(&cause, group, settings), cause }
     }
 
     /// Records that this node has acquired the group. Returns the user whose `xbeat takeover` caused that, if
@@ -307,10 +312,11 @@ impl Evidence {
                 .carrier_loss_cause(at, context)
                 .unwrap_or_else(|| failed("the clients' network: it was cut off from the other nodes")),
             LeaseReason::Lossy => failed("the clients' network: it kept losing packets"),
-            LeaseReason::Failed
-            | LeaseReason::Unhealthy
-            | LeaseReason::FencingFailed
-            | LeaseReason::NotStopped => self.failure_cause(name),
+            LeaseReason::Failed | LeaseReason::Unhealthy => self
+                .stalls
+                .at(name, at)
+                .map_or_else(|| self.failure_cause(name), |stall| failed(&stall.detail)),
+            LeaseReason::FencingFailed | LeaseReason::NotStopped => self.failure_cause(name),
             LeaseReason::Preempted => self
                 .stale_holder_cause(name, at, context.settings)
                 .unwrap_or_else(|| self.lease_expiry_cause(reason, at, context)),
