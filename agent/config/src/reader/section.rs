@@ -495,9 +495,13 @@ fn integer(found: &Spanned<DeValue<'_>>, bounds: RangeInclusive<u64>) -> Option<
 /// Returns the known word that a misspelt one probably stands for.
 pub(crate) fn closest_match<'k, W: AsRef<str>>(written: &str, known: &'k [W]) -> Option<&'k W> {
     let distance = |word: &W| strsim::damerau_levenshtein(written, word.as_ref());
-    let nearest = known.iter().min_by_key(|word| distance(word))?;
-    let tolerance = (nearest.as_ref().chars().count() / 3).max(1);
-    (distance(nearest) <= tolerance && !nearest.as_ref().is_empty()).then_some(nearest)
+    let length = |word: &W| word.as_ref().chars().count();
+    let tolerance = |word: &W| (length(word) / 3).max(1);
+    // The distance takes quadratic time, and is at least the difference in length.
+    let written_length = written.chars().count();
+    let candidates = known.iter().filter(|word| length(word).abs_diff(written_length) <= tolerance(word));
+    let nearest = candidates.min_by_key(|word| distance(word))?;
+    (distance(nearest) <= tolerance(nearest) && !nearest.as_ref().is_empty()).then_some(nearest)
 }
 
 /// Returns a "did you mean" hint, or the list of valid words.
