@@ -821,9 +821,10 @@ problems! {
     // Groups that wait
 
     /// Only the node with the newest data may serve.
-    GroupReserved = "group_reserved" { newest_write_ms: Option<Duration>, peer: Option<String> } =>
+    GroupReserved = "group_reserved" { newest_write_ms: Option<Duration>, peer: Option<String>, removed: Option<String> } =>
         warning("{group} is reserved for {node}, the only node with its newest data.< The newest write on this node is {newest_write_ms} old.>")
-        .remedy("<If $(xbeat status) on {peer} shows it as up, only this node's network is broken. >Start {node}. \
+        .remedy("<First put the [[node]] table of {removed} back into the configuration. >\
+                 <If $(xbeat status) on {peer} shows it as up, only this node's network is broken. >Start {node}. \
                  Only if its data is permanently lost: power it off, and discard its last writes with \
                  $(xbeat maintenance off --without {node}) on a node with a replica.")
         .explains(&[WAITING]);

@@ -72,7 +72,7 @@ fn names(nodes: NodeSet, settings: &Settings) -> Vec<String> {
 }
 
 /// Returns a node's name, or its id if this node's file does not list it.
-fn name(node: NodeId, settings: &Settings) -> String {
+pub(super) fn name(node: NodeId, settings: &Settings) -> String {
     match settings.node_name(node) {
         "" => format!("node {}", node.raw()),
         name => name.to_owned(),

@@ -86,8 +86,9 @@ fn reserved(group: &GroupStatus, status: &Status) -> Option<Problem> {
         .iter()
         .map(|peer| &peer.name)
         .find(|peer| **peer != status.node && status.is_node_up(peer));
-    let peer = peer.filter(|_| !status.is_node_up(node)).cloned();
-    Some(Details::GroupReserved { newest_write_ms, peer }.on(node))
+    let removed = status.find_node(node).is_none().then(|| node.clone());
+    let peer = peer.filter(|_| removed.is_none() && !status.is_node_up(node)).cloned();
+    Some(Details::GroupReserved { newest_write_ms, peer, removed }.on(node))
 }
 
 /// Detects a group whose routes or probe port have ended with its holder's agent. A node without quorum may be

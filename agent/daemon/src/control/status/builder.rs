@@ -318,7 +318,7 @@ impl StatusInputs<'_> {
     }
 
     fn group_status(&self, id: GroupId, group: &GroupSettings) -> GroupStatus {
-        let name = |node: NodeId| self.agent.settings.node_name(node).to_owned();
+        let name = |node: NodeId| voters::name(node, &self.agent.settings);
         let names = |nodes: NodeSet| nodes.iter().map(name).collect();
         let view: GroupView = self.snapshot.groups.get(id.index()).copied().unwrap_or_default();
         let prefixed = |address: &AddressSettings| format!("{}/{}", address.address, address.prefix);

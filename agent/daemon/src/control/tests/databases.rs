@@ -72,6 +72,15 @@ fn a_stale_node_waits_for_the_node_with_the_newest_data() {
 }
 
 #[test]
+fn a_reservation_for_a_removed_node_names_its_id() {
+    let status =
+        status_with("beta", None, GroupView { reserved_for: NodeId::new(3), ..GroupView::default() });
+    assert_eq!(status.groups[0].reserved_for.as_deref(), Some("node 3"));
+    let json = serde_json::to_string(&status).unwrap();
+    assert!(json.contains("First put the [[node]] table of node 3 back"), "{json}");
+}
+
+#[test]
 fn the_status_is_healthy_only_if_the_next_failure_loses_nothing() {
     let primary = |replicas, commits| Some(Primary { replicas, commits });
     let from = || "alpha".to_owned();
