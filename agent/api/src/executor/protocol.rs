@@ -216,6 +216,10 @@ pub struct GroupReport {
     /// The sync set: the other nodes that have every acknowledged write. Only they may take over.
     #[serde(rename = "successors")]
     pub in_sync_replicas: BTreeSet<String>,
+    /// The nodes that commits wait for, according to the primary itself. One leaves only after it has left the
+    /// committed sync set. Absent before 0.5.0.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub synchronous_standbys: BTreeSet<String>,
     /// Whether a switchover must wait until the services are prepared ([`ClusterState::is_switchover_pending`]).
     #[serde(default)]
     pub must_prepare: bool,

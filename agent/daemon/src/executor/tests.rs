@@ -133,6 +133,7 @@ fn report(phase: Phase, failure: Option<(&str, u64)>) -> GroupReport {
         warning_texts: Vec::new(),
         sync_set_version: 0,
         in_sync_replicas: BTreeSet::new(),
+        synchronous_standbys: BTreeSet::new(),
         must_prepare: false,
         commands: Vec::new(),
     }

@@ -105,7 +105,12 @@ impl<E: Engine> Runner<E> {
         if decision.must_store && !self.store().await && decision.action.needs_stored_state() {
             return decision.interval.max(PENDING_INTERVAL);
         }
-        self.act(&decision).await
+        let Supervisor { controller, inputs, .. } = &self.supervisor;
+        let releases_commits =
+            decision.must_store && !inputs.synchronous_standbys().is_subset(&controller.state().standbys);
+        let interval = self.act(&decision).await;
+        // The agent counts downtime until an observation shows the release.
+        if releases_commits { interval.min(PENDING_INTERVAL) } else { interval }
     }
 
     async fn reap_job(&mut self) {

@@ -1,6 +1,8 @@
 //! Builds a database's status and operator messages from the controller's report and the engine's
 //! description.
 
+use std::collections::BTreeSet;
+
 use agent_api::executor::protocol::{Commits, ReplicaReport, Replication, ReplicationRole};
 use agent_api::problem::{DatabaseCause, Details, Problem};
 use agent_config::value::show_duration;
@@ -28,6 +30,7 @@ pub(crate) struct Status {
     pub(crate) replication: Option<Replication>,
     pub(crate) warnings: Vec<Problem>,
     pub(crate) sync_set: SyncSet,
+    pub(crate) synchronous_standbys: BTreeSet<String>,
     pub(crate) watermark: Option<Watermark>,
     /// The flags are those of [`agent_core::replication::Report`].
     pub(crate) ignores_failures: bool,
@@ -63,6 +66,14 @@ pub(super) struct StatusInputs {
     pub(super) has_observation_failed: bool,
 }
 
+impl StatusInputs {
+    /// Returns the nodes that commits waited for at the last observation.
+    pub(super) fn synchronous_standbys(&self) -> BTreeSet<String> {
+        let Server::Primary(primary) = &self.observation.server else { return BTreeSet::new() };
+        primary.standbys.clone()
+    }
+}
+
 pub(super) struct Reporter<'a> {
     pub(super) controller: &'a Controller,
     pub(super) desired: &'a DesiredState,
@@ -93,6 +104,7 @@ impl Reporter<'_> {
             }),
             warnings: self.data_problem().into_iter().chain(description.warnings.clone()).collect(),
             sync_set: report.sync_set.clone(),
+            synchronous_standbys: self.inputs.synchronous_standbys(),
             watermark: report.watermark.clone(),
             ignores_failures: report.ignores_failures,
             has_caught_up: report.has_caught_up,

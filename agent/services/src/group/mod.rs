@@ -620,6 +620,7 @@ impl Group {
             warnings: self.warnings().collect(),
             sync_set_version: database.sync_set.version,
             in_sync_replicas: database.sync_set.nodes,
+            synchronous_standbys: database.synchronous_standbys,
             has_unsettled_check: self.checks.has_unsettled(),
             must_prepare: database.must_prepare,
             is_outdated: database.is_outdated,

@@ -269,6 +269,7 @@ fn services() -> ExecutorView {
         warning_texts: Vec::new(),
         sync_set_version: 0,
         in_sync_replicas: BTreeSet::new(),
+        synchronous_standbys: BTreeSet::new(),
         must_prepare: false,
         is_outdated: false,
         commands: Vec::new(),

@@ -1,4 +1,5 @@
-//! Detects the pause of a primary's synchronous commits, from a replica's failure until it has left the sync set.
+//! Detects the pause of a primary's synchronous commits, from a replica's failure until the server no longer
+//! waits for it.
 
 use std::collections::BTreeMap;
 
@@ -44,7 +45,9 @@ impl CommitWatch {
             *failing_since = died_at.into_iter().chain(disconnected_at).min();
         }
         let is_committed = report.sync_set_version == 0 || view.committed_version == report.sync_set_version;
-        let is_awaited = |node| *commits == Commits::Replicated && (is_in_sync(node) || !is_committed);
+        let is_standby = |node| report.synchronous_standbys.contains(settings.node_name(node));
+        let is_awaited =
+            |node| *commits == Commits::Replicated && (is_in_sync(node) || !is_committed || is_standby(node));
         let released = self.awaited.extract_if(.., |node, _| !is_awaited(*node));
         let longest =
             released.filter_map(|(node, since)| Some((node, since?))).min_by_key(|(_, since)| *since);

@@ -1,9 +1,12 @@
 //! Tests which cause a transition gets, and who supplies it.
 
+use agent_api::executor::protocol::{Commits, GroupReport, Lag, ReplicaReport, Replication, ReplicationRole};
 use agent_api::transitions::ADMIN_DOWN;
+use agent_common::Progress;
 use agent_core::{AddressRef, Failure};
 
 use super::*;
+use crate::control::tests::golden::database_report;
 
 fn standby(cluster: &mut Cluster, group: &str) {
     cluster.run_command(ALPHA, &format!(r#"{{"command":"standby","group":"{group}"}}"#));
@@ -182,4 +185,29 @@ fn a_holder_is_not_blamed_for_the_pause_of_its_predecessor() {
         cluster.wait(&[BETA], 0);
         assert_eq!(cluster.nodes[BETA].last().why, "beta lost quorum: alpha returned with an outdated lease");
     }
+}
+
+#[test]
+fn a_lost_replica_counts_as_downtime_until_the_server_stops_waiting_for_it() {
+    let mut cluster = Cluster::new();
+    let beta = |is_listed: bool| is_listed.then(|| "beta".to_owned()).into_iter();
+    for (sync_set_version, is_standby, millis) in [(0, true, 100), (2, true, 700), (2, false, SETTLED_MS)] {
+        let replicas = beta(sync_set_version == 0).map(|node| ReplicaReport { node, lag: Lag::default() });
+        let role = ReplicationRole::Primary { replicas: replicas.collect(), commits: Commits::Replicated };
+        let database =
+            Replication { role, problem: None, cause: None, is_unwritable: false, newest_age: None };
+        let synchronous_standbys = beta(is_standby).collect();
+        let report = GroupReport { sync_set_version, synchronous_standbys, ..database_report(database) };
+        let alpha = &mut cluster.nodes[ALPHA];
+        alpha.services.groups.insert("web".to_owned(), report);
+        alpha.snapshot.groups[0] = GroupView {
+            holder: Some(id(ALPHA)),
+            epoch: cluster.epoch,
+            progress: Progress::Serving,
+            committed_version: sync_set_version,
+            ..GroupView::default()
+        };
+        cluster.wait(ALL, millis);
+    }
+    assert_eq!(cluster.history(ALL), ["alpha > alpha, replica, 700 ms or less"]);
 }

@@ -21,8 +21,10 @@ async fn commits_wait_until_the_replica_is_removed_from_the_committed_sync_set()
         pair.cluster_view.dead.insert(NODES[1].to_owned());
         pair.publish_view();
         let generation = pair.nodes[0].database.directives.borrow().generation;
-        let version = pair.nodes[0].wait_for(|status| status.generation >= generation).await.sync_set.version;
+        let status = pair.nodes[0].wait_for(|status| status.generation >= generation).await;
+        let version = status.sync_set.version;
         assert!(version > 0, "commits wait for a dead node");
+        assert!(status.synchronous_standbys.contains(NODES[1]));
         kill(sender, Signal::SIGCONT).unwrap();
         assert_eq!(pair.nodes[1].database.execute(Action::Kill).await, Outcome::Done);
         let mut insert = std::pin::pin!(pair.nodes[0].commit("INSERT INTO t VALUES (101)"));
@@ -31,7 +33,8 @@ async fn commits_wait_until_the_replica_is_removed_from_the_committed_sync_set()
         pair.cluster_view.committed_version = version;
         pair.publish_view();
         tokio::time::timeout(TIMEOUT, insert).await.unwrap();
-        pair.nodes[0].wait_for(|status| has_commit_mode(status, Commits::Degraded)).await;
+        let status = pair.nodes[0].wait_for(|status| has_commit_mode(status, Commits::Degraded)).await;
+        assert!(status.synchronous_standbys.is_empty());
 
         pair.cluster_view.dead.clear();
         pair.publish_view();
