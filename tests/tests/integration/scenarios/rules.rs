@@ -165,7 +165,12 @@ impl Recording {
             ("an established connection", established, stated + backoff),
         ] {
             let total: Duration = within(outages, &window).sum();
-            let others = total - within(outages, &window).max().unwrap_or_default();
+            // On a lossy port, TCP gets through now and then, during what is one outage for the probe.
+            let during_probe_outages = probe.iter().map(|outage| {
+                within(outages, &(outage.start.max(window.start)..outage.end.min(window.end))).sum()
+            });
+            let others =
+                total - within(outages, &window).chain(during_probe_outages).max().unwrap_or_default();
             if total > bound + slack {
                 return Some(format!(
                     "{client} had no service for {total:.1?} of {:.0?}; {bound:.1?} are allowed",
@@ -312,6 +317,17 @@ mod tests {
             let mut recording = failover();
             change(&mut recording);
             assert_eq!(keys(&recording, &failover(), Duration::ZERO), expected, "case {index}");
+        }
+    }
+
+    #[test]
+    fn tcp_may_fail_repeatedly_only_during_one_outage_of_the_probe() {
+        for (probe_end, expected) in [(15, ""), (12, "1/fault")] {
+            let mut recording = failover();
+            recording.experience.established = vec![10 * S..12 * S, 13 * S..15 * S];
+            recording.experience.probe.push(10 * S..probe_end * S);
+            recording.reported_downtime[0].1 = Duration::from_secs(probe_end - 10);
+            assert_eq!(keys(&recording, &recording, Duration::ZERO), expected);
         }
     }
 
