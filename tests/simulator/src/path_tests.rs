@@ -15,7 +15,7 @@ use super::world::World;
 const WEB: Option<GroupId> = Some(GroupId::FIRST);
 const WITNESS: u8 = 2;
 /// 30 % and 5 %, per 1024 frames.
-const HEAVY_LOSS: u64 = 307;
+pub(super) const HEAVY_LOSS: u64 = 307;
 const LIGHT_LOSS: u64 = 51;
 
 /// Returns a plan with a keepalive of 50 ms and a deadtime of 500 ms, as `xbeat init` writes on virtual machines.
@@ -46,7 +46,7 @@ fn cut(world: &mut World, node: u8, link: u8) {
     change_port(world, node, link, |path| path.cut = true);
 }
 
-fn set_loss(world: &mut World, node: u8, loss: u64) {
+pub(super) fn set_loss(world: &mut World, node: u8, loss: u64) {
     change_port(world, node, 0, |path| path.loss = loss);
 }
 

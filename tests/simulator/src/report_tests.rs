@@ -11,6 +11,7 @@ use agent_core::reports::Accuracy;
 use test_support::rng::Rng;
 
 use super::directed::{CONVERGENCE_TIME, quiet_plan};
+use super::path_tests::{HEAVY_LOSS, set_loss};
 use super::plan::{MS, nanos};
 use super::reporting::Reporting;
 use super::world::{RunOptions, World};
@@ -83,6 +84,24 @@ fn a_downtime_is_exact_or_an_upper_bound_on_every_node() {
             let bounds = truth.saturating_sub(TOLERANCE)..=truth + excess + TOLERANCE;
             assert!(bounds.contains(&reported.duration), "{context}");
         }
+    }
+}
+
+#[test]
+fn the_downtime_of_a_lossy_holder_includes_the_time_before_the_first_gap() {
+    for seed in 0..5 {
+        let mut world = cluster(seed, None);
+        set_loss(&mut world, 0, HEAVY_LOSS);
+        let millis = (0..15_000).find(|_| {
+            world.advance(MS);
+            world.served_by() == [1]
+        });
+        let truth = Duration::from_millis(millis.unwrap());
+        world.advance(CONVERGENCE_TIME);
+        let history = world.reported_history(2, 0).unwrap();
+        let reported = history.iter().find_map(|entry| entry.downtime).unwrap().duration;
+        let bounds = truth..truth + world.plan.timing.keepalive * 20;
+        assert!(bounds.contains(&reported), "seed {seed}, truly {truth:?}: {history:#?}");
     }
 }
 

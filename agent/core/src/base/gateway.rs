@@ -25,6 +25,8 @@ const SETTLE_ANSWERS: u8 = 20;
 const LOSSLESS_MAX: u32 = 1;
 const STEADY_MAX: u32 = 16;
 const LOSSY_MIN: u32 = 20;
+/// The probes that may be answered by chance after loss has begun. At 30 % loss each way, more are once in 150 times.
+const ANSWERS_BEFORE_MISS: u32 = 6;
 /// The answers without which the absence of loss shows nothing.
 const LOSSLESS_ANSWERS: u8 = 32;
 
@@ -120,7 +122,7 @@ impl GatewayMonitor {
         self.history = (self.history << misses | ((1 << misses) - 1)) << 1;
         self.is_lossy = self.history.count_ones() >= if self.is_lossy { LOSSY_MIN / 2 } else { LOSSY_MIN };
         if self.history == 0 {
-            self.loss_began_at = sent_at;
+            self.loss_began_at = sent_at.before(PROBE_INTERVAL * ANSWERS_BEFORE_MISS);
         } else if !self.is_lossy {
             self.loss_began_at = self.loss_began_at.max(sent_at.before(PROBE_INTERVAL * u64::BITS));
         }
@@ -176,6 +178,15 @@ mod tests {
         );
         let never_answered = after(0, 300).status();
         assert!(never_answered.is_unproven && never_answered.silence.is_some());
+    }
+
+    #[test]
+    fn loss_may_have_begun_before_the_first_miss() {
+        let mut monitor = after(40, 0);
+        let began_at = monitor.due_at();
+        (0..60).for_each(|probe| monitor.probe(probe < 5 || probe % 2 == 0, monitor.due_at()));
+        let since = monitor.status().lossy_since.unwrap();
+        assert!((began_at.before(Duration::from_secs(1))..=began_at).contains(&since));
     }
 
     #[test]

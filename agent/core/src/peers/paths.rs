@@ -27,6 +27,8 @@ const REPORTED_GAPS: u8 = 4;
 const LOSSY_GAPS: u8 = 16;
 /// The time for which loss must last, because a short keepalive fills the window within a single burst.
 const LOSS_TIME: Duration = Duration::from_secs(3);
+/// The heartbeats that may arrive by chance after loss has begun. At 30 % loss, so many do once in 300 times.
+const HEARTBEATS_BEFORE_GAP: u32 = 16;
 /// The time without a working path after which gratuitous ARP may have been lost despite its repetitions.
 const SILENT_TIME: Duration = Duration::from_secs(1);
 /// The number of heartbeats that still report a link after its fault, so that the peers learn of the recovery.
@@ -200,7 +202,8 @@ impl Port {
                 .map(|since| {
                     // Older gaps had left the window, even if half of the heartbeats were lost.
                     let window = settings.timing.keepalive * 2 * u32::from(Reception::WINDOW);
-                    self.gaps_since.unwrap_or(since).max(since.before(window))
+                    let first_gap = self.gaps_since.unwrap_or(since).max(since.before(window));
+                    first_gap.before(settings.timing.keepalive * HEARTBEATS_BEFORE_GAP)
                 }),
             not_reporting: if has_evidence {
                 paths.not_reporting()
