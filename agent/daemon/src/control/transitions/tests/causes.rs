@@ -191,7 +191,7 @@ fn a_holder_is_not_blamed_for_the_pause_of_its_predecessor() {
 fn a_lost_replica_counts_as_downtime_until_the_server_stops_waiting_for_it() {
     let mut cluster = Cluster::new();
     let beta = |is_listed: bool| is_listed.then(|| "beta".to_owned()).into_iter();
-    for (sync_set_version, is_standby, millis) in [(0, true, 100), (2, true, 700), (2, false, SETTLED_MS)] {
+    for (sync_set_version, is_standby, millis) in [(0, true, 100), (2, true, 1500), (2, false, SETTLED_MS)] {
         let replicas = beta(sync_set_version == 0).map(|node| ReplicaReport { node, lag: Lag::default() });
         let role = ReplicationRole::Primary { replicas: replicas.collect(), commits: Commits::Replicated };
         let database =
@@ -209,5 +209,5 @@ fn a_lost_replica_counts_as_downtime_until_the_server_stops_waiting_for_it() {
         };
         cluster.wait(ALL, millis);
     }
-    assert_eq!(cluster.history(ALL), ["alpha > alpha, replica, 700 ms or less"]);
+    assert_eq!(cluster.history(ALL), ["alpha > alpha, replica, 1500 ms or less"]);
 }
