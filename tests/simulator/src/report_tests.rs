@@ -88,15 +88,17 @@ fn a_downtime_is_exact_or_an_upper_bound_on_every_node() {
 }
 
 #[test]
-fn the_downtime_of_a_lossy_holder_includes_the_time_before_the_first_gap() {
-    for seed in 0..5 {
+fn a_lossy_holder_with_default_timers_hands_over_and_reports_the_whole_loss() {
+    for seed in 0..SEEDS {
         let mut world = cluster(seed, None);
+        // Fills the windows in which gaps are counted.
+        world.advance(1000 * MS);
         set_loss(&mut world, 0, HEAVY_LOSS);
-        let millis = (0..15_000).find(|_| {
+        let millis = (0..5000).find(|_| {
             world.advance(MS);
             world.served_by() == [1]
         });
-        let truth = Duration::from_millis(millis.unwrap());
+        let truth = Duration::from_millis(millis.unwrap_or_else(|| panic!("seed {seed}: the group stays")));
         world.advance(CONVERGENCE_TIME);
         let history = world.reported_history(2, 0).unwrap();
         let reported = history.iter().find_map(|entry| entry.downtime).unwrap().duration;

@@ -27,6 +27,8 @@ const REPORTED_GAPS: u8 = 4;
 const LOSSY_GAPS: u8 = 16;
 /// The time for which loss must last, because a short keepalive fills the window within a single burst.
 const LOSS_TIME: Duration = Duration::from_secs(3);
+/// The keepalives for which loss alone may make all paths late.
+const LOSS_BURST: u32 = 8;
 /// The heartbeats that may arrive by chance after loss has begun. At 30 % loss, so many do once in 300 times.
 const HEARTBEATS_BEFORE_GAP: u32 = 16;
 /// The time without a working path after which gratuitous ARP may have been lost despite its repetitions.
@@ -180,13 +182,10 @@ impl Port {
             };
             self.cut_off_at.unwrap_or(now.after(delay))
         });
-        let has_gaps = paths.fewest_gaps().is_some_and(|gaps| gaps != 0);
-        self.gaps_since = has_gaps.then(|| self.gaps_since.unwrap_or(now));
-        let is_losing = paths.is_losing(self.losing_since.is_some());
-        self.losing_since = is_losing.then(|| self.losing_since.unwrap_or(now));
+        self.track_loss(paths, settings.timing.keepalive);
 
         let is_cut_off = self.cut_off_at.is_some_and(|at| at <= now);
-        let has_evidence = with_evidence.is_some() || is_losing;
+        let has_evidence = with_evidence.is_some() || self.losing_since.is_some();
         self.verdict = Verdict {
             cut_off_since: with_evidence
                 .filter(|_| is_cut_off)
@@ -212,6 +211,21 @@ impl Port {
             },
             connected: if is_cut_off { connected } else { NodeSet::EMPTY },
         };
+    }
+
+    fn track_loss(&mut self, paths: &LinkPaths<'_>, keepalive: Duration) {
+        let now = paths.now;
+        // Late paths have no count of gaps. That does not show that the loss has ended.
+        if self
+            .isolated_since
+            .is_some_and(|since| now < since.after(keepalive * LOSS_BURST))
+        {
+            return;
+        }
+        let has_gaps = paths.fewest_gaps().is_some_and(|gaps| gaps != 0);
+        self.gaps_since = has_gaps.then(|| self.gaps_since.unwrap_or(now));
+        let is_losing = paths.is_losing(self.losing_since.is_some());
+        self.losing_since = is_losing.then(|| self.losing_since.unwrap_or(now));
     }
 }
 
