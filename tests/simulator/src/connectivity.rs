@@ -25,7 +25,7 @@ impl World {
 
     /// Lets every node reach all ping groups. The tie-break group replies to one node or to both.
     pub(super) fn init_connectivity(&mut self) {
-        self.ping_scores.set(0..self.plan.total(), self.plan.pings, 0);
+        self.ping_scores.set(0..self.plan.total(), self.plan.pings, 0, nanos(self.plan.timing.keepalive));
         self.ping_scores.replies_to = if self.plan.one_side { 1 } else { 3 };
     }
 
@@ -68,7 +68,7 @@ impl World {
     }
 
     fn set_score(&mut self, nodes: Range<u8>, score: u8) {
-        self.ping_scores.set(nodes.clone(), score, self.now);
+        self.ping_scores.set(nodes.clone(), score, self.now, nanos(self.plan.timing.keepalive));
         for node in nodes {
             self.log(|| format!("node {node} reaches {score} ping groups"));
             self.machines[usize::from(node)].send(Message::Connectivity { score });

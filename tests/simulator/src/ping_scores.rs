@@ -30,8 +30,9 @@ impl PingScores {
         self.replies_to |= 1 << node;
     }
 
-    /// Sets the score of `nodes` from now on.
-    pub(super) fn set(&mut self, nodes: Range<u8>, score: u8, now: u64) {
+    /// Sets the score of `nodes` from now on. A lead continues after a break of less than `keepalive`, which the
+    /// other nodes may never see.
+    pub(super) fn set(&mut self, nodes: Range<u8>, score: u8, now: u64, keepalive: u64) {
         self.scores[usize::from(nodes.start)..usize::from(nodes.end)].fill(score);
         for one in 0..NODES {
             for other in 0..NODES {
@@ -40,6 +41,7 @@ impl PingScores {
                 *lead = match *lead {
                     Some((_, u64::MAX)) | None if leads => lead.or(Some((now, u64::MAX))),
                     Some((since, u64::MAX)) => Some((since, now)),
+                    Some((since, until)) if leads && now - until < keepalive => Some((since, u64::MAX)),
                     Some(_) if leads => Some((now, u64::MAX)),
                     Some(_) | None => *lead,
                 };
