@@ -10,12 +10,13 @@ use crate::{git, workspace::Workspace};
 
 /// Paths that are neither product nor shared fixture. They are inputs only of the suites that guard them, as
 /// are all Markdown files. Any other file is an input of every suite.
-const UNSHARED: [&str; 9] = [
+const UNSHARED: [&str; 10] = [
     ".github/",
     "agent/cli/tests/",
     "agent/daemon/tests/",
     "bench/",
     "docs/",
+    "tests/simulator/src/",
     "tests/tests/integration/",
     "xtask/src/ci.rs",
     "xtask/src/suites/",
@@ -182,6 +183,10 @@ mod tests {
             ("docs/faq.md", vec!["unit", "smoke"]),
             ("docs/ansible.md", vec!["unit", "smoke", "ansible-manual"]),
             ("tests/tests/integration/web.rs", vec!["unit", "web"]),
+            (
+                "tests/simulator/src/world.rs",
+                vec!["unit", "simulator", "simulated-faults", "mutations", "loss-rates", "seeds"],
+            ),
             ("agent/core/src/lib.rs", all.clone().map(|suite| suite.name).collect()),
         ] {
             let [before, after] = [0, 1].map(|byte| Tree([(path.to_owned(), [byte; 32])].into()));

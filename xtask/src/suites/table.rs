@@ -769,6 +769,7 @@ pub(crate) static SUITES: &[Suite] = &[
             "agent/core/src/node/poller.rs",
             "agent/core/src/base/polling.rs",
             "agent/config/src/loss.rs",
+            "tests/simulator/",
         ],
         seconds: 60,
     },
