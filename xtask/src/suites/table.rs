@@ -449,10 +449,10 @@ pub(crate) static SUITES: &[Suite] = &[
         name: "scenarios-postgresql",
         about: "The scenario matrix for PostgreSQL",
         tier: Tier::Ci,
-        work: Tests(Percent(28), &["integration::scenarios::cells::postgresql"]),
+        work: Tests(Percent(45), &["integration::scenarios::cells::postgresql"]),
         needs: DATABASES,
         guards: scenario_guards!(CONTROLLER, POSTGRESQL),
-        seconds: 200,
+        seconds: 230,
     },
     Suite {
         name: "monitoring",
