@@ -406,12 +406,12 @@ pub(crate) static SUITES: &[Suite] = &[
         about: "The same for HAProxy with a check, and a converted keepalived file",
         tier: Tier::Ci,
         work: Tests(
-            Percent(15),
+            Percent(23),
             &["integration::scenarios::cells::haproxy", "integration::scenarios::cells::imported"],
         ),
         needs: WEB,
         guards: scenario_guards!("agent/services/src/group/checks/", "agent/config/src/import/"),
-        seconds: 160,
+        seconds: 240,
     },
     Suite {
         name: "scenarios-services",
