@@ -16,6 +16,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use agent_common::{Addresses, GroupId, GroupSet, NodeId};
 use agent_config::hosts::HostsError;
@@ -228,6 +229,7 @@ fn run_session(
     };
     let config = core_config(settings, incarnation, start, network.gate_kind);
     let parts = RtParts {
+        watchdog: open_watchdog(settings, startup_timeout(settings, &config.start))?,
         config: Config { persistent: persistent_state, left_open, ..config },
         kernel: network.kernel,
         receiver: network.receiver,
@@ -241,7 +243,6 @@ fn run_session(
         sender: HeartbeatSender::new(settings.names(), &settings.links, &keyring),
         queues: queues.rt,
         gates: network.gates,
-        watchdog: open_watchdog(settings)?,
         stats: Arc::clone(&stats),
     };
     prepare_to_join(settings, incarnation, prefaulting);
@@ -317,7 +318,15 @@ fn open_packet_socket(settings: &Settings) -> Option<PacketSocket> {
         .ok()
 }
 
-fn open_watchdog(settings: &Settings) -> Result<Option<Watchdog>, RunError> {
+/// Returns how long the watchdog waits for the realtime thread. A resumed agent may have virtual IPs, so it gets
+/// only as long as its peers wait.
+fn startup_timeout(settings: &Settings, start: &config::Start) -> Duration {
+    /// The longest timeout that small devices accept, such as the Raspberry Pi's.
+    const COLD_START: Duration = Duration::from_secs(15);
+    if matches!(start, config::Start::Resumed(_)) { settings.timing.initdead } else { COLD_START }
+}
+
+fn open_watchdog(settings: &Settings, startup: Duration) -> Result<Option<Watchdog>, RunError> {
     let Some(path) = &settings.watchdog else { return Ok(None) };
     if settings.watchdog_fences.is_some() && settings.is_witness() {
         // A witness runs no services, so no node waits for its reset.
@@ -326,7 +335,7 @@ fn open_watchdog(settings: &Settings) -> Result<Option<Watchdog>, RunError> {
     if let Some(timeout) = settings.watchdog_fences {
         return Ok(Some(Watchdog::deferred(path, timeout)));
     }
-    let watchdog = Watchdog::open(path, settings.timing.deadtime)?;
+    let watchdog = Watchdog::open(path, settings.timing.deadtime, startup)?;
     watchdog.diagnostics.iter().for_each(|warning| info!("{warning}"));
     Ok(Some(watchdog))
 }

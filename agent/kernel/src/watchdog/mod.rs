@@ -108,6 +108,8 @@ pub struct Watchdog {
     /// The reason why peers cannot rely on the open device. It is still kicked, since it may be impossible to
     /// stop.
     unsuitable: Option<&'static str>,
+    /// The regular timeout in seconds, while a longer one covers the agent's start.
+    pending_timeout_s: Option<i32>,
     /// Set once this process no longer kicks or stops the device.
     abandoned: bool,
     /// Log lines that describe the device and its limitations.
@@ -116,16 +118,18 @@ pub struct Watchdog {
 
 impl Watchdog {
     /// Opens and thereby starts the device. From now on, the machine is reset unless the device is kicked.
-    pub fn open(path: &Path, deadtime: Duration) -> Result<Self, WatchdogError> {
+    /// The first kick may take `startup`, since no realtime thread runs yet.
+    pub fn open(path: &Path, deadtime: Duration, startup: Duration) -> Result<Self, WatchdogError> {
         let device = CharacterDevice::open(path)
             .map_err(|source| WatchdogError::Open { path: path.to_owned(), source })?;
-        Self::start(Box::new(device), path, deadtime)
+        Self::start(Box::new(device), path, deadtime, startup)
     }
 
     fn start(
         mut device: Box<dyn Device + Send>,
         path: &Path,
         deadtime: Duration,
+        startup: Duration,
     ) -> Result<Self, WatchdogError> {
         let not_a_watchdog = |source| WatchdogError::NotAWatchdog { path: path.to_owned(), source };
         let support = device.support().map_err(not_a_watchdog)?;
@@ -136,6 +140,10 @@ impl Watchdog {
         } else {
             device.set_timeout(wanted).or_else(|_| device.timeout())
         };
+        let startup_s = timeout_s(startup);
+        let is_too_short = !support.has_fixed_timeout && granted.is_ok_and(|granted| granted < startup_s);
+        let is_extended = is_too_short && device.set_timeout(startup_s).is_ok();
+        let pending_timeout_s = granted.ok().filter(|_| is_extended);
         let mut diagnostics = vec![match granted {
             Ok(granted) if granted == wanted => format!("{name}: {granted} s"),
             Ok(granted) => {
@@ -151,14 +159,28 @@ impl Watchdog {
         } else if !support.has_magic_close {
             diagnostics.push(format!("{name} has no magic close: it stops whenever the agent exits"));
         }
-        Ok(Self { device: Some(device), fencing: None, unsuitable: None, abandoned: false, diagnostics })
+        Ok(Self {
+            device: Some(device),
+            fencing: None,
+            unsuitable: None,
+            pending_timeout_s,
+            abandoned: false,
+            diagnostics,
+        })
     }
 
     /// Creates a watchdog that the first [`Watchdog::kick`] opens. Opening it now would extend the timeout
     /// for an agent in a crash loop.
     pub fn deferred(path: &Path, timeout: Duration) -> Self {
         let fencing = Some(DeferredOpen { path: path.to_owned(), timeout, failed: None });
-        Self { device: None, fencing, unsuitable: None, abandoned: false, diagnostics: Vec::new() }
+        Self {
+            device: None,
+            fencing,
+            unsuitable: None,
+            pending_timeout_s: None,
+            abandoned: false,
+            diagnostics: Vec::new(),
+        }
     }
 
     /// Returns whether the device would reset this machine in time if it were not kicked.
@@ -177,7 +199,14 @@ impl Watchdog {
             return Ok(());
         }
         match (&mut self.device, &mut self.fencing) {
-            (Some(device), _) => device.keep_alive().map_err(Unguarded::Refused)?,
+            (Some(device), _) => {
+                device.keep_alive().map_err(Unguarded::Refused)?;
+                if let Some(seconds) = self.pending_timeout_s {
+                    // The kernel also restarts the countdown.
+                    device.set_timeout(seconds).map_err(Unguarded::Refused)?;
+                    self.pending_timeout_s = None;
+                }
+            }
             (None, Some(closed)) => {
                 let (device, unsuitable) = closed.open()?;
                 self.device = Some(device);
@@ -281,8 +310,12 @@ mod tests {
         }
 
         fn opened(&self) -> Watchdog {
+            self.opened_with_startup(Duration::ZERO)
+        }
+
+        fn opened_with_startup(&self, startup: Duration) -> Watchdog {
             let deadtime = Duration::from_millis(50);
-            Watchdog::start(Box::new(self.clone()), Path::new("/dev/watchdog"), deadtime).unwrap()
+            Watchdog::start(Box::new(self.clone()), Path::new("/dev/watchdog"), deadtime, startup).unwrap()
         }
     }
 
@@ -317,6 +350,20 @@ mod tests {
             assert_eq!(timeout_s(Duration::from_millis(ms)), seconds, "{ms} ms");
         }
         assert_eq!(timeout_s(Duration::MAX), i32::MAX);
+    }
+
+    #[test]
+    fn a_longer_timeout_covers_the_start_until_the_first_kick() {
+        use Call::{Kick, SetTimeout};
+        let calls = |fake: Fake| {
+            let mut watchdog = fake.opened_with_startup(Duration::from_secs(15));
+            watchdog.kick().unwrap();
+            watchdog.kick().unwrap();
+            fake.calls.lock().unwrap().clone()
+        };
+        assert_eq!(calls(Fake::new(0, |_| {})), [SetTimeout(2), SetTimeout(15), Kick, SetTimeout(2), Kick]);
+        assert_eq!(calls(Fake::new(30, |_| {})), [SetTimeout(2), Kick, Kick]);
+        assert_eq!(calls(Fake::new(0, |support| support.has_fixed_timeout = true)), [Kick, Kick]);
     }
 
     /// Checks the calls to the device after its timeout was set, for each way in which the agent can exit.
@@ -387,7 +434,9 @@ mod tests {
 
     #[test]
     fn wrong_device_gives_a_clear_error() {
-        let open = |path| Watchdog::open(Path::new(path), Duration::from_secs(1)).err().expect("it is none");
+        let open = |path| {
+            Watchdog::open(Path::new(path), Duration::from_secs(1), Duration::ZERO).err().expect("it is none")
+        };
         let error = open("/dev/null").to_string();
         assert!(error.starts_with("/dev/null is not a watchdog"), "{error}");
         let error = open("/dev/no-such").to_string();
