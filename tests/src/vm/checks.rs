@@ -25,8 +25,8 @@ use super::verifier;
 use crate::lab::{Xdp, clock};
 use crate::privileged;
 
-/// Timeout for the verdict tests in a guest.
-const TEST_TIMEOUT: Duration = Duration::from_secs(480);
+/// Timeout for the verdict tests in a guest. Each loads the programs anew, which is slow on an emulated ARM.
+const TEST_TIMEOUT: Duration = Duration::from_secs(1200);
 /// The first kernel with TCX.
 const TCX_SINCE: (u32, u32) = (6, 6);
 /// The setup for the cluster checks.

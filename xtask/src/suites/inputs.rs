@@ -10,13 +10,14 @@ use crate::{git, workspace::Workspace};
 
 /// Paths that are neither product nor shared fixture. They are inputs only of the suites that guard them, as
 /// are all Markdown files. Any other file is an input of every suite.
-const UNSHARED: [&str; 10] = [
+const UNSHARED: [&str; 11] = [
     ".github/",
     "agent/cli/tests/",
     "agent/daemon/tests/",
     "bench/",
     "docs/",
     "tests/simulator/src/",
+    "tests/src/vm/",
     "tests/tests/integration/",
     "xtask/src/ci.rs",
     "xtask/src/suites/",
@@ -168,8 +169,8 @@ mod tests {
 
     #[test]
     fn the_pages_of_all_fixtures_are_known() {
-        let mut pages: Vec<_> =
-            sources("tests/src").iter().flat_map(|(path, text)| included(path, text)).collect();
+        let fixtures = sources("tests/src").into_iter().filter(|(path, _)| is_shared(path));
+        let mut pages: Vec<_> = fixtures.flat_map(|(path, text)| included(&path, &text)).collect();
         pages.retain(|file| !is_shared(file));
         pages.sort();
         assert_eq!(pages, FIXTURE_PAGES.map(|(page, _)| page));
