@@ -164,6 +164,8 @@ pub(super) struct Agent {
     /// By peer: until when it must not be declared dead, because it was alive at the agent's restart and its
     /// slot may be new.
     pub(super) grace_until: [Instant; NODES],
+    /// By peer: the time of the agent's restart and the peer's deadtime, if it was alive then.
+    alive_at_restart: [Option<(Instant, u64)>; NODES],
     initdead: u64,
 }
 
@@ -184,6 +186,7 @@ impl Agent {
             last_incarnations: [0; NODES],
             restart_ticket: None,
             grace_until: [Instant::ZERO; NODES],
+            alive_at_restart: [None; NODES],
             initdead: nanos(initdead),
         }
     }
@@ -200,9 +203,12 @@ impl Agent {
         for peer in state.peers.iter().filter(|peer| peer.node.index() < listed) {
             let index = peer.node.index();
             self.peer_states[index] = peer.state;
-            if has_new_slots && matches!(peer.state, PeerState::Up | PeerState::Late | PeerState::Leaving) {
+            if matches!(peer.state, PeerState::Up | PeerState::Late | PeerState::Leaving) {
                 let deadtime = Duration::from_micros(u64::from(peer.deadtime_us));
-                self.grace_until[index] = local.after(deadtime);
+                self.alive_at_restart[index] = Some((local, nanos(deadtime)));
+                if has_new_slots {
+                    self.grace_until[index] = local.after(deadtime);
+                }
             }
         }
     }
@@ -232,6 +238,9 @@ impl Agent {
             let latest = (Instant(received.stamp.0.saturating_sub(received.excess)), received.deadtime);
             bounds.min = bounds.min.map(|min| std::cmp::min_by_key(min, counts, end));
             let first = (latest.0, latest.1.max(initdead));
+            // A late heartbeat may be a replay into a new slot, so the deadtime may count from the restart (I2).
+            let restart = self.alive_at_restart[peer].filter(|_| !received.is_in_time);
+            let first = restart.map_or(first, |restart| std::cmp::max_by_key(first, restart, end));
             bounds.max = Some(bounds.max.map_or(first, |max| std::cmp::max_by_key(max, latest, end)));
         }
     }

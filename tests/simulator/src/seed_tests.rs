@@ -5,7 +5,7 @@ use crate::batch::{detect_mutation, run_all};
 use crate::{RunOptions, run};
 
 /// Regression seeds, each of which once found a bug.
-const FIXED: [u64; 11] = [1, 2, 3, 5, 8, 13, 21, 34, 1039, 2407, 257_106_265_209_714];
+const FIXED: [u64; 12] = [1, 2, 3, 5, 8, 13, 21, 34, 1039, 2407, 154_270_696_565_196, 257_106_265_209_714];
 /// The length of a series of seeds. `cargo xtask sim` runs thousands.
 const SERIES: u64 = 60;
 /// Names the first seed of the series. Only runs whose passes are recorded change it.
