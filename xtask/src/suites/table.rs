@@ -238,7 +238,7 @@ pub(crate) static SUITES: &[Suite] = &[
     Suite {
         name: "links",
         about: "Each kind of heartbeat link, the diagnosis of broken ones, and the probe port",
-        tier: Tier::Required,
+        tier: Tier::Ci,
         work: Tests(
             Percent(35),
             &["integration::diagnosis", "integration::links", "integration::probe_port"],
