@@ -218,7 +218,7 @@ pub(crate) static SUITES: &[Suite] = &[
     Suite {
         name: "changes",
         about: "Real agents while their files, interfaces and peers change",
-        tier: Tier::Required,
+        tier: Tier::Ci,
         work: Tests(
             Percent(35),
             &[
