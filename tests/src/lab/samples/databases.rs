@@ -1,5 +1,5 @@
-//! Records fixtures for the compatibility tests from a pair with PostgreSQL and Redis, long-lived clients, and
-//! an undeliverable notification.
+//! Records fixtures for the compatibility tests from a pair with PostgreSQL and Redis, a WAL archive, long-lived
+//! clients, and an undeliverable notification.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -10,6 +10,7 @@ use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 
 use super::Samples;
+use super::datagrams::datagrams;
 use super::machine::{SERVICES, STATE, handed_over, restart, tap_executor};
 use super::text::{hex, lines};
 use crate::lab::TIMEOUT;
@@ -18,16 +19,19 @@ use crate::lab::clock;
 use crate::lab::frame::{Kind, payload};
 use crate::lab::postgresql::{ADDRESS, Databases, Settings, Writers};
 use crate::lab::redis;
+use crate::lab::replicated::archive;
 use crate::lab::tap::Side;
 
 /// Nothing listens at this address.
 const NOTIFICATION: &str = "[[notice]]\nurl = \"http://10.77.0.2:9/nobody\"\n";
 /// Files that the executor and the daemon write, and the names of their samples.
-const FILES: [(&str, &str); 6] = [
+const FILES: [(&str, &str); 8] = [
     ("/etc/xbeat/xbeat.toml", "databases.toml"),
     ("/etc/xbeat/keys.toml", "databases-keys.toml"),
     (SERVICES, "databases.services"),
     ("/etc/postgresql/15/main/conf.d/xbeat.conf", "postgresql.conf"),
+    ("/var/lib/postgresql/15/main/pg_wal/xbeat_archive", "postgresql.archive"),
+    ("/var/lib/xbeat/watermarks.json", "watermarks.json"),
     ("/etc/redis/redis.conf", "redis.conf"),
     ("/var/lib/redis/xbeat", "redis.kept"),
 ];
@@ -35,8 +39,12 @@ const FILES: [(&str, &str); 6] = [
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(super) fn record(samples: &mut Samples) -> Result<()> {
-    let pair = Databases::pair(Settings { synchronous: true, keepalive_ms: 50, deadtime_ms: 1000 })?;
+    let pair = Databases::single(Settings { synchronous: true, keepalive_ms: 50, deadtime_ms: 1000 }, 2)?;
     let [alpha, beta] = [pair.machines.get(0)?, pair.machines.get(1)?];
+    archive::enable(&pair.machines, "true")?;
+    alpha.exec(&["systemctl", "restart", "postgresql"])?;
+    pair.join()?;
+    pair.wait_healthy()?;
     let tap = tap_executor(alpha)?;
     let capture = pair.machines.capture(0)?;
     redis::add_group(&pair, NOTIFICATION)?;
@@ -55,6 +63,7 @@ pub(super) fn record(samples: &mut Samples) -> Result<()> {
         Ok(alpha.exec(&["xbeat", "clients", "db", "--json"])?.contains("regular").then_some(()))
     })?;
 
+    let restarted_ns = clock::now_ns();
     [alpha, beta].into_iter().try_for_each(restart).with_context(|| pair.describe())?;
     samples.insert("databases.carried".into(), String::from_utf8(handed_over(alpha, "carried")?)?);
     samples.insert("clients.json".into(), String::from_utf8(handed_over(alpha, "clients.json")?)?);
@@ -82,6 +91,10 @@ pub(super) fn record(samples: &mut Samples) -> Result<()> {
     let frames = capture.frames(0, |frame| frame.direction == Direction::FromHost);
     let is_heartbeat = |frame: &&Captured| frame.kind.is_any_heartbeat();
     samples.insert("databases.hex".into(), kinds(frames.iter().filter(is_heartbeat))?);
+    let recent = capture.frames(restarted_ns, |frame| {
+        frame.direction == Direction::FromHost && frame.kind.is_any_heartbeat()
+    });
+    samples.insert("watermarks.hex".into(), datagrams(&recent)?);
     let is_message = |frame: &&Captured| frame.kind == Kind::Connections;
     samples.insert("clients.hex".into(), kinds(frames.iter().filter(is_message))?);
     Ok(())

@@ -4,7 +4,9 @@
 //! Later releases must be able to read them (`agent/cli/tests/releases.rs`).
 
 mod databases;
+mod datagrams;
 mod handover;
+mod history;
 mod machine;
 mod mariadb;
 mod routed;
@@ -131,6 +133,7 @@ pub fn record(directory: &Path) -> Result<()> {
     for pair in Pair::ALL {
         pair.record(&mut samples, &mut frames)?;
     }
+    history::record(&mut samples)?;
     routed::record(&mut samples)?;
     databases::record(&mut samples)?;
     mariadb::record(&mut samples)?;
@@ -225,8 +228,9 @@ fn with_majority(samples: &mut Samples, frames: &mut BTreeMap<Vec<u8>, Vec<u8>>)
     for file in ["events.jsonl", "silences.json"] {
         samples.insert(file.into(), fs::read_to_string(directory.join("state").join(file))?);
     }
-    samples
-        .insert("executor.services".into(), fs::read_to_string(executor.socket.with_extension("services"))?);
+    for file in ["services", "hooks"] {
+        samples.insert(format!("executor.{file}"), fs::read_to_string(executor.socket.with_extension(file))?);
+    }
     samples.insert("executor-requests.jsonl".into(), lines(executor_tap.sent_by(Side::Client)));
     samples.insert("executor-reports.jsonl".into(), lines(executor_tap.sent_by(Side::Server)));
     samples.insert("control-requests.jsonl".into(), lines(control_tap.sent_by(Side::Client)));

@@ -5,15 +5,16 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::net::{Ipv4Addr, TcpListener};
 
-use agent_common::wire::{Names, TAG_LEN, at, decode};
-use anyhow::{Result, anyhow};
+use agent_common::wire::at;
+use anyhow::Result;
 
 use super::Samples;
+use super::datagrams::datagrams;
 use super::handover::Handover;
 use super::text::{hex, lines};
 use crate::lab::clock::{self, TIMEOUT};
 use crate::lab::cluster::Cluster;
-use crate::lab::config::{GROUP, Spec};
+use crate::lab::config::Spec;
 use crate::lab::frame::payload;
 use crate::lab::routed::{Racks, Routing, VIP};
 
@@ -46,20 +47,16 @@ fn record_racks(racks: &mut Racks, samples: &mut Samples) -> Result<()> {
     })?;
     samples.insert("routed-status.json".into(), status);
     samples.insert("routed.hex".into(), heartbeats(cluster)?);
+    samples.insert("problems.hex".into(), datagrams(&cluster.heartbeats(BETA, 0)?)?);
     Ok(())
 }
 
-/// Returns one heartbeat of each length and set of sections, and every fragment of every report, in hex.
+/// Returns one heartbeat of each length and set of sections, in hex.
 fn heartbeats(cluster: &Cluster) -> Result<String> {
-    let names = Names::new(&cluster.spec().cluster, [GROUP]);
     let mut kinds = BTreeMap::new();
     for node in [ALPHA, BETA] {
         for bytes in cluster.heartbeats(node, 0)?.iter().filter_map(|frame| payload(&frame.bytes)) {
-            let beat =
-                decode(&bytes[..bytes.len() - TAG_LEN], &names).map_err(|error| anyhow!("{error:?}"))?;
-            let fragment =
-                beat.report_fragment.map(|fragment| (fragment.topic, fragment.report_hash, fragment.index));
-            kinds.insert((node, fragment, bytes[at::SECTIONS], bytes.len()), hex(bytes));
+            kinds.insert((node, bytes[at::SECTIONS], bytes.len()), hex(bytes));
         }
     }
     Ok(lines(kinds.into_values()))
