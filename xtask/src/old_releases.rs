@@ -12,6 +12,8 @@ use crate::{build_ebpf, git, progress, shell, workspace::Workspace};
 
 /// The commit of the last release. Tests read the same file.
 pub(crate) const LAST: &str = include_str!("../../agent/tests/releases/last").trim_ascii();
+/// The commit of 0.4.0, whose heartbeats must stay safe although it is too old for a peer.
+pub(crate) const V0_4: &str = "a50c5f029298a0c27108eead0f543ff7f561b713";
 /// The commit of 0.3.0, for which the product still has migrations and fallbacks.
 pub(crate) const V0_3: &str = "1da74b548cd997caf3589c72fe9428973e7b59cb";
 /// Number of commit hash digits in a directory name.

@@ -69,7 +69,7 @@ pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
     match &args.verb {
         Task::Samples { commit } => take_samples(workspace, commit),
         Task::Check => require_passes(workspace, SUITES),
-        Task::Build => [old_releases::LAST, old_releases::V0_3]
+        Task::Build => [old_releases::LAST, old_releases::V0_4, old_releases::V0_3]
             .into_iter()
             .try_for_each(|commit| old_releases::build(workspace, commit).map(drop)),
         Task::Notes { tag, url } => {

@@ -12,20 +12,24 @@ use std::fmt::Write as _;
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
-use std::time::UNIX_EPOCH;
+use std::time::{Duration, UNIX_EPOCH};
 
 use agent_api::event::Event;
 use agent_api::executor::protocol::{Configuration, ReplicationRole, Report, Request};
 use agent_api::problem::{Code, Problem};
 use agent_api::request::{Request as ControlRequest, Response};
+use agent_api::states::Word;
 use agent_api::status::Status;
+use agent_api::transitions::GroupTransition;
 use agent_common::wire::{Names, TAG_LEN, decode, sign};
-use agent_common::{Beat, GroupId, KeyId, NodeId, NodeSet, NodeState, Topic};
+use agent_common::{Beat, GroupId, KeyId, NodeId, NodeSet, NodeState};
 use agent_config::keys::{self, Keyring};
 use agent_config::services::{GroupServices, ServiceKind};
 use agent_config::settings::Settings;
 use agent_config::setup;
 use agent_config::{hosts, maintenance, reader, voters};
+use agent_core::replication::{Position, WatermarkKind, Watermarks};
+use agent_core::reports::{GroupWatermarks, Reports, entries};
 use agent_daemon::connections::connection::Connection;
 use agent_daemon::connections::message::{self, derive_keys};
 use agent_daemon::handover::config_changes::incompatibilities;
@@ -498,18 +502,72 @@ fn routed_heartbeats(release: &Release) -> Vec<Beat> {
     release.frames("routed.hex").iter().map(|frame| decode_heartbeat(frame, &names)).collect()
 }
 
+/// Returns what a node that sends nothing learns from the datagrams in a sample, with the last watermarks.
+fn receive_datagrams(release: &Release, sample: &str) -> (Reports, GroupWatermarks) {
+    let bystander = NodeId::all().last().unwrap();
+    let mut reports = Reports::new(bystander, [0; 3], ["web".to_owned()]);
+    let mut watermarks = GroupWatermarks::new();
+    for frame in release.frames(sample) {
+        let beat = decode_heartbeat(&frame, &Names::new("", []));
+        watermarks.extend(reports.receive(beat.node, &beat.datagram.unwrap()).into_iter().flatten());
+    }
+    (reports, watermarks)
+}
+
 #[test]
-fn problems_in_heartbeats_are_decoded() {
-    for release in releases_with("routed.hex") {
-        let mut reports = BTreeMap::<u32, BTreeMap<u8, String>>::new();
-        let fragments = routed_heartbeats(&release).into_iter().filter_map(|beat| beat.report_fragment);
-        for fragment in fragments.filter(|fragment| fragment.topic == Topic::Problems) {
-            let content = fragment.content.as_str().unwrap_or_default().to_owned();
-            reports.entry(fragment.report_hash).or_default().insert(fragment.index, content);
+fn problems_and_readiness_in_heartbeats_are_decoded() {
+    for release in releases_with("problems.hex") {
+        let (reports, _) = receive_datagrams(&release, "problems.hex");
+        let report = reports.report(NodeId::new(1).unwrap()).unwrap();
+        let mut problems = report.problems.iter().filter_map(|line| Problem::from_report_line(line));
+        assert!(problems.any(|problem| problem.code() == Code::ProbePortUnavailable), "{report:?}");
+        let status: Status = release.parse("routed-status.json", &release.read("routed-status.json"));
+        let blocker = status.groups[0].peer_reports[0].blocker.as_ref().unwrap();
+        assert_eq!(report.readiness[0].blocker.as_ref(), Some(blocker));
+    }
+}
+
+/// The nodes of a mixed cluster must derive the same history from the same facts.
+#[test]
+fn facts_in_heartbeats_yield_the_history_that_the_release_listed() {
+    for release in releases_with("history.hex") {
+        let listed: Vec<GroupTransition> = release.parse_lines("history-why.json");
+        let listed = listed.into_iter().rev().map(|entry| (entry.from, entry.to, entry.cause, entry.outage));
+
+        let (reports, _) = receive_datagrams(&release, "history.hex");
+        let facts = reports.facts("web");
+        let holder = facts.iter().map(|fact| &fact.lease).max();
+        let derived = entries(facts, holder).into_iter().map(|entry| {
+            let millis = entry.downtime.map(|downtime| downtime.duration.as_millis().try_into().unwrap());
+            (entry.from, entry.to, Word::Known(entry.why.cause()), millis.map(Duration::from_millis))
+        });
+        let listed: Vec<_> = listed.collect();
+        assert!(listed.len() >= 2, "{listed:?}");
+        assert_eq!(derived.collect::<Vec<_>>(), listed, "release {}", release.commit);
+        let _: Vec<Event> = release.parse_lines("history-events.jsonl");
+    }
+}
+
+#[test]
+fn watermarks_in_heartbeats_and_on_disk_are_decoded() {
+    for release in releases_with("watermarks.json") {
+        let stored: BTreeMap<String, Watermarks> =
+            release.parse("watermarks.json", &release.read("watermarks.json"));
+        let (_, sent) = receive_datagrams(&release, "watermarks.hex");
+        for watermark in [&stored["db"].newest, &sent["db"]] {
+            assert_eq!((watermark.kind, watermark.node.as_str()), (WatermarkKind::Acknowledged, "alpha"));
+            assert_ne!(watermark.position, Position::default());
         }
-        let texts: Vec<String> = reports.into_values().map(|parts| parts.into_values().collect()).collect();
-        let mut problems = texts.iter().flat_map(|text| text.lines()).filter_map(Problem::from_report_line);
-        assert!(problems.any(|problem| problem.code() == Code::ProbePortUnavailable), "{texts:?}");
+    }
+}
+
+#[test]
+fn a_draining_node_can_be_upgraded() {
+    for release in releases_with("drain.toml") {
+        let handover = release.resumable_handover("drain");
+        assert!(handover.state.groups[0].drain.is_some() && handover.reports.len() == 2, "{handover:?}");
+        let status: Status = release.parse("drain-status.json", &release.read("drain-status.json"));
+        assert_eq!(status.groups[0].drain.as_ref().unwrap().node, "alpha");
     }
 }
 

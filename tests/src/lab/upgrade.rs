@@ -33,6 +33,11 @@ pub fn last_release() -> Result<PathBuf> {
     release(LAST_RELEASE.get(..7).context("the last release has no commit")?)
 }
 
+/// Returns the binary of 0.4.0, the last one without reports, retransmission, drains and the detection of clones.
+pub fn release_0_4() -> Result<PathBuf> {
+    release("a50c5f0")
+}
+
 /// Returns the binary of 0.3.0, for which the product still has migrations and fallbacks.
 pub fn release_0_3() -> Result<PathBuf> {
     release("1da74b5")

@@ -8,7 +8,7 @@ use std::process::Command;
 
 use agent_tests::lab::agent::xbeat_binary;
 use agent_tests::lab::installation::{package, wait_for_group};
-use agent_tests::lab::upgrade::last_release;
+use agent_tests::lab::upgrade::release_0_4;
 use agent_tests::lab::{TIMEOUT, clock};
 use agent_tests::privileged;
 use anyhow::{Context as _, Result, ensure};
@@ -307,9 +307,9 @@ fn the_role_refuses_a_change_that_would_separate_the_nodes_half_way() -> Result<
     expect_one_server(&observer, start_ns)?;
     run.expect_error("xbeat rotate-key")?;
 
-    // With the last release on the nodes, the control node's xbeat checks the change.
+    // 0.4.0 cannot check the change, so the control node's xbeat does.
     for machine in &lab.machines {
-        machine.copy(&last_release()?, "/usr/sbin/xbeat.new")?;
+        machine.copy(&release_0_4()?, "/usr/sbin/xbeat.new")?;
         machine.exec(&["sh", "-ec", "mv /usr/sbin/xbeat.new /usr/sbin/xbeat; xbeat restart"])?;
     }
     lab.shell(&format!("mkdir bin; ln -s '{}' bin/xbeat", xbeat_binary()?.display()))?.expect_success()?;

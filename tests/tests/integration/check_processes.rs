@@ -1,5 +1,7 @@
 //! Tests the processes that health checks start and watch, under the packaged units.
 
+use std::path::Path;
+
 use agent_tests::lab::agent::xbeat_binary;
 use agent_tests::lab::executor::Executor;
 use agent_tests::lab::installation::{ALONE, WEB, install};
@@ -168,24 +170,34 @@ fn executors_of_one_shell_leave_each_others_checks_alone() -> Result<()> {
 
 #[test]
 fn an_executor_of_a_shell_finds_the_processes_of_its_predecessor() -> Result<()> {
+    replace_executor(&upgrade::last_release()?)?;
+    replace_executor(&xbeat_binary()?)
+}
+
+/// Replaces an executor that was started by hand, while it runs a check.
+fn replace_executor(predecessor: &Path) -> Result<()> {
     if privileged::skip() {
         return Ok(());
     }
-    for predecessor in [upgrade::last_release()?, xbeat_binary()?] {
-        let machine = Systemd::boot()?;
-        install(&machine, &[ALONE, WEB].concat())?;
-        machine.exec(&["mv", "/usr/sbin/xbeat", "/usr/sbin/xbeat.new"])?;
-        machine.copy(&predecessor, "/usr/sbin/xbeat")?;
-        start_by_hand(&machine, "only")?;
-        let (_executor, process) = start_slow_check(&machine, "only")?;
-        clock::wait_until("the state file", || {
-            Ok(machine.exec(&["grep", "web", "/run/only.services"]).is_ok())
-        })?;
-        let replace = format!("mv /usr/sbin/xbeat.new /usr/sbin/xbeat; kill -KILL $(ps -o ppid= {process})");
-        machine.exec(&["sh", "-ec", &replace])?;
-        clock::wait_until("the unfinished check to be killed", || {
-            Ok(!machine.path(&format!("/proc/{process}")).exists())
-        })?;
+    let machine = Systemd::boot()?;
+    install(&machine, &[ALONE, WEB].concat())?;
+    machine.exec(&["mv", "/usr/sbin/xbeat", "/usr/sbin/xbeat.new"])?;
+    machine.copy(predecessor, "/usr/sbin/xbeat")?;
+    start_by_hand(&machine, "only")?;
+    let (_executor, process) = start_slow_check(&machine, "only")?;
+    clock::wait_until("the state file", || Ok(machine.exec(&["grep", "web", "/run/only.services"]).is_ok()))?;
+    let replace = format!("mv /usr/sbin/xbeat.new /usr/sbin/xbeat; kill -KILL $(ps -o ppid= {process})");
+    machine.exec(&["sh", "-ec", &replace])?;
+    clock::wait_until("the unfinished check to be killed", || {
+        Ok(!machine.path(&format!("/proc/{process}")).exists())
+    })
+}
+
+mod v0_4 {
+    use super::*;
+
+    #[test]
+    fn processes_are_found_in_the_cgroup_of_the_shell() -> Result<()> {
+        replace_executor(&upgrade::release_0_4()?)
     }
-    Ok(())
 }

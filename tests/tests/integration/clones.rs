@@ -186,15 +186,15 @@ fn replays_of_two_incarnations_are_no_clone() -> Result<()> {
 
 /// With 0.4.0 on all hosts, the split brain recurs whenever an ARP entry moves.
 mod mixed {
-    use agent_tests::lab::upgrade::last_release;
+    use agent_tests::lab::upgrade::release_0_4;
 
     use super::*;
 
     #[test]
     fn new_voters_never_let_two_old_hosts_serve() -> Result<()> {
         scenario(spec(Cast::Unicast), |cluster| {
-            cluster.agent_mut(ORIGINAL)?.set_binary(&last_release()?);
-            let mut twin = Twin::boot(cluster, &last_release()?)?;
+            cluster.agent_mut(ORIGINAL)?.set_binary(&release_0_4()?);
+            let mut twin = Twin::boot(cluster, &release_0_4()?)?;
             (0..2).try_for_each(|_| twin.run(cluster).map(drop))?;
             ensure!(twin.split_brain(0).is_zero(), "two hosts served for {:?}", twin.split_brain(0));
             ensure!(twin.observer.tenures(0).len() > 1, "the clone had no effect");
@@ -206,7 +206,7 @@ mod mixed {
     fn old_voters_let_two_new_hosts_serve_only_at_first() -> Result<()> {
         scenario(spec(Cast::Unicast), |cluster| {
             for voter in VOTERS {
-                cluster.agent_mut(voter)?.set_binary(&last_release()?);
+                cluster.agent_mut(voter)?.set_binary(&release_0_4()?);
             }
             let mut twin = Twin::boot(cluster, &xbeat_binary()?)?;
             twin.run(cluster)?;

@@ -1,6 +1,7 @@
 //! Tests that hooks learn the true state of a group, through crashes and restarts of the packaged units.
 
 use std::fs;
+use std::path::Path;
 use std::time::Duration;
 
 use agent_tests::lab::agent::xbeat_binary;
@@ -259,12 +260,16 @@ fn roles_follow_checks_the_carrier_and_the_agent() -> Result<()> {
 
 #[test]
 fn agent_and_executor_change_their_release_separately() -> Result<()> {
+    change_releases_separately(&upgrade::last_release()?)
+}
+
+fn change_releases_separately(old: &Path) -> Result<()> {
     with_pair(HOOK, |machines| {
         wait_for_holder(machines, 0)?;
         let before = received(machines, 0, "group")?;
         let alpha = machines.get(0)?;
         let restart = "mv /usr/sbin/xbeat.new /usr/sbin/xbeat; xbeat restart";
-        alpha.copy(&upgrade::last_release()?, "/usr/sbin/xbeat.new")?;
+        alpha.copy(old, "/usr/sbin/xbeat.new")?;
         machines.sh(0, restart)?;
         clock::pause(BEYOND_EXPIRY)?;
         ensure!(received(machines, 0, "group")? == before, "a level has expired under the old agent");
@@ -284,4 +289,13 @@ fn agent_and_executor_change_their_release_separately() -> Result<()> {
         alpha.signal("xbeat", SIGSTOP)?;
         wait_for_holder(machines, 1)
     })
+}
+
+mod v0_4 {
+    use super::*;
+
+    #[test]
+    fn hooks_run_with_an_agent_that_renews_no_levels() -> Result<()> {
+        change_releases_separately(&upgrade::release_0_4()?)
+    }
 }

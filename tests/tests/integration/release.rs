@@ -1,6 +1,8 @@
 //! Tests compatibility with the last release: rolling upgrades and downgrades under client requests, and
 //! mixed clusters.
 
+mod reports;
+
 use std::collections::BTreeSet;
 use std::fs;
 use std::net::Ipv4Addr;
@@ -165,13 +167,7 @@ fn upgrade_and_downgrade(
 fn three_nodes_are_upgraded_without_downtime_and_downgraded() -> Result<()> {
     released(Spec::with_witness(), |cluster, releases| {
         let holder = cluster.start()?;
-        upgrade_and_downgrade(cluster, releases, holder, |cluster| {
-            // 0.4.0 attaches native XDP to a veth, which costs its peer the segmentation offload.
-            assert_eq!(cluster.interface(holder, "eth0")?["receives"], "tcx");
-            let link = cluster.host(holder)?.ip_output(&["link", "show", "eth0"])?;
-            ensure!(!link.contains("xdp"), "XDP is still attached: {link}");
-            Ok(())
-        })
+        upgrade_and_downgrade(cluster, releases, holder, |_| Ok(()))
     })
 }
 
@@ -260,43 +256,6 @@ fn a_new_node_works_with_old_ones() -> Result<()> {
     })
 }
 
-#[test]
-fn old_and_new_nodes_exchange_problems() -> Result<()> {
-    exchange_problems(&last_release()?)
-}
-
-/// Each node in turn lacks the script of a service, which only it can observe.
-fn exchange_problems(old: &Path) -> Result<()> {
-    const NEW: usize = 1;
-    const OLD: usize = 0;
-    for (broken, observer) in [(NEW, OLD), (OLD, NEW)] {
-        with_release(old, Spec::default(), |cluster, releases| {
-            install(cluster, NEW, &releases.this)?;
-            let _executors = [
-                ExecutorGuard::for_agent(cluster.agent(OLD)?)?,
-                ExecutorGuard::for_agent(cluster.agent(NEW)?)?,
-            ];
-            dummy_service::add(cluster, OLD)?;
-            dummy_service::add(cluster, NEW)?;
-            let script = dummy_service::script(cluster, broken)?;
-            fs::remove_file(&script)?;
-            cluster.start_agent(OLD)?;
-            cluster.start_agent(NEW)?;
-            let cause = script.display().to_string();
-            let mut problems = String::new();
-            let found = clock::wait_for("the other node's problem", TIMEOUT, || {
-                // The agent may not answer yet.
-                let Ok(status) = cluster.agent(observer)?.status() else { return Ok(None) };
-                problems = status["problems"].to_string();
-                Ok((problems.contains(&cause) && problems.contains(cluster.name(broken))).then_some(()))
-            });
-            println!("{}: {problems}", cluster.name(observer));
-            found.with_context(|| problems.clone())
-        })?;
-    }
-    Ok(())
-}
-
 /// Client connections are reset, and the cause of a transition is reported as far as the nodes of this
 /// release know it.
 #[test]
@@ -338,37 +297,6 @@ fn connection_resets_and_failover_causes_work_with_an_old_node() -> Result<()> {
         cluster.wait_healthy()?;
         cluster.kill_agent(other)?;
         expect_why(cluster, holder, "silent")
-    })
-}
-
-#[test]
-fn old_and_new_nodes_list_the_same_history() -> Result<()> {
-    const NEW: usize = 1;
-    released(Spec::with_witness(), |cluster, releases| {
-        install(cluster, NEW, &releases.this)?;
-        let mut holder = cluster.start()?;
-        for cause in ["takeover", "takeover", "crashed", "crashed"] {
-            let next = cluster.other(holder);
-            if cause == "takeover" {
-                run_ok(&releases.last, cluster.agent(next)?, &format!("takeover {GROUP}"))?;
-            } else {
-                cluster.kill_agent(holder)?;
-                cluster.wait_service_from(next, TIMEOUT)?;
-                cluster.start_agent(holder)?;
-            }
-            ensure!(cluster.wait_healthy()? == next, "the group did not move");
-            for node in 0..cluster.spec().nodes {
-                let mut last = serde_json::Value::Null;
-                clock::wait_until("the transition, its cause and its downtime", || {
-                    last = cluster.agent(node)?.status()?["groups"][0]["last_move"].take();
-                    let is_latest = last["from"] == cluster.name(holder) && last["to"] == cluster.name(next);
-                    Ok(is_latest && last["cause"] == cause && last["outage_ms"].is_u64())
-                })
-                .with_context(|| format!("{} has {last}, not {cause}", cluster.name(node)))?;
-            }
-            holder = next;
-        }
-        Ok(())
     })
 }
 
@@ -418,15 +346,30 @@ fn exit_codes(release: &Path, directory: &Path) -> Result<Vec<(&'static str, &'s
     Ok(codes)
 }
 
+mod v0_4 {
+    use agent_tests::lab::upgrade::release_0_4;
+
+    use super::*;
+
+    /// 0.4.0 attaches native XDP to a veth, which costs its peer the segmentation offload.
+    #[test]
+    fn an_upgrade_detaches_xdp_from_a_veth() -> Result<()> {
+        with_release(&release_0_4()?, Spec::with_witness(), |cluster, releases| {
+            let holder = cluster.start()?;
+            upgrade_and_downgrade(cluster, releases, holder, |cluster| {
+                assert_eq!(cluster.interface(holder, "eth0")?["receives"], "tcx");
+                let link = cluster.host(holder)?.ip_output(&["link", "show", "eth0"])?;
+                ensure!(!link.contains("xdp"), "XDP is still attached: {link}");
+                Ok(())
+            })
+        })
+    }
+}
+
 mod v0_3 {
     use agent_tests::lab::upgrade::release_0_3;
 
     use super::*;
-
-    #[test]
-    fn problems_are_exchanged_without_codes() -> Result<()> {
-        exchange_problems(&release_0_3()?)
-    }
 
     /// 0.3.0 attaches XDP by default, and detaching it resets most NICs.
     #[test]

@@ -8,7 +8,7 @@ use super::{
     Suite, Tier,
     Work::{Command, Tests},
 };
-use crate::old_releases::{LAST, V0_3};
+use crate::old_releases::{LAST, V0_3, V0_4};
 use crate::setup::Need::{
     About, Ansible, AnsibleNewest, AnsibleOldest, BpfLinker, Browser, Databases, EbpfRust, Haproxy,
     HttpClients, Mariadb11, Musl, Mysql, NetTools, Packagers, Peers, Pgbackrest, Postgresql17, Prometheus,
@@ -695,7 +695,7 @@ pub(crate) static SUITES: &[Suite] = &[
         about: "Drains behind NAT, routers and filters, with faults, commands and restarts",
         tier: Tier::All,
         work: Tests(Percent(35), &["integration::drain", "integration::demo::drain"]),
-        needs: &[Root, Installed(NetTools), Agent, Release(LAST)],
+        needs: &[Root, Installed(NetTools), Agent, Release(V0_4)],
         guards: &[
             "agent/daemon/src/connections/",
             "agent-ebpf/src/drain/",
@@ -794,7 +794,7 @@ pub(crate) static SUITES: &[Suite] = &[
             Installed(AnsibleOldest),
             Installed(Repositories),
             Installed(Services),
-            Release(LAST),
+            Release(V0_4),
             Package,
         ],
         guards: &[
@@ -935,10 +935,10 @@ pub(crate) static SUITES: &[Suite] = &[
     },
     Suite {
         name: "clones",
-        about: "A clone of the holder boots beside it, also among nodes with the last release",
+        about: "A clone of the holder boots beside it, also among nodes with 0.4.0",
         tier: Tier::All,
         work: Tests(Percent(35), &["integration::clones"]),
-        needs: &[Root, Installed(NetTools), Agent, Release(LAST)],
+        needs: &[Root, Installed(NetTools), Agent, Release(V0_4)],
         guards: &["agent/core/src/node/", "agent/core/src/peers/", "agent/daemon/src/heartbeat/rt/"],
         seconds: 90,
     },
@@ -980,6 +980,35 @@ pub(crate) static SUITES: &[Suite] = &[
         seconds: 50,
     },
     Suite {
+        name: "mixed-serial",
+        about: "Problems and history in a cluster mixed with the last release, over serial lines",
+        tier: Tier::All,
+        work: Tests(Percent(20), &["integration::release::reports::serial"]),
+        needs: &[Root, Installed(NetTools), Agent, Release(LAST)],
+        guards: &[
+            "agent/core/src/reports/",
+            "agent/core/src/node/outgoing.rs",
+            "tests/tests/integration/hosts.rs",
+        ],
+        seconds: 60,
+    },
+    Suite {
+        name: "release-0.4",
+        about: "The migrations from 0.4.0, and a peer that still runs it",
+        tier: Tier::All,
+        work: Tests(
+            Percent(35),
+            &["integration::check_processes::v0_4", "integration::hooks::v0_4", "integration::release::v0_4"],
+        ),
+        needs: &[Root, Installed(NetTools), Agent, Release(V0_4)],
+        guards: &[
+            "agent/daemon/src/control/reports.rs",
+            "agent/config/src/receive_mode.rs",
+            "tests/tests/integration/hosts.rs",
+        ],
+        seconds: 50,
+    },
+    Suite {
         name: "release-0.3",
         about: "The migrations from 0.3.0, and the fallbacks for nodes that still run it",
         tier: Tier::All,
@@ -996,7 +1025,6 @@ pub(crate) static SUITES: &[Suite] = &[
         guards: &[
             "ansible/roles/xbeat/files/",
             "agent/api/src/legacy_status.rs",
-            "agent/daemon/src/control/problems/peer_reports.rs",
             "agent/services/src/databases/mariadb/option_files.rs",
             "docs/mariadb.md",
             "tests/tests/integration/hosts.rs",

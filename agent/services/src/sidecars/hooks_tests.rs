@@ -66,6 +66,16 @@ async fn events_come_in_order_as_json_and_in_the_environment() {
         .await;
 }
 
+#[test]
+fn the_saved_state_of_earlier_releases_is_read_whole() {
+    for (release, text) in test_support::release_samples("executor.hooks") {
+        let saved: SavedHooks = serde_json::from_str(&text).unwrap();
+        assert!(saved.hooks[0].delivered.contains_key("web"), "{release}: {text}");
+        let old = serde_json::from_str(&text).unwrap();
+        assert_eq!(test_support::lost_field(&old, &serde_json::to_value(saved).unwrap()), None, "{release}");
+    }
+}
+
 /// Users' hooks rely on these variables.
 #[test]
 fn variables_are_those_of_earlier_releases() {

@@ -83,7 +83,7 @@ fn an_agent_that_starts_without_state_ends_its_drain() -> Result<()> {
 #[test]
 fn a_successor_of_release_0_4_resets_the_clients() -> Result<()> {
     scenario(spec(LONG), |cluster| {
-        cluster.agent_mut(BETA)?.set_binary(&upgrade::last_release()?);
+        cluster.agent_mut(BETA)?.set_binary(&upgrade::release_0_4()?);
         cluster.edit_config(BETA, |text| text.replace(&cluster.spec().group, ""))?;
         start(cluster)?;
         let old = Connections::to_node(cluster, ALPHA)?;

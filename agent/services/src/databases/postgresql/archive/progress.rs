@@ -76,6 +76,15 @@ mod tests {
     use super::*;
 
     #[test]
+    fn records_of_earlier_releases_are_read_whole() {
+        for (release, text) in test_support::release_samples("postgresql.archive") {
+            let progress = Progress::parse(&text);
+            assert_ne!(progress, Progress::UNKNOWN, "{release}");
+            assert_eq!(progress.to_string(), text.trim_end(), "{release}");
+        }
+    }
+
+    #[test]
     fn merged_records_know_what_either_knows() {
         let one =
             Progress::parse("000000010000000000000005 000000020000000000000009 000000030000000000000010; 3");
