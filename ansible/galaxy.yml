@@ -1,7 +1,7 @@
 ---
 namespace: xbeat
 name: cluster
-version: 0.5.0
+version: 0.6.0
 readme: README.md
 authors: [The xbeat authors]
 description: Installs xbeat, and changes a running high-availability cluster without downtime
