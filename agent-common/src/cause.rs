@@ -96,9 +96,4 @@ impl Cause {
             | Self::Configuration => false,
         }
     }
-
-    /// Returns whether the new holder reports this cause, rather than the old one.
-    pub const fn is_reported_by_new_holder(self) -> bool {
-        matches!(self, Self::Takeover | Self::Fenced)
-    }
 }

@@ -1,6 +1,6 @@
 //! Defines the payload in which heartbeats carry the nodes' reports. `agent_core::reports` defines its content.
 
-/// Maximum length in bytes. Such a heartbeat takes no longer on a serial line than one with a report fragment.
+/// Maximum length in bytes. A serial line has room for such a datagram in every second heartbeat.
 pub const DATAGRAM_MAX: usize = 80;
 
 /// Opaque bytes, stored inline so that the realtime thread does not allocate.

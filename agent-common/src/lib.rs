@@ -31,8 +31,8 @@ pub mod wire;
 
 pub use auth::{screen, sha256};
 pub use beat::{
-    Ack, Addresses, Beat, Claim, ClaimNodes, ConfigDigest, ConfigItem, Echo, Explanation, Maintenance, Name,
-    NodeState, Progress, Release, ReportFragment, Topic, VersionedSyncSet, VoterChange, VoterConfig,
+    Ack, Addresses, Beat, Claim, ClaimNodes, ConfigDigest, ConfigItem, Echo, Maintenance, Name, NodeState,
+    Progress, Release, VersionedSyncSet, VoterChange, VoterConfig,
 };
 pub use cause::Cause;
 pub use datagram::Datagram;

@@ -8,8 +8,8 @@ use proptest::prelude::*;
 use super::*;
 use crate::Maintenance;
 use crate::beat::{
-    Ack, Beat, CONFIG_ITEMS_MAX, Claim, ClaimNodes, ConfigDigest, ConfigItem, Echo, Explanation, Name,
-    NodeState, Progress, Release, ReportFragment, Topic, VersionedSyncSet, VoterChange, VoterConfig,
+    Ack, Beat, CONFIG_ITEMS_MAX, Claim, ClaimNodes, ConfigDigest, ConfigItem, Echo, Name, NodeState,
+    Progress, Release, VersionedSyncSet, VoterChange, VoterConfig,
 };
 use crate::cause::Cause;
 use crate::frame::SliceFrame;
@@ -337,73 +337,17 @@ fn addresses_are_included_if_they_fit() {
     assert_eq!(read(&body(&full)).map(|read| read.addresses), Ok([None; MAX_LINKS]));
 }
 
+/// Release 0.5.0 sends them before its datagram, until it knows the release of each node.
 #[test]
-fn explanation_is_included_if_it_fits() {
-    let detail = Name::new("maria").unwrap();
-    let explanation = Explanation {
-        group: GroupId::new(7).unwrap(),
-        epoch: 0x0102_0304_0506_0708,
-        cause: Cause::Stalled,
-        number: 840,
-        detail,
-        until_ns: 0,
-    };
-    let beat = Beat { explanation: Some(explanation), ..steady() };
-    let bytes = body(&beat);
-    assert_eq!(read(&bytes), Ok(beat));
+fn reserved_extensions_are_skipped() {
+    let with_datagram = |bytes: &[u8]| Beat { datagram: crate::Datagram::new(bytes), ..steady() };
     let more_at = HEADER_LEN + 4 + 2 * ACK_LEN + 4 + CONFIG_LEN;
-    assert_eq!(bytes[more_at..more_at + MORE_HEAD_LEN], [MORE_EXPLANATION, 0, 22]);
-    let text_at = more_at + EXPLANATION_LEN;
-    assert_eq!(&bytes[text_at..text_at + 6], b"maria\0");
-    let mut later = bytes.clone();
-    later[more_at + MORE_HEAD_LEN + CLAIM_GROUP_LEN] = 200;
-    let cause = read(&later).unwrap().explanation.map(|explanation| explanation.cause);
-    assert_eq!(cause, Some(Cause::Unknown), "a cause of a later release");
-    later[more_at + MORE_HEAD_LEN] ^= 1;
-    assert_eq!(read(&later).unwrap().explanation, None, "a group that this node does not have");
-    assert_eq!(changed(&bytes, text_at - 1, &[6]), Err(Reject::Sections), "longer than its part");
-    assert_eq!(read(&body(&Beat { explanation: Some(explanation), ..largest() })), Ok(largest()));
-
-    let beat = Beat { explanation: Some(Explanation { until_ns: 0x0102, ..explanation }), ..steady() };
-    let with_time = body(&beat);
-    assert_eq!(
-        with_time[text_at + 5..text_at + 13],
-        [0, 0, 0, 0, 0, 0, 1, 2],
-        "it follows the fields that 0.2.0 reads"
-    );
-    assert_eq!(read(&with_time), Ok(beat));
-}
-
-#[test]
-fn peer_report_is_sent_in_fragments() {
-    let content = Name::new("its disk is full").unwrap();
-    let group = GroupId::new(7).unwrap();
-    let fragment =
-        ReportFragment { topic: Topic::Group(group), report_hash: 0x0102_0304, index: 1, count: 3, content };
-    let beat = Beat { report_fragment: Some(fragment), ..steady() };
-    let bytes = body(&beat);
-    assert_eq!(read(&bytes), Ok(beat));
-    let more_at = HEADER_LEN + 4 + 2 * ACK_LEN + 4 + CONFIG_LEN;
-    assert_eq!(bytes[more_at..more_at + MORE_HEAD_LEN], [MORE_GROUP_REPORT, 0, 26]);
-    let index_at = more_at + MORE_HEAD_LEN + CLAIM_GROUP_LEN + 4;
-    for count in [1, 17] {
-        let mut later = bytes.clone();
-        later[index_at + 1] = count;
-        assert_eq!(read(&later).unwrap().report_fragment, None, "{count} pieces");
+    for kind in MORE_RESERVED {
+        let extensions = [kind, 0, 2, 0xff, 0xff, MORE_DATAGRAM, 0, 3, 7, 7, 7];
+        let mut bytes = body(&with_datagram(&[0; 8]));
+        bytes[more_at..][..extensions.len()].copy_from_slice(&extensions);
+        assert_eq!(read(&bytes), Ok(with_datagram(&[7; 3])), "kind {kind}");
     }
-    assert_eq!(changed(&bytes, index_at + 2, &[17]), Err(Reject::Sections), "longer than its part");
-    assert_eq!(read(&body(&Beat { report_fragment: Some(fragment), ..largest() })), Ok(largest()));
-    let beat = Beat {
-        report_fragment: Some(ReportFragment { topic: Topic::Outages(group), ..fragment }),
-        ..steady()
-    };
-    assert_eq!(read(&body(&beat)), Ok(beat));
-    let beat = Beat {
-        report_fragment: Some(ReportFragment { topic: Topic::Problems, index: 63, count: 64, ..fragment }),
-        ..steady()
-    };
-    assert_eq!(body(&beat)[more_at..more_at + MORE_HEAD_LEN], [MORE_PROBLEMS, 0, 23]);
-    assert_eq!(read(&body(&beat)), Ok(beat));
 }
 
 #[test]
@@ -419,11 +363,6 @@ fn datagram_is_sent_if_it_fits() {
 #[test]
 fn causes_round_trip() {
     assert!(Cause::ALL.iter().all(|cause| Cause::from_raw(*cause as u8) == *cause));
-    assert_eq!(
-        Name::truncated(&"\u{e4}".repeat(40)).as_str().map(str::len),
-        Some(62),
-        "no partial character"
-    );
 }
 
 /// A name without a release identifies a node of release 0.1.0.

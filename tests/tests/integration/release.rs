@@ -348,8 +348,59 @@ fn exit_codes(release: &Path, directory: &Path) -> Result<Vec<(&'static str, &'s
 
 mod v0_4 {
     use agent_tests::lab::upgrade::release_0_4;
+    use agent_tests::lab::{Code, Nodes as _};
 
     use super::*;
+
+    #[test]
+    fn an_unsupported_peer_is_safe_and_is_to_be_upgraded() -> Result<()> {
+        const OLD: usize = 0;
+        const NEW: [usize; 2] = [1, 2];
+        with_release(&release_0_4()?, Spec::with_witness(), |cluster, releases| {
+            NEW.into_iter().try_for_each(|node| install(cluster, node, &releases.this))?;
+            let mut holder = cluster.start()?;
+            let observer = cluster.observer()?;
+            let wait_warned = |cluster: &Cluster| {
+                NEW.into_iter()
+                    .try_for_each(|node| cluster.wait_problem(node, Code::ReleaseUnsupported).map(drop))
+            };
+            wait_warned(cluster)?;
+            let text = cluster.agent(NEW[0])?.cli(&["status"])?;
+            ensure!(text.contains("Upgrade alpha to 0.5.0 or later"), "{text}");
+
+            let from_ns = clock::now_ns();
+            for kill in [Kill::Agent, Kill::Agent, Kill::Link, Kill::Link] {
+                let next = cluster.other(holder);
+                cluster.wait_ready(NEW[0], next)?;
+                inject(cluster, holder, kill)?;
+                cluster.wait_service_from(next, TIMEOUT)?;
+                recover(cluster, holder, kill)?;
+                ensure!(cluster.wait_healthy()? == next, "unexpected failback");
+                wait_warned(cluster)?;
+                holder = next;
+            }
+            cluster.wait_ready(NEW[0], cluster.other(holder))?;
+            let served_by = observer.tenures(from_ns);
+            ensure!(served_by.len() == 5, "each node serves in turn: {served_by:?}");
+            for node in NEW {
+                let rejected = cluster.status(node)?.rejected;
+                ensure!(rejected.is_empty(), "heartbeats were rejected: {rejected:?}");
+            }
+
+            let mut watch = Watch::begin(cluster)?;
+            let last = last_release()?;
+            install(cluster, OLD, &last)?;
+            run_ok(&last, cluster.agent(OLD)?, "restart --wait")?;
+            ensure!(cluster.wait_healthy()? == holder, "the upgrade moved the group");
+            ensure!(watch.observe(cluster, "upgrade")?.lost == 0, "the upgrade lost requests");
+            (0..cluster.spec().nodes).try_for_each(|node| {
+                cluster.wait_status(node, "all to be well", |status| {
+                    (status.problems.is_empty() && !status.has_problem(Code::ReportPending, None))
+                        .then_some(())
+                })
+            })
+        })
+    }
 
     /// 0.4.0 attaches native XDP to a veth, which costs its peer the segmentation offload.
     #[test]

@@ -314,6 +314,13 @@ problems! {
         warning("The configuration of {node} differs from this node's: {parts}.< It {effects}.>")
         .remedy("Make the files the same, then run $(xbeat reload) on each node.");
 
+    /// A release was skipped. The node still votes and takes over safely, but the nodes exchange neither their
+    /// problems nor the causes of failovers.
+    ReleaseUnsupported = "release_unsupported" { version: String, oldest: String } =>
+        warning("{node} runs xbeat {version}, which is too old for this cluster, so its problems are unknown here.")
+        .remedy("Upgrade {node} to {oldest} or later. Until then, see $(xbeat status) on {node}.")
+        .explains(&[&[Code::ReleaseOutdated, Code::ReportUnavailable]]);
+
     /// A rolling upgrade has been incomplete for a day.
     ReleaseOutdated = "release_outdated" { version: String, newest: String } =>
         info("{node} runs xbeat {version}, and other nodes run {newest}.").remedy("Upgrade {node} when you can.");
@@ -907,7 +914,7 @@ problems! {
         .remedy("Check the firewall of {node}, or switch over: $(xbeat standby {group}) on {node}.").shared().notifies()
         .explains(&[&[Code::GroupUnreachable]]);
 
-    /// A peer reports a failed reachability probe without a code.
+    /// A reachability probe has failed, according to an agent of release 0.3.0, which has no codes.
     ProbeFailed = "probe_failed" { text: Sentence } =>
         warning("As seen from {reporters}, {text}.").notifies();
 
@@ -1007,7 +1014,7 @@ problems! {
     ReportMissing = "report_missing" {} =>
         warning("The report of {node} does not arrive, so its problems are unknown.").remedy("See $(xbeat status) on {node}.");
 
-    /// A peer on an earlier release reports its problems only when they change, or once it is upgraded.
+    /// The peer sends no reports. It comes with `release_unsupported`.
     ReportUnavailable = "report_unavailable" {} =>
         info("{node} runs an earlier release, and its problems are unknown here.").remedy("See $(xbeat status) on {node}.");
 

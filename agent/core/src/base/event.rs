@@ -3,9 +3,7 @@
 use core::time::Duration;
 
 use agent_common::ids::MAX_LINKS;
-use agent_common::{
-    Beat, Datagram, Explanation, GroupId, GroupSet, LinkId, NodeId, ReportFragment, RouteBids,
-};
+use agent_common::{Beat, Datagram, GroupId, GroupSet, LinkId, NodeId, RouteBids};
 
 use super::drain::DrainReport;
 use super::gateway::GatewayStatus;
@@ -82,12 +80,6 @@ pub enum Event<'a> {
     FenceTimeout { longest: Duration },
     /// The number of reachable ping groups changed. Values above 15 are capped.
     Connectivity { score: u8 },
-    /// The cause of a group's last transition, to be sent to the peers.
-    TransitionCause(Explanation),
-    /// A fragment of a peer report, to be sent to the peers.
-    PeerReport(ReportFragment),
-    /// No peer needs the causes and the report fragments any more.
-    LegacyPeersGone,
     /// Send this datagram once. It replaces one that has not been sent yet.
     Datagram(Datagram),
     /// The bids of this node's BGP routes, to be sent to the peers. No decision depends on them.

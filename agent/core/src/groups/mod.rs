@@ -6,7 +6,7 @@ mod status;
 
 use alloc::vec::Vec;
 
-use agent_common::{Explanation, Fault, GroupId, GroupSet, NodeId, Progress};
+use agent_common::{Fault, GroupId, GroupSet, NodeId, Progress};
 
 use crate::base::drain::DrainReport;
 use crate::base::gateway::GatewayStatus;
@@ -43,8 +43,6 @@ pub(crate) struct GroupEntry {
     is_self_fenced: bool,
     reported: Reported,
     serving_node: ServingNode,
-    /// The time until which this node last responded to clients, or [`Instant::ZERO`] if unknown.
-    responsive_until: Instant,
     /// The onset of the network fault that keeps clients from this node, or for which it gave the group up.
     unreachable_since: Instant,
     /// True if the previous process served the group, and this one has not resumed it yet.
@@ -298,19 +296,6 @@ impl Groups {
             .filter(move |entry| groups.contains(entry.group.id))
     }
 
-    /// Fills in the time until which this node responded to the group's clients, which no other node knows.
-    pub(crate) fn with_outage_start(&self, explanation: Explanation) -> Explanation {
-        if explanation.until_ns != 0 {
-            return explanation;
-        }
-        let entry = self.entries.get(explanation.group.index());
-        let until_ns = entry.map_or(0, |entry| entry.responsive_until.0);
-        Explanation {
-            until_ns,
-            ..explanation
-        }
-    }
-
     pub(crate) fn get_mut(&mut self, group: GroupId) -> Option<&mut GroupEntry> {
         self.entries.get_mut(group.index())
     }
@@ -412,7 +397,6 @@ impl GroupEntry {
                 reserved_for: None,
             },
             serving_node: ServingNode::default(),
-            responsive_until: Instant::ZERO,
             unreachable_since: Instant::NEVER,
             is_resuming: was_served,
         }

@@ -117,7 +117,7 @@ impl GroupEntry {
         self.serving_node.update(server, seen)
     }
 
-    fn report_service_end(&mut self, server: Server, cluster: &Cluster, out: &mut ActionQueue) {
+    fn report_service_end(&self, server: Server, cluster: &Cluster, out: &mut ActionQueue) {
         let (until, until_there, is_exact) = match cluster.peer(server.node) {
             Some(peer) => match peer.last_sighting(server.incarnation) {
                 Some(heartbeat) => {
@@ -128,7 +128,6 @@ impl GroupEntry {
             },
             None => {
                 let until = self.served_until(cluster.now);
-                self.responsive_until = until;
                 (
                     until,
                     Some(until),

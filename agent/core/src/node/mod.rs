@@ -10,7 +10,6 @@ mod outgoing;
 mod pacer;
 mod poller;
 mod receiving;
-mod retransmit;
 mod sending;
 mod superseded;
 #[cfg(test)]
@@ -167,11 +166,6 @@ impl Node {
             Event::Watchdog { armed } => self.cluster.has_watchdog = armed,
             Event::Slew { ppm } => self.set_slew(ppm),
             Event::Connectivity { score } => return self.set_score(score),
-            Event::TransitionCause(cause) => {
-                return self.outgoing.queue_cause(self.groups.with_outage_start(cause));
-            }
-            Event::PeerReport(report) => return self.outgoing.queue_report(report),
-            Event::LegacyPeersGone => return self.outgoing.forget_legacy_reports(),
             Event::Datagram(datagram) => return self.outgoing.queue_datagram(datagram),
             Event::RouteBids(bids) => return self.set_route_bids(&bids),
             Event::Fenced { peer, done } => self.handle_fence_result(peer, done),

@@ -5,7 +5,7 @@ use core::time::Duration;
 use std::vec;
 use std::vec::Vec;
 
-use agent_common::{Ack, Beat, Claim, Datagram, GroupId, LinkSet, Name, NodeSet, ReportFragment, Topic};
+use agent_common::{Ack, Beat, Claim, Datagram, GroupId, LinkSet, NodeSet};
 
 use super::{NAME_EVERY, Outgoing, SendLinks, TABLE_EVERY};
 use crate::base::*;
@@ -215,24 +215,18 @@ fn heartbeats_on_a_slow_link_stay_short_while_a_faster_link_works() {
     assert!(lab.build().echo.is_some(), "at the next chance");
 }
 
-/// Returns on which of 24 heartbeats a datagram and a fragment are sent, if both are always waiting. Every
-/// `serial_every`-th heartbeat also goes out on a serial line, which is link 1.
-fn diagnostics(peer_links: &[usize], serial_every: usize) -> (Vec<usize>, Vec<usize>) {
+/// Returns on which of 12 heartbeats a datagram is sent, if one is always waiting. Every `serial_every`-th
+/// heartbeat also goes out on a serial line, which is link 1.
+fn datagrams(peer_links: &[usize], serial_every: usize) -> Vec<usize> {
     let mut lab = Lab::new();
     lab.cluster.peers = vec![peer(1, peer_links)];
     lab.cluster.settings.serial_links = LinkSet(2);
-    let fragment = ReportFragment {
-        topic: Topic::Problems,
-        report_hash: 0,
-        index: 0,
-        count: 1,
-        content: Name::NONE,
-    };
-    let (mut datagrams, mut fragments) = (Vec::new(), Vec::new());
-    for index in 0..24 {
+    let mut datagrams = Vec::new();
+    for index in 0..12 {
+        lab.cluster.now = START.after(Duration::from_secs(index as u64));
         lab.outgoing.queue_datagram(Datagram::new(&[1]).unwrap());
-        lab.outgoing.queue_report(fragment);
-        let all = LinkSet(if index % serial_every == 0 { 3 } else { 1 });
+        let is_serial = index % serial_every == 0;
+        let all = LinkSet(if is_serial { 3 } else { 1 });
         let slow = if serial_every == 1 {
             LinkSet::EMPTY
         } else {
@@ -241,28 +235,16 @@ fn diagnostics(peer_links: &[usize], serial_every: usize) -> (Vec<usize>, Vec<us
         let links = SendLinks { all, slow };
         lab.outgoing
             .build(&lab.cluster, links, links.must_be_short(&lab.cluster.peers));
-        datagrams.extend(lab.outgoing.beat.datagram.map(|_| index));
-        fragments.extend(lab.outgoing.beat.report_fragment.map(|_| index));
+        let Beat { datagram, echo, .. } = lab.outgoing.beat;
+        assert!(!is_serial || datagram.is_none() || echo.is_none(), "{index}");
+        datagrams.extend(datagram.map(|_| index));
     }
-    (datagrams, fragments)
+    datagrams
 }
 
 #[test]
 fn datagrams_reach_a_peer_on_a_serial_line_without_overloading_it() {
-    let (datagrams, _) = diagnostics(&[1], 4);
-    assert_eq!(datagrams, [0, 8, 16], "only those heartbeats reach the peer");
-    let (datagrams, fragments) = diagnostics(&[1], 1);
-    assert!(
-        datagrams.len() >= 5 && fragments.len() >= 5,
-        "{datagrams:?} {fragments:?}"
-    );
-    assert!(
-        datagrams.len() + fragments.len() <= 13,
-        "{datagrams:?} {fragments:?}"
-    );
-    let (datagrams, fragments) = diagnostics(&[0, 1], 4);
-    assert!(
-        datagrams.len() >= 9 && fragments.len() >= 9,
-        "{datagrams:?} {fragments:?}"
-    );
+    assert_eq!(datagrams(&[1], 4), [0, 8], "only those heartbeats reach the peer");
+    assert_eq!(datagrams(&[1], 1), [0, 2, 4, 6, 8, 10]);
+    assert_eq!(datagrams(&[0, 1], 4), [0, 1, 2, 3, 5, 6, 7, 8, 9, 10, 11]);
 }

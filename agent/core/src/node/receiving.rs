@@ -28,7 +28,6 @@ impl Node {
             .ack_of(settings.me)
             .filter(|ack| ack.incarnation == settings.incarnation);
         let acked_sent_at = ack.and_then(|ack| promises.log.sent_at(ack.seq));
-        let considered_us_dead = peer.considers_dead.contains(settings.me);
         let accepted = peer.known.accepted;
         let outcome = peer.apply_sample(sample, acked_sent_at, settings, *now, &mut self.actions);
         if self.superseded.is_some() && sample.beat.incarnation == peer.known.incarnation {
@@ -65,10 +64,6 @@ impl Node {
             has_changed |= configs.receive(&sample.beat, *now, &mut self.actions);
         } else if promises.two_node.is_some() && !peer.is_reachable() && peer.known.accepted != accepted {
             self.deaf_peer_ends_at = sample.received_at.after(peer.deadtime());
-        }
-        let sees_us_again = considered_us_dead && !peer.considers_dead.contains(settings.me);
-        if outcome.returned || outcome.restarted || sees_us_again {
-            self.outgoing.resend_diagnostics();
         }
         if outcome.returned {
             self.deaf_peer_ends_at = Instant::NEVER;

@@ -95,7 +95,7 @@ impl CauseDetails {
 /// The explanation of an entry.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Why {
-    /// A finished sentence, from an event log or a peer of release 0.4.0.
+    /// A finished sentence, from an event log.
     Sentence(#[serde(with = "raw_cause")] Cause, String),
     Silence {
         last_heartbeat: WallTime,
@@ -157,7 +157,7 @@ pub struct Reached {
 /// The holder's own account of how it lost the lease.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Released {
-    /// Unset if a peer took it from a heartbeat extension of release 0.4.0.
+    /// Unset only if a node with release 0.5.0 relays the account of an older peer.
     pub is_first_hand: bool,
     pub at: Instant,
     /// `None` retracts an earlier account: late votes have restored the lease.
@@ -240,7 +240,7 @@ impl Attributed {
 /// Clients had no service for a while, and the holder stayed.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Interruption {
-    /// `None` if it comes from an event log or a peer of release 0.4.0.
+    /// `None` if it comes from an event log.
     pub ended: Option<Instant>,
     pub downtime: Option<Downtime>,
     /// The onset, which identifies the interruption.
@@ -248,7 +248,7 @@ pub struct Interruption {
     pub why: Why,
 }
 
-/// A finished entry, from an event log or a peer of release 0.4.0. It stands in for the facts behind it, which
+/// A finished entry, from an event log. It stands in for the facts behind it, which
 /// exist only in the memory of running agents.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Recorded {

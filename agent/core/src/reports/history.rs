@@ -132,7 +132,6 @@ fn derived_entry(leases: &[Lease<'_>], next: Option<&Lease<'_>>) -> Option<Entry
     let is_first_hand = next
         .and_then(Lease::resumed)
         .is_some_and(|resumed| resumed.is_first_hand);
-    // A new holder of release 0.4.0 reports only its result.
     // A result that names another successor is from a node that has missed a lease.
     let is_same_move =
         |recorded: &&Recorded| next.is_none_or(|next| recorded.to.as_deref() == Some(next.node));

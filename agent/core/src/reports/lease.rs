@@ -166,7 +166,7 @@ impl<'a> Lease<'a> {
         if derived == Cause::Unknown {
             true
         } else if derived == recorded {
-            // The heartbeat extension of release 0.4.0 truncates the details.
+            // A second-hand account has truncated details.
             self.released().is_some_and(|released| !released.is_first_hand)
         } else if matches!(derived, Cause::Silent | Cause::Crashed) {
             !is_vague

@@ -66,29 +66,12 @@ pub struct Readiness {
 }
 
 impl Readiness {
-    pub fn new(group: &str) -> Self {
-        Self {
-            group: group.into(),
-            ..Self::default()
-        }
-    }
-
     pub const fn has_text(&self) -> bool {
         self.blocker.is_some() || !self.warnings.is_empty() || !self.probe_failures.is_empty()
     }
 }
 
 impl NodeReport {
-    pub fn set_unreached(&mut self, group: &str) {
-        match self.readiness.iter_mut().find(|known| known.group == group) {
-            Some(known) => known.is_unreached = true,
-            None => self.readiness.push(Readiness {
-                is_unreached: true,
-                ..Readiness::new(group)
-            }),
-        }
-    }
-
     pub fn is_unreached(&self, group: &str) -> bool {
         self.readiness
             .iter()
@@ -223,23 +206,21 @@ impl Reports {
         self.revisions.get(group).copied().unwrap_or(0)
     }
 
-    /// Adds what this node has just observed. Returns whether the facts have changed.
-    pub fn observe(&mut self, group: &str, facts: impl IntoIterator<Item = Fact>) -> bool {
-        let mut has_changed = false;
+    /// Adds what this node has just observed.
+    pub fn observe(&mut self, group: &str, facts: impl IntoIterator<Item = Fact>) {
         for fact in facts {
-            has_changed |= self.insert(group, fact, Origin::Observed, NodeSet::EMPTY);
+            self.insert(group, fact, Origin::Observed, NodeSet::EMPTY);
         }
-        has_changed
     }
 
-    /// Adds a fact from an event log or a peer of release 0.4.0. Returns whether the facts have changed.
-    pub fn import(&mut self, group: &str, fact: Fact) -> bool {
-        self.insert(group, fact, Origin::Relayed, NodeSet::EMPTY)
+    /// Adds a fact from an event log.
+    pub fn import(&mut self, group: &str, fact: Fact) {
+        self.insert(group, fact, Origin::Relayed, NodeSet::EMPTY);
     }
 
-    fn insert(&mut self, group: &str, fact: Fact, origin: Origin, acked_by: NodeSet) -> bool {
+    fn insert(&mut self, group: &str, fact: Fact, origin: Origin, acked_by: NodeSet) {
         let Some(displaced) = self.facts.entry(group.into()).or_default().insert(&fact) else {
-            return false;
+            return;
         };
         *self.revisions.entry(group.into()).or_default() += 1;
         if let Some(bytes) = encode(&Item::Fact {
@@ -256,7 +237,6 @@ impl Reports {
         }) {
             self.exchange.remove(&bytes);
         }
-        true
     }
 
     /// Returns the datagram for the next heartbeat, if one is needed. `peers` exchange heartbeats with this node

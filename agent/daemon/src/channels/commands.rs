@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use agent_common::{Datagram, Explanation, NodeId, ReportFragment};
+use agent_common::{Datagram, NodeId};
 use agent_config::keys::Keyring;
 use agent_core::OperatorCommand;
 
@@ -20,12 +20,6 @@ pub enum Command {
         ticket: u32,
         operation: OperatorCommand,
     },
-    /// Send the cause of a failover or switchover to the peers.
-    Explain(Explanation),
-    /// Send a fragment of a peer report.
-    SendReport(ReportFragment),
-    /// Stop sending causes and the fragments that only earlier releases need.
-    ForgetLegacy,
     /// Send a datagram once, and report that with [`crate::channels::thread_events::ThreadEvent::DatagramSent`].
     SendDatagram(Datagram),
     /// Use new keys. The control thread keeps a reference, so that the realtime thread never frees them.

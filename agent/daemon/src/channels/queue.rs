@@ -55,11 +55,6 @@ impl<T> Sender<T> {
         }
     }
 
-    /// Returns how many more items fit.
-    pub fn free_slots(&self) -> usize {
-        self.queue.slots()
-    }
-
     pub const fn waker(&self) -> &Waker {
         &self.waker
     }

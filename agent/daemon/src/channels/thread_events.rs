@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use agent_api::event::EventKind;
 use agent_api::states::{AddressChange, InterfaceChange, PingState, SessionState};
-use agent_common::{Datagram, Explanation, GroupId, LinkId, LinkSet, Name, NodeId, Release, ReportFragment};
+use agent_common::{Datagram, GroupId, LinkId, LinkSet, Name, NodeId, Release};
 use agent_config::receive_mode::ModeReason;
 use agent_config::settings::{ReceiveMode, Settings};
 use agent_core::{AddressRef, CommandReply, Failure, Instant, Transition};
@@ -50,19 +50,6 @@ pub enum ThreadEvent {
         node: NodeId,
         name: Name,
         release: Release,
-    },
-    /// A peer reported the cause of a group's last failover or switchover. `sent_at` is on its clock.
-    Explained {
-        at: Instant,
-        sent_at: Instant,
-        node: NodeId,
-        explanation: Explanation,
-    },
-    /// A fragment of a peer report arrived.
-    PeerReport {
-        at: Instant,
-        node: NodeId,
-        fragment: ReportFragment,
     },
     Datagram {
         at: Instant,
@@ -125,7 +112,7 @@ pub enum ThreadEvent {
 impl ThreadEvent {
     /// Returns whether this only carries reports, and so changes nothing that this node reports itself.
     pub const fn is_report_traffic(&self) -> bool {
-        matches!(self, Self::PeerReport { .. } | Self::Datagram { .. } | Self::DatagramSent { .. })
+        matches!(self, Self::Datagram { .. } | Self::DatagramSent { .. })
     }
 
     pub const fn at(&self) -> Instant {
@@ -136,8 +123,6 @@ impl ThreadEvent {
             | Self::NotAddable { at, .. }
             | Self::Answer { at, .. }
             | Self::PeerIdentified { at, .. }
-            | Self::Explained { at, .. }
-            | Self::PeerReport { at, .. }
             | Self::Datagram { at, .. }
             | Self::DatagramSent { at }
             | Self::SelfFenced { at, .. }

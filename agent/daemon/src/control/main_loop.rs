@@ -274,9 +274,9 @@ impl MainLoop {
     fn apply_thread_event(&mut self, message: &ThreadEvent) {
         match message {
             ThreadEvent::PeerIdentified { at, node, name, release } => {
-                let AgentInfo { settings, releases, reports, .. } = &mut self.context.agent;
+                let AgentInfo { releases, reports, .. } = &mut self.context.agent;
                 releases.record(*node, *release, *at);
-                reports.record_release(*node, *release, *at, settings);
+                reports.record_release(*node, *release, *at);
                 self.handle_peer_name(*node, *name);
             }
             ThreadEvent::NotAddable { address, failure, .. }
@@ -305,7 +305,6 @@ impl MainLoop {
                 }
             }
             ThreadEvent::Answer { ticket, answer, .. } => self.handle_command_result(*ticket, *answer),
-            ThreadEvent::PeerReport { at, node, fragment } => self.receive_fragment(*node, fragment, *at),
             ThreadEvent::Datagram { at, node, datagram } => {
                 let reports = &mut self.context.agent.reports;
                 reports.confirm(*node, *at);
@@ -320,7 +319,6 @@ impl MainLoop {
             | ThreadEvent::Ping { .. }
             | ThreadEvent::Bgp { .. }
             | ThreadEvent::DuplicateNode { .. }
-            | ThreadEvent::Explained { .. }
             | ThreadEvent::WatchdogFailed { .. }
             | ThreadEvent::Services { .. }
             | ThreadEvent::ServiceProblems { .. }

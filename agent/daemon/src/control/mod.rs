@@ -6,7 +6,6 @@
 mod background_file;
 pub mod deadline_admission;
 pub mod events;
-pub mod fragments;
 pub mod heartbeat_gaps;
 mod main_loop;
 pub mod problems;

@@ -187,12 +187,7 @@ impl Agent {
 
     /// Returns the next command, skipping peer reports.
     fn next_command(&mut self) -> Command {
-        self.next(|agent| {
-            agent
-                .commands
-                .drain()
-                .find(|command| !matches!(command, Command::SendReport(_) | Command::SendDatagram(_)))
-        })
+        self.next(|agent| agent.commands.drain().find(|command| !matches!(command, Command::SendDatagram(_))))
     }
 
     fn next_request(&mut self) -> ExecutorRequest {

@@ -8,13 +8,11 @@
 //! commits         pauses of synchronous commits
 //! stalls          since when a primary has been unwritable
 //! restore         facts from the event log
-//! legacy          facts from and for peers of release 0.4.0
 //! ```
 
 mod bgp;
 mod commits;
 mod evidence;
-mod legacy;
 mod restore;
 mod stalls;
 #[cfg(test)]
@@ -27,14 +25,13 @@ use agent_api::history::{Publisher, Totals};
 use agent_api::transitions::{FENCED_BY_DRILL, GroupTransition};
 use agent_common::{Cause, GroupId, NodeId};
 use agent_config::settings::Settings;
-use agent_core::reports::{self, Accuracy, CauseDetails, Fact, FactKind, LeaseId, Recorder, Reports};
+use agent_core::reports::{self, Accuracy, CauseDetails, FactKind, LeaseId, Recorder, Reports};
 use agent_core::{Change, Instant, Snapshot, Transition};
 
 use crate::channels::executor::ExecutorView;
 use crate::channels::thread_events::{InterfaceView, ThreadEvent};
 use crate::control::transitions::commits::CommitWatch;
 use crate::control::transitions::evidence::{Evidence, GroupEvidence};
-use crate::control::transitions::legacy::Explanations;
 
 pub(super) use restore::Boot;
 
@@ -45,9 +42,6 @@ const DUPLICATE_DEADTIMES: u32 = 20;
 pub struct TransitionHistory {
     groups: BTreeMap<String, GroupHistory>,
     pub(super) evidence: Evidence,
-    pub(super) explanations: Explanations,
-    /// Set when the listed transitions may have changed.
-    pub(super) has_changed: bool,
 }
 
 /// The node state that is needed to interpret a message from another thread.
@@ -101,7 +95,7 @@ impl TransitionHistory {
         if let Some(lease) = holder_before.filter(|_| has_moved) {
             history.publisher.record_loss(lease, transition.at);
         }
-        self.add(group, facts, reports, context.settings);
+        reports.observe(name, facts);
         let is_mine =
             matches!(transition.change, Change::Group { holder, .. } if holder == Some(context.settings.me));
         if has_moved
@@ -113,20 +107,9 @@ impl TransitionHistory {
         }
     }
 
-    /// Adds facts that this node has observed.
-    pub fn add(&mut self, group: GroupId, facts: Vec<Fact>, reports: &mut Reports, settings: &Settings) {
-        let name = settings.group_name(group);
-        let history = self.groups.entry(name.to_owned()).or_default();
-        for fact in facts {
-            if reports.observe(name, [fact.clone()]) {
-                self.explanations.explain(group, &fact, history.recorder.holder(), settings);
-            }
-        }
-    }
-
     /// Names the cause of the last lease's end, if it has been one of `so_far`.
     fn attribute(
-        &mut self,
+        &self,
         group: GroupId,
         cause: CauseDetails,
         so_far: &[Cause],
@@ -138,22 +121,22 @@ impl TransitionHistory {
             return;
         };
         if so_far.contains(&reports::cause_of(reports.facts(name), lease)) {
-            self.add(group, vec![reports::attribution(lease, cause)], reports, settings);
+            reports.observe(name, [reports::attribution(lease, cause)]);
         }
     }
 
     /// Records that the host of a dead peer is up, which means that it served clients until its lease expired.
-    pub fn record_host_up(&mut self, node: NodeId, reports: &mut Reports, context: NodeContext<'_>) {
+    pub fn record_host_up(&self, node: NodeId, reports: &mut Reports, context: NodeContext<'_>) {
         let NodeContext { settings, snapshot, .. } = context;
         // If acknowledgements were lost, the lease ended earlier than its last heartbeat suggests.
         let mut links = snapshot.nodes.get(node.index()).into_iter().flat_map(|view| &view.links);
         if links.any(|link| link.loss_ppm > 0) {
             return;
         }
-        for (id, group) in settings.listed_groups() {
+        for (_, group) in settings.listed_groups() {
             let Some(history) = self.groups.get(&group.name) else { continue };
             let facts = history.recorder.find_host_up(node, reports.facts(&group.name));
-            self.add(id, facts, reports, settings);
+            reports.observe(&group.name, facts);
         }
     }
 
@@ -182,7 +165,7 @@ impl TransitionHistory {
             facts.push(reports::interruption(lease, since..now, Accuracy::AtMost, cause, &evidence));
         }
         let ended = history.recorder.ended().map(|(node, _, at)| (node, at));
-        self.add(group, facts, reports, settings);
+        reports.observe(name, facts);
 
         let Some((node, ended_at)) = ended else { return };
         let peer = snapshot.nodes.get(node.index()).copied().unwrap_or_default();
@@ -226,13 +209,11 @@ impl TransitionHistory {
                 history.derived_from = inputs;
                 let entries = reports::entries(reports.facts(name), history.recorder.holder());
                 history.publisher.set_entries(name, &entries, now, settings);
-                self.has_changed = true;
             }
             // A node without quorum cannot know that a group has no holder.
             let knows_holders = context.snapshot.quorum || until == Instant::NEVER;
             events.extend(history.publisher.take_due([now, until], knows_holders));
         }
-        self.has_changed |= !events.is_empty();
         events
     }
 

@@ -15,7 +15,6 @@ mod outage;
 mod services;
 mod serving;
 mod sync_set;
-mod transition_causes;
 mod two_node;
 
 pub(crate) use lab::Lab;

@@ -68,8 +68,6 @@ impl EventFormatter {
             ThreadEvent::Transition(Transition { change: what, .. }) => self.change_event(*what),
             ThreadEvent::Answer { .. }
             | ThreadEvent::PeerIdentified { .. }
-            | ThreadEvent::Explained { .. }
-            | ThreadEvent::PeerReport { .. }
             | ThreadEvent::Datagram { .. }
             | ThreadEvent::DatagramSent { .. }
             | ThreadEvent::NotAddable { .. } => None,

@@ -62,12 +62,6 @@ impl MainLoop {
     pub(super) fn track_transitions(&mut self, message: &ThreadEvent) {
         self.with_history(|history, reports, context| history.observe(message, reports, context));
         let AgentInfo { settings, transitions, reports, bgp, .. } = &mut self.context.agent;
-        if let ThreadEvent::Explained { at, sent_at, node, explanation } = message
-            && reports.is_legacy(*node)
-        {
-            let times = [*sent_at, *at];
-            transitions.receive_explanation(*node, explanation, times, &mut reports.exchange, settings);
-        }
         let ThreadEvent::Transition(Transition { change, at }) = message else { return };
         reports.observe(*change, *at);
         if let Change::Serving { group, since, .. } = *change
@@ -84,11 +78,11 @@ impl MainLoop {
 
     /// Records the result of a route probe. No answer counts only from a node that has had one before.
     pub(super) fn record_route(&mut self, group: GroupId, lease: LeaseId, reached: Reached) {
-        let AgentInfo { settings, transitions, reports, probe_results, .. } = &mut self.context.agent;
+        let AgentInfo { settings, reports, probe_results, .. } = &mut self.context.agent;
         probe_results.reached.extend(reached.is_answered.then_some(group));
         if probe_results.reached.contains(&group) {
-            let facts = vec![Fact { lease, kind: FactKind::Reached(reached) }];
-            transitions.add(group, facts, &mut reports.exchange, settings);
+            let fact = Fact { lease, kind: FactKind::Reached(reached) };
+            reports.exchange.observe(settings.group_name(group), [fact]);
         }
     }
 

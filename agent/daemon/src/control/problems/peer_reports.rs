@@ -1,10 +1,4 @@
 //! Builds the report in which a node sends its problems and its readiness to its peers, and reads theirs.
-//!
-//! Earlier releases exchange the same as texts (`control/fragments.rs`):
-//!
-//! - [`Topic::Problems`]: one line of JSON for each problem that only this node can observe.
-//! - [`Topic::Group`]: the readiness. The first line, which may be empty, is the reason why the group cannot run
-//!   here. Warnings follow, then an empty line and the probe results.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -13,16 +7,15 @@ use agent_api::problem::{Code, Details, Problem, Severity, Subject, sanitize};
 use agent_api::services::ServicesStatus;
 use agent_api::status::{GroupStatus, PeerReportStatus};
 use agent_api::transitions::truncate;
-use agent_common::{GroupId, Release, Topic};
 use agent_core::Instant;
 use agent_core::reports::{NodeReport, Readiness};
 
-use crate::control::fragments::capacity;
-
-/// The first release that sends [`Topic::Problems`].
-pub(in crate::control) const FIRST_RELEASE_WITH_CODES: Release = Release { major: 0, minor: 4, patch: 0 };
-/// Maximum number of lines in [`Topic::Group`].
-const LEGACY_LINES_MAX: usize = 8;
+/// Bytes for the problems. A peer receives about 50 bytes of a report per heartbeat.
+const PROBLEMS_MAX: usize = 3840;
+/// Bytes for the texts about one group.
+const GROUP_MAX: usize = 960;
+/// Maximum number of warnings, and of failed probes, per group.
+const LISTED_MAX: usize = 7;
 const TRUNCATION_SUFFIX: &str = "... (see `xbeat status` there)";
 /// Bytes reserved for the [`Code::ProblemsOmitted`] line.
 const OMISSION_RESERVE: usize = 200;
@@ -56,7 +49,7 @@ impl Throttle {
 }
 
 fn encode(problems: &[&Problem], me: &str) -> Vec<String> {
-    let mut budget = capacity(Topic::Problems) - OMISSION_RESERVE;
+    let mut budget = PROBLEMS_MAX - OMISSION_RESERVE;
     let mut lines = Vec::new();
     for line in problems.iter().map(|problem| problem.to_report_line()) {
         if let Some(rest) = budget.checked_sub(line.len() + 1) {
@@ -69,17 +62,17 @@ fn encode(problems: &[&Problem], me: &str) -> Vec<String> {
     lines
 }
 
-/// Returns the report with these problems, and the [`readiness_lines`] of each group.
-pub(in crate::control) fn build(problems: &[String], groups: &[(&str, Vec<String>)]) -> NodeReport {
-    let parsed = groups.iter().filter_map(|(group, lines)| parse_readiness(group, lines.iter().cloned()));
-    let mut readiness: Vec<Readiness> = parsed.collect();
-    if groups.iter().flat_map(|(_, lines)| lines).map(String::len).sum::<usize>() > READINESS_MAX {
+/// Returns the report with these problems, and the readiness of the groups about which there is anything to say.
+pub(in crate::control) fn build(problems: &[String], mut readiness: Vec<Readiness>) -> NodeReport {
+    readiness.iter_mut().for_each(shorten);
+    if readiness.iter().map(text_len).sum::<usize>() > READINESS_MAX {
         for Readiness { blocker, warnings, probe_failures, .. } in &mut readiness {
             *blocker = blocker.as_deref().map(|text| truncate(text, SHORT_BLOCKER_MAX));
             warnings.clear();
             probe_failures.clear();
         }
     }
+    readiness.retain(|found| found.has_text() || found.is_unreached);
     NodeReport { problems: problems.to_vec(), readiness }
 }
 
@@ -110,95 +103,73 @@ fn reported_by(peer: &str, mut problem: Problem) -> Problem {
     problem
 }
 
-/// Returns the lines of [`Topic::Group`]. `warnings` come from the executor, and the `extra` problems are
-/// appended to them.
-pub(in crate::control) fn readiness_lines(
+/// Returns whether a group could run on this node. `warnings` come from the executor, and `own` are the problems
+/// that this node observes.
+pub(in crate::control) fn own_readiness(
     group: &GroupStatus,
     me: &str,
     warnings: &[String],
-    extra: &[&Problem],
-) -> Vec<String> {
-    let instance =
-        group.databases.iter().flat_map(|database| &database.nodes).find(|instance| instance.node == me);
-    let blocker = instance.and_then(|instance| instance.problem.clone());
-    let (blocking, extra): (Vec<&Problem>, Vec<&Problem>) =
-        extra.iter().partition(|problem| problem.code() == Code::ProbePortUnavailable);
-    let blocker = blocker
+    own: &[Problem],
+) -> Readiness {
+    let with_code = |code: Code| {
+        own.iter()
+            .filter(move |found| found.code() == code && found.subject.group.as_ref() == Some(&group.name))
+    };
+    let mut instances = group.databases.iter().flat_map(|database| &database.nodes);
+    let blocker = instances
+        .find(|instance| instance.node == me)
+        .and_then(|instance| instance.problem.clone())
         .or_else(|| group.services.as_ref().and_then(ServicesStatus::unhealthy_reason))
         .or_else(|| group.missing_text())
-        .or_else(|| blocking.first().map(|problem| problem.message().into()));
-    let mut lines = vec![blocker.unwrap_or_default()];
-    lines.extend_from_slice(warnings);
-    lines.extend(
-        extra.iter().filter(|problem| problem.severity > Severity::Info).map(|problem| problem.to_string()),
-    );
-    if !group.probe_failures.is_empty() {
-        lines.push(String::new());
-        lines.extend_from_slice(&group.probe_failures);
+        .or_else(|| with_code(Code::ProbePortUnavailable).next().map(|problem| problem.message().into()));
+    let lost_clients = with_code(Code::ClientsLost).filter(|problem| problem.severity > Severity::Info);
+    Readiness {
+        group: group.name.clone(),
+        blocker,
+        warnings: warnings.iter().cloned().chain(lost_clients.map(Problem::to_string)).collect(),
+        probe_failures: group.probe_failures.clone(),
+        is_unreached: false,
     }
-    truncate_legacy(lines)
 }
 
-/// Truncates the longest lines until all fit, so that no problem is lost entirely.
-fn truncate_legacy(mut lines: Vec<String>) -> Vec<String> {
-    let budget = capacity(Topic::Group(GroupId::FIRST));
-    if lines.len() > LEGACY_LINES_MAX {
-        // The probe results are at the end, after their empty line.
-        let probes = lines
-            .iter()
-            .skip(1)
-            .position(String::is_empty)
-            .map_or_else(Vec::new, |index| lines.split_off(index + 1));
-        lines.truncate(LEGACY_LINES_MAX - 3);
-        lines.push(format!("more warnings{TRUNCATION_SUFFIX}"));
-        lines.extend(probes.into_iter().take(2));
+/// Returns the bytes that a group's texts take in a report, with one for each length.
+fn text_len(Readiness { blocker, warnings, probe_failures, .. }: &Readiness) -> usize {
+    blocker.iter().chain(warnings).chain(probe_failures).map(|text| text.len() + 1).sum()
+}
+
+/// Fits a group's texts into [`GROUP_MAX`]. It truncates the longest first, so that none is lost entirely.
+fn shorten(readiness: &mut Readiness) {
+    for list in [&mut readiness.warnings, &mut readiness.probe_failures] {
+        if list.len() > LISTED_MAX {
+            list.truncate(LISTED_MAX - 1);
+            list.push(format!("more{TRUNCATION_SUFFIX}"));
+        }
     }
-    let share = budget / lines.len() - 1;
-    while lines.iter().map(|line| line.len() + 1).sum::<usize>() > budget
-        && let Some(longest) =
-            lines.iter_mut().max_by_key(|line| line.len()).filter(|line| line.len() > share)
-    {
-        longest.truncate(longest.floor_char_boundary(share - TRUNCATION_SUFFIX.len()));
+    let mut total = text_len(readiness);
+    let Readiness { blocker, warnings, probe_failures, .. } = readiness;
+    let mut texts: Vec<&mut String> = blocker.iter_mut().chain(warnings).chain(probe_failures).collect();
+    let share = GROUP_MAX / texts.len().max(1) - 1;
+    texts.sort_by_key(|text| Reverse(text.len()));
+    for text in texts {
+        if total <= GROUP_MAX {
+            break;
+        }
+        total -= text.len();
+        text.truncate(text.floor_char_boundary(share - TRUNCATION_SUFFIX.len()));
         // A truncated command would be dangerous to run.
-        if longest.matches('`').count() % 2 == 1 {
-            longest.truncate(longest.rfind('`').unwrap_or_default());
+        if text.matches('`').count() % 2 == 1 {
+            text.truncate(text.rfind('`').unwrap_or_default());
         }
-        longest.push_str(TRUNCATION_SUFFIX);
+        text.push_str(TRUNCATION_SUFFIX);
+        total += text.len();
     }
-    lines
-}
-
-/// Parses [`readiness_lines`]. Returns `None` if they say nothing.
-pub(in crate::control) fn parse_readiness(
-    group: &str,
-    mut lines: impl Iterator<Item = String>,
-) -> Option<Readiness> {
-    let blocker = lines.next().filter(|line| !line.is_empty());
-    let warnings = lines.by_ref().take_while(|line| !line.is_empty()).collect();
-    let probe_failures = lines.collect();
-    Some(Readiness { blocker, warnings, probe_failures, ..Readiness::new(group) }).filter(Readiness::has_text)
-}
-
-/// Converts the legacy report of a peer that sends no codes into problems.
-pub(in crate::control) fn problems_from_legacy(
-    report: &PeerReportStatus,
-    group: &GroupStatus,
-) -> Vec<Problem> {
-    let blocked = report.blocker.iter().map(|reason| match group.databases.first() {
-        Some(database) => {
-            Details::DatabaseBlocked { database: database.name.clone(), reason: reason.into(), cause: None }
-        }
-        None => Details::ServicesBlocked { reason: reason.into() },
-    });
-    let service_warnings = report.warnings.iter().map(|text| Details::ServiceWarning { text: text.into() });
-    let on_peer = blocked.chain(service_warnings).map(|details| details.on(&report.node));
-    let probes =
-        report.probe_failures.iter().map(|text| Problem::from(Details::ProbeFailed { text: text.into() }));
-    on_peer.chain(probes).map(|problem| reported_by(&report.node, problem.in_group(&group.name))).collect()
 }
 
 #[cfg(test)]
 mod tests {
+    use agent_common::{NodeId, NodeSet};
+    use agent_core::reports::Reports;
+
     use super::*;
     use crate::control::problems::fill_in;
     use crate::control::problems::testing::{assert_first, healthy, names};
@@ -209,12 +180,12 @@ mod tests {
 
     fn received(own: &[Problem]) -> Vec<Problem> {
         let problems = Throttle::default().lines(own, "beta", Instant::ZERO).to_vec();
-        assert!(problems.join("\n").len() <= capacity(Topic::Problems));
-        decode(&build(&problems, &[]), "beta")
+        assert!(problems.join("\n").len() <= PROBLEMS_MAX);
+        decode(&build(&problems, Vec::new()), "beta")
     }
 
-    fn received_readiness(lines: Vec<String>) -> Option<PeerReportStatus> {
-        readiness(&build(&[], &[("web", lines)]), "web", "beta")
+    fn received_readiness(own: Readiness) -> Option<PeerReportStatus> {
+        readiness(&build(&[], vec![own]), "web", "beta")
     }
 
     #[test]
@@ -244,7 +215,7 @@ mod tests {
         fill_in(
             &mut status,
             Vec::new(),
-            decode(&build(&names([r#"{"code":"later","severity":"warning"}"#]), &[]), "beta"),
+            decode(&build(&names([r#"{"code":"later","severity":"warning"}"#]), Vec::new()), "beta"),
         );
         assert_first(&status, Code::DetailsUnavailable, "beta reports later. See `xbeat status` on beta.");
     }
@@ -260,41 +231,76 @@ mod tests {
     }
 
     #[test]
-    fn the_largest_report_can_be_sent() {
-        let names: Vec<String> = (0..64).map(|group| format!("{group:063}")).collect();
-        let groups: Vec<_> = names.iter().map(|name| (name.as_str(), vec!["x ".repeat(200); 2])).collect();
-        let report = build(&["x".repeat(capacity(Topic::Problems))], &groups);
-        let lengths =
-            report.readiness.iter().map(|found| found.group.len() + found.blocker.as_ref().unwrap().len());
-        // Each entry has six bytes of lengths and flags.
-        let length = capacity(Topic::Problems) + lengths.map(|length| length + 6).sum::<usize>();
-        assert!(report.readiness.len() == 64 && length + 100 < agent_core::reports::REPORT_MAX, "{length}");
-    }
-
-    #[test]
-    fn a_long_legacy_report_is_truncated_without_losing_problems() {
-        let mut web = healthy().groups.remove(0);
-        web.probe_failures = names(["port 80 is closed"]);
-        for count in [1, 30] {
-            let warnings = vec![format!("MyISAM tables: run `{}`", "x".repeat(2000)); count];
-            let lines = readiness_lines(&web, "beta", &warnings, &[]);
-            assert!(lines.join("\n").len() <= 960, "{lines:?}");
-            let report = received_readiness(lines).unwrap();
-            assert_eq!(report.warnings[0], "MyISAM tables: run ... (see `xbeat status` there)");
-            assert_eq!(report.probe_failures, web.probe_failures);
+    fn the_largest_reports_are_sent() {
+        let beta = NodeId::new(1).unwrap();
+        for (count, length) in [(1, 2000), (1, 20), (LISTED_MAX, 3), (30, 400)] {
+            let texts = vec!["x".repeat(length); count];
+            let group = |index| Readiness {
+                group: format!("{index:063}"),
+                blocker: texts.first().cloned(),
+                warnings: texts.clone(),
+                probe_failures: texts.clone(),
+                is_unreached: true,
+            };
+            let report = build(&["x".repeat(PROBLEMS_MAX)], (0..64).map(group).collect());
+            assert_eq!(report.readiness.iter().filter(|found| found.blocker.is_some()).count(), 64);
+            let [mut sender, mut receiver] = [beta, NodeId::FIRST].map(|me| Reports::new(me, [0; 3], []));
+            sender.publish(report.clone());
+            for _ in 0..u8::MAX {
+                receiver.receive(beta, &sender.poll(NodeSet::from_iter([NodeId::FIRST])).unwrap());
+            }
+            assert_eq!(receiver.report(beta), Some(&report), "{count} texts of {length} bytes");
         }
     }
 
     #[test]
-    fn a_legacy_report_is_converted_into_problems() {
+    fn long_texts_are_truncated_without_losing_short_ones() {
         let mut web = healthy().groups.remove(0);
+        web.probe_failures = names(["port 80 is closed", "port 443 is closed"]);
+        for count in [1, 30] {
+            let warnings = vec![format!("MyISAM tables: run `{}`", "\u{20ac}".repeat(2000)); count];
+            let report = build(&[], vec![own_readiness(&web, "beta", &warnings, &[])]);
+            let sent = &report.readiness[0];
+            assert!(text_len(sent) <= GROUP_MAX, "{sent:?}");
+            assert_eq!(sent.warnings[0], "MyISAM tables: run ... (see `xbeat status` there)");
+            assert_eq!(sent.warnings.last().unwrap().starts_with("more..."), count > LISTED_MAX);
+            assert_eq!(sent.probe_failures, web.probe_failures);
+        }
+    }
+
+    #[test]
+    fn the_readiness_arrives_with_each_text_in_its_own_field() {
+        let mut web = healthy().groups.remove(0);
+        assert_eq!(build(&[], vec![own_readiness(&web, "beta", &[], &[])]), NodeReport::default());
         web.probe_failures = names(["port 80 is closed"]);
-        let mut lines = readiness_lines(&web, "beta", &names(["too old"]), &[]);
-        assert_eq!(lines.join("\n"), "\ntoo old\n\nport 80 is closed");
-        lines[0] = "nginx: exit 1".to_owned();
-        let report = received_readiness(lines).unwrap();
-        let codes: Vec<Code> = problems_from_legacy(&report, &web).iter().map(Problem::code).collect();
-        assert_eq!(codes, [Code::ServicesBlocked, Code::ServiceWarning, Code::ProbeFailed]);
-        assert_eq!(received_readiness(names([""])), None);
+        let warnings = names(["", "too old"]);
+        let occupied = |group| {
+            Details::ProbePortUnavailable { port: 61000, error: "in use".to_owned() }
+                .on("beta")
+                .in_group(group)
+        };
+        let own = [occupied("mail"), occupied("web")];
+        let expected = PeerReportStatus {
+            node: "beta".to_owned(),
+            blocker: Some(own[1].message().into()),
+            warnings: warnings.clone(),
+            probe_failures: web.probe_failures.clone(),
+        };
+        assert_eq!(received_readiness(own_readiness(&web, "beta", &warnings, &own)), Some(expected));
+    }
+
+    #[test]
+    fn an_unreached_group_is_reported_even_without_a_text() {
+        let web = Readiness { group: "web".to_owned(), is_unreached: true, ..Readiness::default() };
+        assert!(build(&[], vec![web.clone()]).is_unreached("web"));
+        assert_eq!(received_readiness(web), None);
+    }
+
+    #[test]
+    fn a_peer_cannot_send_escape_sequences() {
+        let blocker = Some("a\u{1b}[2J".to_owned());
+        let received =
+            received_readiness(Readiness { group: "web".to_owned(), blocker, ..Readiness::default() });
+        assert_eq!(received.unwrap().blocker.unwrap(), "a?[2J");
     }
 }

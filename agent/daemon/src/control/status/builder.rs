@@ -42,7 +42,7 @@ impl StatusInputs<'_> {
     pub(in crate::control) fn diagnose(&self) -> (Status, Vec<Problem>) {
         let mut status = self.base_status();
         let mut observed = self.local_problems(&status);
-        let reported = self.peer_problems(&status);
+        let reported = self.peer_problems();
         observed.extend(self.judge_probes(&reported));
         let own = problems::fill_in(&mut status, observed, reported);
         (status, own)
@@ -56,9 +56,10 @@ impl StatusInputs<'_> {
         found.extend(settings.links.iter().filter_map(|link| self.send_problem(link)));
         found.extend(self.agent.reload_blockers.iter().map(|details| details.clone().on(me)));
         found.extend(bgp::problems(self));
-        found.extend(
-            settings.known_nodes().filter_map(|(id, node)| Some(self.missing_report(id)?.on(&node.name))),
-        );
+        for (id, node) in settings.known_nodes() {
+            let unknown = self.unsupported_release(id).into_iter().chain(self.missing_report(id));
+            found.extend(unknown.map(|details| details.on(&node.name)));
+        }
         let duplicated = NodeId::all().zip(&self.snapshot.nodes).filter(|(_, view)| view.is_duplicated);
         found.extend(
             duplicated.map(|(id, _)| problems::rejected::duplicate_node(settings.node_name(id), status)),
@@ -109,20 +110,10 @@ impl StatusInputs<'_> {
     }
 
     /// Returns the problems that reachable peers report.
-    fn peer_problems(&self, status: &Status) -> Vec<Problem> {
-        let mut found = Vec::new();
-        for (id, peer) in self.agent.settings.known_nodes() {
-            let Some(report) = self.peer_report(id) else { continue };
-            if !self.sends_legacy_reports(id) {
-                found.extend(peer_reports::decode(report, &peer.name));
-                continue;
-            }
-            for group in &status.groups {
-                let reports = group.peer_reports.iter().filter(|report| report.node == peer.name);
-                found.extend(reports.flat_map(|report| peer_reports::problems_from_legacy(report, group)));
-            }
-        }
-        found
+    fn peer_problems(&self) -> Vec<Problem> {
+        let nodes = self.agent.settings.known_nodes();
+        let reports = nodes.filter_map(|(id, peer)| Some((self.peer_report(id)?, &peer.name)));
+        reports.flat_map(|(report, peer)| peer_reports::decode(report, peer)).collect()
     }
 
     /// Returns the status without its problems.
@@ -287,7 +278,7 @@ impl StatusInputs<'_> {
             differs: consistency::differing_parts(view.differences, settings),
             delayed: view.is_delayed,
             considers_us_dead: view.considers_us_dead,
-            is_reporting: self.agent.reports.is_arriving(id),
+            is_reporting: self.agent.reports.exchange.is_arriving(id),
             fence: services::fence(settings, self.services, &view, id, self.now),
             version: release.map(|release| release.to_string()),
             stopped: view.has_left,

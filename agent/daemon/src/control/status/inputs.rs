@@ -21,10 +21,9 @@ use crate::channels::stats::Stats;
 use crate::channels::thread_events::InterfaceView;
 use crate::control::events::maintenance::MaintenanceOrigin;
 use crate::control::heartbeat_gaps::GapTracker;
-use crate::control::problems::peer_reports::FIRST_RELEASE_WITH_CODES;
 use crate::control::reachability::results::ProbeResults;
 use crate::control::reachability::suspicion::Suspicion;
-use crate::control::reports::{CarriedReports, PeerReports};
+use crate::control::reports::{CarriedReports, OLDEST_PEER, PeerReports};
 use crate::control::status::releases::Releases;
 use crate::control::transitions::TransitionHistory;
 use crate::handover::process::Process;
@@ -104,11 +103,6 @@ impl AgentInfo {
 }
 
 impl StatusInputs<'_> {
-    /// Returns whether a peer runs a release that reports problems without codes.
-    pub(in crate::control) fn sends_legacy_reports(&self, id: NodeId) -> bool {
-        self.agent.releases.get(id).is_some_and(|release| release < FIRST_RELEASE_WITH_CODES)
-    }
-
     /// Returns the report of a reachable peer, if it is known.
     pub(in crate::control) fn peer_report(&self, id: NodeId) -> Option<&NodeReport> {
         self.agent.reports.exchange.report(id).filter(|_| self.is_reachable(id))
@@ -117,6 +111,13 @@ impl StatusInputs<'_> {
     /// Returns the problem of a reachable peer whose report is unknown.
     pub(in crate::control) fn missing_report(&self, id: NodeId) -> Option<Details> {
         self.agent.reports.missing(id, self.now, &self.agent.settings).filter(|_| self.is_connected(id))
+    }
+
+    /// Returns the problem of a reachable peer whose release is too old.
+    pub(in crate::control) fn unsupported_release(&self, id: NodeId) -> Option<Details> {
+        let is_unsupported = self.is_reachable(id) && !self.agent.reports.may_exchange(id);
+        let version = self.agent.releases.get(id).filter(|_| is_unsupported)?;
+        Some(Details::ReleaseUnsupported { version: version.to_string(), oldest: OLDEST_PEER.to_string() })
     }
 
     /// Returns whether heartbeats pass in both directions between this node and a peer.

@@ -43,7 +43,7 @@ pub(in crate::control) fn ready_nodes(
     view: &GroupView,
 ) -> Vec<NodeId> {
     let mut candidates = failover_candidates(inputs, group, view).unwrap_or_default();
-    // The report of an earlier release may never come, and must not block its upgrade.
+    // An unsupported release sends no report, which must not block its upgrade.
     let is_unknown =
         |node| inputs.missing_report(node).is_some_and(|problem| problem != Details::ReportUnavailable {});
     candidates.retain(|node| !lacks_address(inputs, id, view, *node) && !is_unknown(*node));

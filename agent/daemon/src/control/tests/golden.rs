@@ -338,7 +338,7 @@ fn status_and_metrics_match_their_golden_files() {
         agent.transitions.update(&mut agent.reports.exchange, context, [NOW, Instant::NEVER]).len(),
         1
     );
-    agent.reports.record_release(node(1), Release::FIRST, NOW, &agent.settings);
+    agent.reports.record_release(node(1), Release::FIRST, NOW);
     let inputs = StatusInputs {
         agent: &agent,
         snapshot: &snapshot(),

@@ -76,9 +76,9 @@ impl TransitionHistory {
             history.groups.insert(name.clone(), GroupHistory { publisher, ..GroupHistory::default() });
         }
         let me = settings.node_name(settings.me);
-        for (id, group) in settings.listed_groups() {
+        for (_, group) in settings.listed_groups() {
             let exit = fresh_start.and_then(|boot| log.exit(&group.name, me, boot, started_at));
-            history.add(id, Vec::from_iter(exit), reports, settings);
+            reports.observe(&group.name, exit);
         }
         history
     }

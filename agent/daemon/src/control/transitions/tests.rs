@@ -13,10 +13,10 @@ use agent_api::request::Request;
 use agent_api::states::Word::Known;
 use agent_api::states::{InterfaceChange, SessionState};
 use agent_api::transitions::GroupTransition;
-use agent_common::{Cause, Explanation, GroupId, Name, NodeId, NodeSet};
+use agent_common::{Cause, GroupId, NodeId, NodeSet};
 use agent_config::addresses::monitored_interfaces;
 use agent_config::settings::Settings;
-use agent_core::reports::{Accuracy, Fact, FactKind, Reached, Reports};
+use agent_core::reports::{Accuracy, CauseDetails, Fact, FactKind, Reached, Reports};
 use agent_core::{
     Change, GroupState, GroupView, Instant, LeaseReason, NodeView, PeerState, Snapshot, Transition,
 };
@@ -112,8 +112,13 @@ impl Node {
         self.history.list(Some("web")).into_iter().next().unwrap()
     }
 
-    fn explanation(&self) -> Option<Explanation> {
-        self.history.explanations.own.get(&WEB).map(|(explanation, _)| *explanation)
+    /// Returns the newest cause that this node knows a holder to have given for losing its lease, with the epoch.
+    fn last_loss(&self) -> Option<(u64, &CauseDetails)> {
+        let losses = self.reports.facts("web").iter().filter_map(|fact| {
+            let FactKind::Released(released) = &fact.kind else { return None };
+            Some((fact.lease.epoch, &released.loss.as_ref()?.cause))
+        });
+        losses.last()
     }
 }
 
@@ -524,43 +529,18 @@ fn a_routed_vip_counts_from_its_last_session_until_a_peer_reaches_it() {
             lease: lease.clone(),
             kind: FactKind::Reached(Reached { delay: ms(millis), is_answered }),
         }];
-        let Node { history, reports, settings, .. } = &mut cluster.nodes[GAMMA];
-        history.add(WEB, facts, reports, settings);
+        cluster.nodes[GAMMA].reports.observe("web", facts);
         assert_eq!(cluster.history(ALL), [format!("alpha > beta, failed, {expected}")]);
     }
     assert_eq!(cluster.nodes[BETA].last().accuracy, Some(Known(Accuracy::Measured)));
     assert_eq!(cluster.nodes[BETA].history.totals("web").downtime, ms(30_003));
 }
 
+/// Its agent has no report to send, so the history has only what its peers observe.
 #[test]
-fn a_holder_of_release_0_4_explains_its_own_failover() {
+fn the_failover_from_an_unsupported_release_is_listed_without_a_cause() {
     let mut cluster = Cluster::new();
     cluster.stop_serving(PEERS, 0, false);
-    let until_ns = cluster.now.before(ms(700)).0;
-    let detail = Name::truncated("nginx: exit ...");
-    let explanation =
-        Explanation { group: WEB, epoch: cluster.epoch, cause: Cause::Failed, number: 1, detail, until_ns };
-    let Node { history, reports, settings, .. } = &mut cluster.nodes[BETA];
-    history.receive_explanation(id(ALPHA), &explanation, [cluster.now; 2], reports, settings);
     cluster.take_over(PEERS, BETA, 3);
-    assert_eq!(cluster.history(PEERS), ["alpha > beta, failed, 703 ms (estimate)"]);
-
-    let why = "nginx failed on alpha: exit code 1".to_owned();
-    let line = serde_json::to_string(&GroupTransition {
-        why: why.clone(),
-        outage: None,
-        ..cluster.nodes[BETA].last()
-    });
-    let reports = &mut cluster.nodes[GAMMA].reports;
-    TransitionHistory::receive_legacy_lines(
-        "alpha",
-        "web",
-        &format!("{{}}\nlater\n{}", line.unwrap()),
-        cluster.now,
-        reports,
-    );
-    assert_eq!(cluster.history(PEERS), ["alpha > beta, failed, 703 ms (estimate)"]);
-    assert_eq!(cluster.nodes[BETA].last().why, why);
-    assert!(cluster.nodes[BETA].history.legacy_lines("web", "beta")[0].contains(r#""outage_ms":703"#));
-    assert_eq!(cluster.nodes[GAMMA].history.legacy_lines("web", "gamma"), [""; 0]);
+    assert_eq!(cluster.history(PEERS), ["alpha > beta, unknown, 3 ms (estimate)"]);
 }

@@ -6,9 +6,9 @@
 
 use std::time::Duration;
 
+use agent_common::GroupId;
 use agent_common::ids::MAX_GROUPS;
-use agent_common::{Explanation, GroupId};
-use agent_core::{Event, Instant};
+use agent_core::Instant;
 
 use crate::heartbeat::rt::Rt;
 
@@ -22,24 +22,15 @@ struct RequestedGate {
 /// The current or last drill, and the state that is deferred until its end.
 pub(super) struct Drill {
     is_on: bool,
-    since: Instant,
     until: Instant,
     /// By group.
     gates: [RequestedGate; MAX_GROUPS],
-    /// By group: the cause of its failover, to be sent after the drill.
-    deferred: [Option<Explanation>; MAX_GROUPS],
 }
 
 impl Drill {
     pub(super) const fn new() -> Self {
         let shut = RequestedGate { epoch: 0, expiry: Instant::ZERO };
-        Self {
-            is_on: false,
-            since: Instant::ZERO,
-            until: Instant::ZERO,
-            gates: [shut; MAX_GROUPS],
-            deferred: [None; MAX_GROUPS],
-        }
+        Self { is_on: false, until: Instant::ZERO, gates: [shut; MAX_GROUPS] }
     }
 
     pub(super) const fn is_on(&self) -> bool {
@@ -50,7 +41,6 @@ impl Drill {
 impl Rt {
     pub(super) fn start_drill(&mut self, duration: Duration, now: Instant) {
         self.drill.is_on = true;
-        self.drill.since = now;
         self.drill.until = now.after(duration);
         self.apply_drill_state();
     }
@@ -62,12 +52,6 @@ impl Rt {
         }
         self.drill.is_on = false;
         self.apply_drill_state();
-        for index in 0..MAX_GROUPS {
-            let explanation = self.drill.deferred.get_mut(index).and_then(Option::take);
-            if let Some(explanation) = explanation {
-                self.node.handle(Event::TransitionCause(explanation), now);
-            }
-        }
     }
 
     fn apply_drill_state(&mut self) {
@@ -95,15 +79,5 @@ impl Rt {
             probe_ports.set_expiry(group, expiry);
         }
         self.parts.queues.gates.set(group, expiry != Instant::ZERO);
-    }
-
-    /// Passes the cause of a failover or switchover to the core. It is sent in only a few heartbeats, so it
-    /// is deferred during a drill.
-    pub(super) fn explain(&mut self, explanation: Explanation, now: Instant) {
-        let deferred = self.drill.deferred.get_mut(explanation.group.index());
-        match deferred.filter(|_| self.drill.is_on) {
-            Some(entry) => *entry = Some(Explanation { until_ns: self.drill.since.0, ..explanation }),
-            None => self.handle(Event::TransitionCause(explanation), now),
-        }
     }
 }

@@ -376,9 +376,6 @@ impl Rt {
                 Command::Operate { ticket, operation } => {
                     self.handle(Event::Operator { ticket, command: operation }, now)
                 }
-                Command::Explain(explanation) => self.explain(explanation, now),
-                Command::SendReport(fragment) => self.handle(Event::PeerReport(fragment), now),
-                Command::ForgetLegacy => self.handle(Event::LegacyPeersGone, now),
                 Command::SendDatagram(datagram) => self.handle(Event::Datagram(datagram), now),
                 Command::Pause { ticket, purpose } => self.pause(ticket, purpose, now),
                 Command::Keys(keyring) => {
@@ -495,14 +492,8 @@ impl Rt {
             self.parts.queues.leases.record_release(node, release);
             self.send_event(ThreadEvent::PeerIdentified { at: now, node, name, release });
         }
-        if let Some((node, sent_at, explanation)) = self.slot_reader.take_explanation(index) {
-            self.send_event(ThreadEvent::Explained { at: now, sent_at, node, explanation });
-        }
         if let Some((node, datagram)) = self.slot_reader.take_datagram(index) {
             self.send_event(ThreadEvent::Datagram { at: now, node, datagram });
-        }
-        if let Some((node, fragment)) = self.slot_reader.take_fragment(index) {
-            self.send_event(ThreadEvent::PeerReport { at: now, node, fragment });
         }
     }
 }

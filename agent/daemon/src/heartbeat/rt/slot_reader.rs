@@ -4,7 +4,7 @@
 
 use agent_common::maps::PeerSlot;
 use agent_common::wire::{Names, at, decode_into};
-use agent_common::{Datagram, Explanation, LinkId, Name, NodeId, Release, ReportFragment};
+use agent_common::{Datagram, LinkId, Name, NodeId, Release};
 use agent_core::{Instant, LinkSample, PeerSample};
 use agent_kernel::xdp::mapped::MappedSlots;
 
@@ -26,10 +26,6 @@ struct Peer {
     sample: PeerSample,
     /// The incarnation, name and release that the peer last sent.
     last_identity: (u64, Name, Release),
-    /// The cause of a failover or switchover that it last sent.
-    last_explanation: Option<Explanation>,
-    /// The peer report fragment that it last sent.
-    last_fragment: Option<ReportFragment>,
     /// The send time of its last heartbeat with a datagram. Each link delivers a copy.
     last_datagram_ns: u64,
 }
@@ -49,8 +45,6 @@ impl Peer {
             socket: PeerSlot::EMPTY,
             sample: PeerSample::empty(node, Instant::ZERO),
             last_identity: (0, Name::NONE, Release::FIRST),
-            last_explanation: None,
-            last_fragment: None,
             last_datagram_ns: 0,
         }
     }
@@ -104,15 +98,6 @@ impl SlotReader {
         Some((beat.node, beat.name, release))
     }
 
-    /// Returns the cause of a failover or switchover with its send time, if the peer sent a new one.
-    pub(super) fn take_explanation(&mut self, index: usize) -> Option<(NodeId, Instant, Explanation)> {
-        let peer = self.peers.get_mut(index)?;
-        let beat = &peer.sample.beat;
-        let received = beat.explanation?;
-        let is_new = peer.last_explanation.replace(received) != Some(received);
-        is_new.then_some((beat.node, Instant(beat.sent_ns), received))
-    }
-
     /// Returns the datagram of the peer's latest heartbeat, once.
     pub(super) fn take_datagram(&mut self, index: usize) -> Option<(NodeId, Datagram)> {
         let peer = self.peers.get_mut(index)?;
@@ -120,14 +105,6 @@ impl SlotReader {
         let received = beat.datagram?;
         let is_new = std::mem::replace(&mut peer.last_datagram_ns, beat.sent_ns) != beat.sent_ns;
         is_new.then_some((beat.node, received))
-    }
-
-    /// Returns a fragment of the peer's report, if it sent a new one.
-    pub(super) fn take_fragment(&mut self, index: usize) -> Option<(NodeId, ReportFragment)> {
-        let peer = self.peers.get_mut(index)?;
-        let received = peer.sample.beat.report_fragment?;
-        let is_new = peer.last_fragment.replace(received) != Some(received);
-        is_new.then_some((peer.sample.beat.node, received))
     }
 
     /// Reads the slots of the peer at `index`, which contain everything received before `read_at`. `kernel`

@@ -73,9 +73,8 @@ fn the_holder_reports_why_it_lost_the_group() {
         let epoch = cluster.epoch;
         setup(&mut cluster);
         cluster.switch_over(reason);
-        let sent = cluster.nodes[ALPHA].explanation().unwrap();
-        let sent = (sent.cause, sent.epoch, sent.number, sent.detail.as_str().unwrap_or_default().to_owned());
-        assert_eq!(sent, (cause, epoch, number, detail.to_owned()), "case {index}");
+        let expected = CauseDetails { cause, number, detail: detail.to_owned() };
+        assert_eq!(cluster.nodes[GAMMA].last_loss(), Some((epoch, &expected)), "case {index}");
         assert_eq!(cluster.nodes[GAMMA].last().cause, Known(cause), "case {index}");
     }
 }
@@ -93,8 +92,6 @@ fn the_new_holder_reports_who_ran_takeover() {
     cluster.run_command(BETA, r#"{"command":"takeover"}"#);
     cluster.switch_over(LeaseReason::Takeover);
     assert_eq!(cluster.nodes[GAMMA].last().why, "maria ran `xbeat takeover` on beta");
-    let sent = cluster.nodes[BETA].explanation().unwrap();
-    assert_eq!((sent.cause, sent.epoch), (Cause::Takeover, cluster.epoch));
     // The group goes back and returns again, neither of which is caused by maria's command.
     for holder in [ALPHA, BETA] {
         cluster.wait(ALL, 1000);

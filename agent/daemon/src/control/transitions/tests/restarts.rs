@@ -1,10 +1,12 @@
 //! Tests of nodes that restart: with their event log, with an outdated one, and without any.
 
+use std::collections::BTreeMap;
+
 use jiff::Timestamp;
 
 use super::*;
 
-const BOOT: &str = "this boot";
+pub(super) const BOOT: &str = "this boot";
 
 impl Cluster {
     /// Replaces a node's process, which had been started in [`BOOT`]. `None` keeps its state.
@@ -103,7 +105,6 @@ fn a_fresh_start_explains_a_silence() {
         cluster.lose_alpha(PEERS);
         cluster.take_over(PEERS, BETA, 30);
         cluster.restart(ALPHA, Some(boot));
-        assert_eq!(cluster.nodes[ALPHA].explanation().map(|sent| sent.cause), Some(cause));
         cluster.set_holder(&[ALPHA], Some(BETA));
         let word = Known(cause).to_string();
         assert_eq!(cluster.history(ALL), [format!("alpha > beta, {word}, 430 ms or less")]);
@@ -185,4 +186,31 @@ fn the_event_log_of_release_0_4_is_listed_whole() {
     ];
     assert_eq!(cluster.history(&[GAMMA]), expected);
     assert_eq!(cluster.events(GAMMA), [""; 0]);
+}
+
+#[test]
+fn the_event_logs_of_all_releases_are_listed_whole() {
+    let mut listed_count = 0;
+    for (release, log) in
+        ["events.jsonl", "history-events.jsonl"].into_iter().flat_map(test_support::release_samples)
+    {
+        let mut cluster = Cluster::new();
+        cluster.nodes[GAMMA].log = log.lines().map(|line| EventLine::from(line.to_owned())).collect();
+        cluster.restart(GAMMA, Some(BOOT));
+        cluster.wait(&[GAMMA], SETTLED_MS);
+        let listed = cluster.nodes[GAMMA].history.list(None);
+        // A transition that was published again replaces its earlier version.
+        let mut logged = BTreeMap::new();
+        for line in log.lines().filter(|line| !line.is_empty()) {
+            if let EventKind::Moved(moved) = serde_json::from_str::<Event>(line).unwrap().kind {
+                logged.insert((moved.group, moved.at), (moved.from, moved.to, moved.why));
+            }
+        }
+        for ((group, at), expected) in logged {
+            let found = listed.iter().find(|found| found.group == group && found.at == at).cloned();
+            assert_eq!(found.map(|found| (found.from, found.to, found.why)), Some(expected), "{release}");
+            listed_count += 1;
+        }
+    }
+    assert!(listed_count > 10, "{listed_count}");
 }
