@@ -11,6 +11,7 @@ use super::fact::{
     Accuracy, Attributed, CauseDetails, Downtime, Fact, FactKind, Facts, Interruption, LeaseId, Loss,
     Released, Resumed, ServiceEnd, Silence, Vanished, WallTime, Why,
 };
+use super::history::cause_of;
 use crate::base::config::Timing;
 use crate::base::{Change, Instant, LeaseReason, PeerState, Transition};
 
@@ -234,7 +235,7 @@ impl Recorder {
                 loss: None,
             })),
             (true, false) => (!self.is_resumed).then_some(FactKind::Acquired),
-            // A peer of release 0.4.0 does not report that itself.
+            // A peer of an unsupported release does not report that itself.
             (false, false) => (last.is_some() && has_restarted).then_some(FactKind::Acquired),
             (false, true) => None,
         };
@@ -304,10 +305,12 @@ impl Recorder {
                 if self.concerns(peer) {
                     self.peer_event = Some(PeerEvent::Left);
                 }
-                // The agent may exit before it has reported why it released the group.
+                // The agent may exit before it has reported why it released the group. If the cause is known,
+                // this may well be the next agent.
                 let ended = self
                     .ended()
-                    .filter(|(node, _, then)| *node == peer && at.since(*then) < SHUTDOWN_TIME);
+                    .filter(|(node, _, then)| *node == peer && at.since(*then) < SHUTDOWN_TIME)
+                    .filter(|(_, lease, _)| cause_of(known, lease) == Cause::Unknown);
                 return Vec::from_iter(
                     ended.map(|(_, lease, _)| attribution(lease, CauseDetails::new(Cause::Stopped))),
                 );

@@ -5,6 +5,7 @@ use agent_api::transitions::ADMIN_DOWN;
 use agent_common::Progress;
 use agent_core::{AddressRef, Failure};
 
+use super::restarts::BOOT;
 use super::*;
 use crate::control::tests::golden::database_report;
 
@@ -121,6 +122,18 @@ fn a_stopped_agent_may_exit_before_it_reports_the_cause() {
     cluster.take_over(PEERS, BETA, 3);
     cluster.set_peer_state(&[GAMMA], ALPHA, [PeerState::Up, PeerState::Leaving], 0);
     assert_eq!(cluster.history(PEERS), ["alpha > beta, stopped, 3 ms (estimate)"]);
+}
+
+#[test]
+fn a_stop_of_the_next_agent_does_not_explain_a_crash() {
+    let mut cluster = Cluster::new();
+    cluster.lose_alpha(PEERS);
+    cluster.take_over(PEERS, BETA, 30);
+    cluster.restart(ALPHA, Some(BOOT));
+    cluster.set_holder(&[ALPHA], Some(BETA));
+    cluster.wait(ALL, 500);
+    cluster.set_peer_state(PEERS, ALPHA, [PeerState::Up, PeerState::Leaving], 0);
+    assert_eq!(cluster.history(ALL), ["alpha > beta, crashed, 430 ms or less"]);
 }
 
 #[test]
