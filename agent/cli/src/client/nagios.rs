@@ -60,7 +60,7 @@ fn settled_status(mut fetch: impl FnMut() -> Result<Box<Status>, Failure>) -> Re
     loop {
         let result = fetch();
         let timeout = match &result {
-            Ok(status) if awaits_report(status) => REPORT_TIMEOUT,
+            Ok(status) if status.has_problem(Code::ReportPending, None) => REPORT_TIMEOUT,
             Ok(status) if has_just_started(status) && !status.problems.is_empty() => RESTART_TIMEOUT,
             Err(failure) if matches!(failure.exit, Exit::Failed | Exit::NotRunning) => RESTART_TIMEOUT,
             Ok(_) | Err(_) => Duration::ZERO,
@@ -74,13 +74,6 @@ fn settled_status(mut fetch: impl FnMut() -> Result<Box<Status>, Failure>) -> Re
 
 fn has_just_started(status: &Status) -> bool {
     clock::now().since(Instant(status.process.started_ns)) < RESTART_TIMEOUT
-}
-
-/// Returns whether a peer's report is pending. During an upgrade, that of another release may never come.
-fn awaits_report(status: &Status) -> bool {
-    let pending = status.problem_details.iter().filter(|problem| problem.is(Code::ReportPending));
-    let mut peers = pending.filter_map(|problem| status.find_node(problem.subject.node.as_ref()?));
-    peers.any(|peer| peer.version.as_ref().is_none_or(|version| *version == status.version))
 }
 
 fn evaluate_status(status: &Status) -> (Verdict, String) {
@@ -103,8 +96,10 @@ fn evaluate_status(status: &Status) -> (Verdict, String) {
     } else if !unchecked.is_empty() {
         (Verdict::Warning, format!("not checked: {}; {}", unchecked.join(", "), summarize(problems)))
     } else if problems.is_empty() && status.has_problem(Code::ReportPending, None) {
-        let verdict = if awaits_report(status) { Verdict::Unknown } else { Verdict::Ok };
-        (verdict, format!("{}; waiting for the other nodes' reports", describe_holders(&status.groups)))
+        (
+            Verdict::Unknown,
+            format!("{}; waiting for the other nodes' reports", describe_holders(&status.groups)),
+        )
     } else if problems.is_empty() {
         (Verdict::Ok, describe_holders(&status.groups))
     } else {
@@ -224,7 +219,7 @@ mod tests {
             ..NodeStatus::default()
         };
         Status {
-            version: "0.5.0".to_owned(),
+            version: "0.6.0".to_owned(),
             nodes: vec![beta],
             problem_details: vec![ProblemStatus::new(&Details::ReportPending {}.on("beta"), None)],
             ..status(Some("alpha"), Progress::Serving, &[])
@@ -232,9 +227,9 @@ mod tests {
     }
 
     #[test]
-    fn a_pending_report_is_unknown_except_during_an_upgrade() {
+    fn a_pending_report_is_unknown_even_during_an_upgrade() {
+        assert_eq!(evaluate_status(&pending("0.6.0")).0, Verdict::Unknown);
         assert_eq!(evaluate_status(&pending("0.5.0")).0, Verdict::Unknown);
-        assert_eq!(evaluate_status(&pending("0.4.0")).0, Verdict::Ok);
     }
 
     #[test]
