@@ -111,25 +111,32 @@ pub(in crate::control) fn own_readiness(
     warnings: &[String],
     own: &[Problem],
 ) -> Readiness {
-    let with_code = |code: Code| {
-        own.iter()
-            .filter(move |found| found.code() == code && found.subject.group.as_ref() == Some(&group.name))
-    };
-    let mut instances = group.databases.iter().flat_map(|database| &database.nodes);
-    let blocker = instances
-        .find(|instance| instance.node == me)
-        .and_then(|instance| instance.problem.clone())
-        .or_else(|| group.services.as_ref().and_then(ServicesStatus::unhealthy_reason))
-        .or_else(|| group.missing_text())
-        .or_else(|| with_code(Code::ProbePortUnavailable).next().map(|problem| problem.message().into()));
-    let lost_clients = with_code(Code::ClientsLost).filter(|problem| problem.severity > Severity::Info);
+    let lost_clients =
+        find(own, Code::ClientsLost, group).filter(|problem| problem.severity > Severity::Info);
     Readiness {
         group: group.name.clone(),
-        blocker,
+        blocker: blocker(group, me, own),
         warnings: warnings.iter().cloned().chain(lost_clients.map(Problem::to_string)).collect(),
         probe_failures: group.probe_failures.clone(),
         is_unreached: false,
     }
+}
+
+/// Returns the first reason why a group could not run on this node.
+fn blocker(group: &GroupStatus, me: &str, own: &[Problem]) -> Option<String> {
+    let mut instances = group.databases.iter().flat_map(|database| &database.nodes);
+    instances
+        .find(|instance| instance.node == me)
+        .and_then(|instance| instance.problem.clone())
+        .or_else(|| group.services.as_ref().and_then(ServicesStatus::unhealthy_reason))
+        .or_else(|| group.missing_text())
+        .or_else(|| Some(find(own, Code::ProbePortUnavailable, group).next()?.message().into()))
+}
+
+fn find<'p>(problems: &'p [Problem], code: Code, group: &GroupStatus) -> impl Iterator<Item = &'p Problem> {
+    problems
+        .iter()
+        .filter(move |found| found.code() == code && found.subject.group.as_ref() == Some(&group.name))
 }
 
 /// Returns the bytes that a group's texts take in a report, with one for each length.
