@@ -146,7 +146,7 @@ pub enum Failure {
 }
 
 /// A consistent copy of a peer's slot, the shared memory in which the kernel records that peer's heartbeats.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerSample {
     /// The time just *before* the slot (or socket) was read. The sample covers everything that arrived
     /// earlier.

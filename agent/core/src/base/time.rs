@@ -40,6 +40,14 @@ impl Instant {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
     }
 
+    /// Returns the earliest of `times` that is later than `self`, or [`Instant::NEVER`].
+    pub(crate) fn earliest_later<const N: usize>(self, times: [Self; N]) -> Self {
+        times
+            .into_iter()
+            .filter(|at| *at > self)
+            .fold(Self::NEVER, Self::min)
+    }
+
     /// Returns the first instant that is later than `self + span`.
     pub(crate) const fn just_after(self, span: Duration) -> Self {
         Self(self.after(span).0.saturating_add(1))

@@ -513,10 +513,7 @@ impl GroupEntry {
 
     /// Returns the time of the next timer-driven evaluation.
     fn next_wakeup(&self) -> Instant {
-        self.lease
-            .next_wakeup
-            .min(self.resources.next_wakeup())
-            .min(self.lease.drain.next_wakeup)
+        self.lease.next_wakeup().min(self.resources.next_wakeup())
     }
 
     /// Handles a VIP that is configured here although this node does not hold it.

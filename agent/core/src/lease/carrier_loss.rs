@@ -34,7 +34,7 @@ pub(super) struct CarrierLoss {
     lacks_candidate: bool,
     pub(super) is_due: bool,
     /// The time at which `is_due` may change without further events.
-    pub(super) next_wakeup: Instant,
+    pub(super) check_at: Instant,
 }
 
 impl CarrierLoss {
@@ -44,7 +44,7 @@ impl CarrierLoss {
         correlated_until: Instant::ZERO,
         lacks_candidate: false,
         is_due: false,
-        next_wakeup: Instant::NEVER,
+        check_at: Instant::NEVER,
     };
 
     pub(super) fn won(&mut self, context: &GroupContext<'_>) {
@@ -83,7 +83,7 @@ impl CarrierLoss {
             || context.local.carrier == Carrier::Lost
             || may_be_early && has_fresh_candidate(since, context);
         self.is_due = has_candidate && is_confirmed && now >= earliest;
-        self.next_wakeup = if now < earliest {
+        self.check_at = if now < earliest {
             earliest
         } else if may_be_early && !self.is_due {
             // Poll, because an unchanged heartbeat triggers no evaluation.

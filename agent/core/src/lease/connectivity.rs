@@ -92,13 +92,18 @@ impl Connectivity {
     pub(crate) fn explains_request(&self, context: &GroupContext<'_>) -> bool {
         let cluster = context.cluster;
         let own_score = cluster.score(cluster.settings.me);
-        let has_lasted = |since: Instant| cluster.now >= since.after(cluster.settings.reachtime / 2);
         context
             .claims
             .requesting
             .iter()
             .any(|node| cluster.score(node) > own_score)
-            && (!context.group.auto_failback || self.behind_since.is_some_and(has_lasted))
+            && (!context.group.auto_failback || cluster.now >= self.explains_requests_from(context))
+    }
+
+    /// Returns when a peer's higher score has lasted long enough to tell its request from a failback.
+    pub(super) fn explains_requests_from(&self, context: &GroupContext<'_>) -> Instant {
+        let since = self.behind_since.unwrap_or(Instant::NEVER);
+        since.after(context.cluster.settings.reachtime / 2)
     }
 }
 

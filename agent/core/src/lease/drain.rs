@@ -66,7 +66,6 @@ pub(crate) struct Drain {
     /// The time at which the drain fails unless a holder is known.
     holder_due_at: Instant,
     is_cancelled: bool,
-    pub(crate) next_wakeup: Instant,
 }
 
 impl Drain {
@@ -89,7 +88,6 @@ impl Drain {
             successor: None,
             holder_due_at: Instant::NEVER,
             is_cancelled: false,
-            next_wakeup: Instant::NEVER,
         }
     }
 
@@ -159,12 +157,16 @@ impl Drain {
                 self.state
             }
         };
-        self.next_wakeup = match self.state {
-            Arming { id } if now < arming_deadline(id) => arming_deadline(id),
-            Draining { until, .. } => until.min(self.holder_due_at),
-            Resetting { until, .. } => until,
-            Idle | Arming { .. } | Ended { .. } => Instant::NEVER,
-        };
+    }
+
+    /// Returns the time at which the present state ends without further events.
+    pub(super) fn deadline(&self) -> Instant {
+        match self.state {
+            DrainState::Arming { id } => arming_deadline(id),
+            DrainState::Draining { until, .. } => until.min(self.holder_due_at),
+            DrainState::Resetting { until, .. } => until,
+            DrainState::Idle | DrainState::Ended { .. } => Instant::NEVER,
+        }
     }
 
     fn begin(&mut self, id: DrainId, inputs: Inputs) -> DrainState {

@@ -106,7 +106,7 @@ fn transition_table() {
         drain.handle_report(report);
         drain.advance(inputs(tenure, now));
         assert_eq!(drain.state, expected, "{state:?} {report:?} {tenure:?}");
-        assert!(drain.next_wakeup > now);
+        assert!(drain.deadline() > now);
     }
 }
 
@@ -156,7 +156,7 @@ fn a_cancellation_does_not_affect_a_later_drain() {
     let mut drain = Drain::from_state(Idle, NodeSet::EMPTY);
     drain.cancel();
     drain.advance(inputs(Prepares, START));
-    assert!(drain.awaits_any(BETA, START) && !drain.awaits_any(BETA, drain.next_wakeup));
+    assert!(drain.awaits_any(BETA, START) && !drain.awaits_any(BETA, drain.deadline()));
     drain.handle_report(DrainReport {
         armed: BETA,
         ..NOTHING

@@ -81,15 +81,6 @@ impl FailbackDelay {
         }
     }
 
-    /// Returns the end of the delay, or [`Instant::NEVER`] if it has passed and needs no timer.
-    pub(super) fn ends_at(&self, now: Instant) -> Instant {
-        if self.until > now {
-            self.until
-        } else {
-            Instant::NEVER
-        }
-    }
-
     /// Records a failback. The next delay doubles if this one was followed by a request within `reachtime`.
     pub(crate) fn end(&mut self, reachtime: Duration, now: Instant) {
         let was_short = now < self.until.after(reachtime);

@@ -64,7 +64,8 @@ impl Lease {
             gate: Gate::new(has_first_services),
             split_brain: SplitBrainDetector::default(),
             reason: None,
-            next_wakeup: Instant::NEVER,
+            campaign_blocked_until: Instant::NEVER,
+            timer_at: Instant::NEVER,
         };
         if were_left_running {
             let wall_ms = config.wall_ms_at_zero.saturating_add(now.0 / 1_000_000);

@@ -24,7 +24,7 @@ impl Lease {
 
     /// Extends the lease in the Holding phase. Returns false if it has expired, or if another timer is due.
     fn extend(&mut self, group: &Group, cluster: &Cluster, out: &mut ActionQueue) -> bool {
-        if self.next_wakeup <= cluster.now {
+        if self.next_wakeup() <= cluster.now {
             return false;
         }
         self.candidacy.update_grant(self.phase, cluster);
@@ -32,8 +32,6 @@ impl Lease {
         if until <= cluster.now {
             return false;
         }
-        // `hold_until` schedules all of a holder's timers again.
-        self.next_wakeup = Instant::NEVER;
         self.hold_until(until, group, cluster, out);
         true
     }
@@ -147,18 +145,9 @@ impl Lease {
         self.hold_until(until, context.group, cluster, out);
     }
 
-    /// Sets the expiry of the lease, updates the gate, and schedules the holder's timers.
+    /// Sets the expiry of the lease, and updates the gate.
     fn hold_until(&mut self, until: Instant, group: &Group, cluster: &Cluster, out: &mut ActionQueue) {
         self.until = until;
-        // `might_run` is updated later in the evaluation. If it changes, the next renewal corrects this time.
-        let reset_at = self.watchdog_reset_at(self.exclusive.might_run, group, cluster);
-        self.wake_by(until);
-        self.wake_by(self.candidacy.raises_epoch_at(self.highest_epoch, cluster));
-        self.wake_by(self.switchover.failback_delay.ends_at(cluster.now));
-        self.wake_by(self.switchover.carrier_loss.next_wakeup);
-        self.wake_by(self.split_brain.next_wakeup(cluster.now));
-        self.wake_by(self.switchover.ranking.next_wakeup);
-        self.wake_by(reset_at);
         self.write_gate(GateActor::Agent, group.id, cluster.now, out);
     }
 
@@ -175,9 +164,8 @@ impl Lease {
             reason: cluster.promises.expiry_reason(cluster.now),
         };
         out.report(cluster.now, change);
-        match cluster.settings.gate {
-            GateKind::Kernel => self.wake_by(cluster.now.after(cluster.deadtime())),
-            GateKind::Userspace => self.enter(LeaseEvent::StepDown, cluster.now),
+        if cluster.settings.gate == GateKind::Userspace {
+            self.enter(LeaseEvent::StepDown, cluster.now);
         }
     }
 
@@ -185,16 +173,13 @@ impl Lease {
     /// grace period if exclusive services still run.
     fn wait_for_votes(&mut self, context: &GroupContext<'_>) {
         let now = context.cluster.now;
-        let gives_up_at = self.gives_up_at(context);
-        if now < gives_up_at {
-            self.wake_by(gives_up_at);
+        if now < self.gives_up_at(context) {
             return;
         }
         if self.phase == LeasePhase::Campaigning {
             self.campaign_timer
                 .lost(self.switchover.priority(context), context);
             self.reason = Some(Reason::Waiting);
-            self.wake_by(self.campaign_timer.backoff_until());
         }
         // The voters are free by now, so keeping this node's vote until the services have stopped would
         // protect nothing.

@@ -4,7 +4,7 @@ use agent_common::{NodeId, NodeSet};
 
 use crate::base::{ActionQueue, Change, Group, OperatorOverride, Reason};
 
-use super::ballot::{Ballot, Binding};
+use super::ballot::Ballot;
 use super::candidacy::{Candidacy, epoch_above};
 use super::{GroupContext, Lease, LeaseEvent};
 
@@ -14,10 +14,6 @@ impl Lease {
         self.vote(context, out);
         self.reservation.update_as_voter(&self.ballot, context);
         self.try_campaign(context, out);
-        match self.ballot.binding(context.group, context.cluster) {
-            Binding::InGrace { until } | Binding::ToPredecessor { until } => self.wake_by(until),
-            Binding::Free | Binding::Bound => {}
-        }
     }
 
     fn vote(&mut self, context: &GroupContext<'_>, out: &mut ActionQueue) {
@@ -68,8 +64,7 @@ impl Lease {
         match self.check_preconditions(context) {
             Some(wait) => {
                 self.reason = Some(self.refine_reason(wait.reason, context));
-                self.wake_by(wait.until);
-                self.wake_by(self.switchover.next_wakeup);
+                self.campaign_blocked_until = wait.until;
             }
             None => self.start_campaign(context, out),
         }

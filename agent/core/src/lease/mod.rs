@@ -42,6 +42,7 @@
 //! | exclusive services: when to start them, fence a peer, or kill them | `exclusive`, `writers`; `fencing`; `stopping` |
 //! | the sync set of a replicated group | `sync_set` |
 //! | split-brain detection with two nodes | `split_brain` |
+//! | the time of the next evaluation | `timers` |
 //! | output to the peers, the kernel and the next process | `claim`, `gate`, `handover` |
 
 mod ballot;
@@ -70,6 +71,7 @@ mod step_down;
 mod stopping;
 mod switchover;
 mod sync_set;
+mod timers;
 mod writers;
 
 use agent_common::{Beat, Claim, GroupId, NodeId, NodeSet};
@@ -169,9 +171,10 @@ pub(crate) struct Lease {
 
     /// The reason why this node does not serve the group.
     pub(crate) reason: Option<Reason>,
-    /// The time of the next timer-driven evaluation. Each evaluation and renewal recomputes it with
-    /// `wake_by`.
-    pub(crate) next_wakeup: Instant,
+    /// In the Idle phase: the time at which that reason may end without further events.
+    campaign_blocked_until: Instant,
+    /// The result of [`Self::next_timer`] at the last evaluation.
+    timer_at: Instant,
 }
 
 impl Lease {
@@ -274,11 +277,6 @@ impl Lease {
         self.sync_set.mark_advertised(version);
     }
 
-    /// Schedules an evaluation for `at` at the latest.
-    fn wake_by(&mut self, at: Instant) {
-        self.next_wakeup = self.next_wakeup.min(at);
-    }
-
     /// Returns whether the kernel has seen a holder with a higher epoch, which this process may not know yet.
     fn is_preempted(&self) -> bool {
         self.min_epoch > self.candidacy.epoch
@@ -306,7 +304,6 @@ impl Lease {
 
     /// Advances the state machine, and returns the command for the group's resources.
     pub(crate) fn evaluate(&mut self, context: &GroupContext<'_>, out: &mut ActionQueue) -> ResourceCommand {
-        self.next_wakeup = Instant::NEVER;
         // Evaluated before any change, because it describes the time up to now.
         let serves = self.gate.is_open() && self.until > context.cluster.now;
         let competing_epoch = context
@@ -331,13 +328,10 @@ impl Lease {
         self.exclusive.might_run = self.others_that_might_run(context);
         self.update_claimed_since(context);
         let command = self.resource_command(context);
-        match command {
-            ResourceCommand::Serve if self.drain.needs_vips() => {}
-            ResourceCommand::Serve => self.exclusive.writers.started(context.cluster.settings.me),
-            // Services that have not stopped by then are killed.
-            ResourceCommand::Stop => self.wake_by(self.kills_at(context)),
-            ResourceCommand::Keep | ResourceCommand::Kill => {}
+        if command == ResourceCommand::Serve && !self.drain.needs_vips() {
+            self.exclusive.writers.started(context.cluster.settings.me);
         }
+        self.timer_at = self.next_timer(context);
         command
     }
 

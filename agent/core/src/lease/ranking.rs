@@ -30,8 +30,8 @@ pub(super) struct Ranking {
     pinned_with: Health,
     /// The reason why this node must release the group now.
     pub(super) due: Option<LeaseReason>,
-    /// The time at which `due` may change without further events.
-    pub(super) next_wakeup: Instant,
+    /// The time from which it must, if nothing changes.
+    pub(super) due_at: Instant,
 }
 
 impl Ranking {
@@ -41,7 +41,7 @@ impl Ranking {
             retry: Probation::default(),
             pinned_with: Health::GOOD,
             due: None,
-            next_wakeup: Instant::NEVER,
+            due_at: Instant::NEVER,
         }
     }
 
@@ -68,7 +68,7 @@ impl Ranking {
         } else {
             now
         };
-        let due_at = match found {
+        self.due_at = match found {
             None => Instant::NEVER,
             Some((fault, _)) if is_local(fault) && !context.claims.ready().is_empty() => settles_at,
             // The successor may be unable to campaign, and then this node is better than none.
@@ -78,8 +78,7 @@ impl Ranking {
                 .max(self.retry.ends_at())
                 .max(settles_at),
         };
-        self.due = found.filter(|_| due_at <= now).map(|(_, reason)| reason);
-        self.next_wakeup = if due_at > now { due_at } else { Instant::NEVER };
+        self.due = found.filter(|_| self.due_at <= now).map(|(_, reason)| reason);
     }
 
     pub(super) fn switchover_started(&mut self, context: &GroupContext<'_>) {

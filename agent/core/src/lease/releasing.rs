@@ -59,9 +59,7 @@ impl Lease {
             self.candidacy.forget_grant();
             return self.enter(LeaseEvent::Resume, now);
         }
-        let abort_at = self.switchover.abort_at(self.since, context.local);
-        if now < abort_at {
-            self.wake_by(abort_at);
+        if now < self.switchover.abort_at(self.since, context.local) {
             return;
         }
         self.switchover.abort();

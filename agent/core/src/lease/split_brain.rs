@@ -29,8 +29,8 @@ pub(crate) struct SplitBrainDetector {
     /// The peer's incarnation at that time, or 0 if it had never been seen.
     other_incarnation: u64,
     /// The time until which an open gate does not count as service: a deadtime after the carrier has returned.
-    offline_until: Instant,
-    advertise_until: Instant,
+    pub(super) offline_until: Instant,
+    pub(super) advertise_until: Instant,
     /// The most recent split brain.
     pub(crate) last: Option<SplitBrain>,
 }
@@ -107,15 +107,6 @@ impl SplitBrainDetector {
     /// Returns whether this node has served no client since it lost its peer, for lack of a carrier.
     pub(super) fn was_offline(&self, now: Instant) -> bool {
         self.since.is_none() && now < self.offline_until
-    }
-
-    /// Returns the time at which [`Self::was_offline`] changes without further events.
-    pub(super) fn next_wakeup(&self, now: Instant) -> Instant {
-        if self.was_offline(now) {
-            self.offline_until
-        } else {
-            Instant::NEVER
-        }
     }
 
     /// Returns whether this node keeps the group although the peer holds it at a higher epoch. That applies

@@ -29,7 +29,6 @@ impl Lease {
         let cluster = context.cluster;
         let may_move = !cluster.in_maintenance() && !self.has_newest_data(cluster.settings.me);
         self.switchover.prepare(may_move, context);
-        self.wake_by(self.switchover.prepare_deadline());
     }
 
     /// Returns a reason that always applies: this node must not or cannot serve the group.

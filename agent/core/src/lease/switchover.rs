@@ -66,8 +66,8 @@ pub(crate) struct Switchover {
     is_on_probation: bool,
     /// The reason for which this node last stepped down, until it wins again.
     pub(crate) left_for: Option<LeaseReason>,
-    /// The time at which a timer may make this node request the group.
-    pub(super) next_wakeup: Instant,
+    /// The time from which this node may request the group without further events.
+    pub(super) request_at: Instant,
 }
 
 impl Switchover {
@@ -94,7 +94,7 @@ impl Switchover {
             probation: Probation::default(),
             is_on_probation: false,
             left_for: None,
-            next_wakeup: Instant::NEVER,
+            request_at: Instant::NEVER,
         }
     }
 
@@ -133,6 +133,10 @@ impl Switchover {
     /// Clears the state of the last switchover, which allows a new one after a failure.
     pub(crate) const fn reset(&mut self) {
         self.state = SwitchoverState::None;
+    }
+
+    pub(super) const fn probation_ends_at(&self) -> Instant {
+        self.probation.ends_at()
     }
 
     /// Ends the probation, because the operator has fixed the cause.
@@ -266,12 +270,7 @@ impl Switchover {
     pub(super) fn evaluate(&mut self, context: &GroupContext<'_>) {
         let now = context.cluster.now;
         self.is_on_probation &= self.probation.is_active(now);
-        let changes_at = if self.is_on_probation {
-            self.probation.ends_at()
-        } else {
-            Instant::NEVER
-        };
-        self.next_wakeup = changes_at;
+        self.request_at = Instant::NEVER;
         self.return_timer.observe(can_take(context), context);
         let Some(holder) = context.claims.holder else {
             return self.connectivity.forget_holder();
@@ -294,12 +293,7 @@ impl Switchover {
         let could_campaign = wants && may_take_over(holder, context);
         let retry_at = self.tried_at.map_or(Instant::ZERO, |at| at.after(RETRY_DELAY));
         self.is_requesting = could_campaign && now >= retry_at;
-        let next = if could_campaign { retry_at } else { due_at };
-        self.next_wakeup = if next > now {
-            next.min(changes_at)
-        } else {
-            changes_at
-        };
+        self.request_at = if could_campaign { retry_at } else { due_at };
     }
 
     /// Returns the fault for which this node is less healthy than the holder.

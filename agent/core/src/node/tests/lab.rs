@@ -16,6 +16,8 @@ pub(crate) struct Lab {
     pub(crate) node: Node,
     /// The peers' slots, indexed by node id.
     pub(crate) slots: Vec<PeerSample>,
+    /// The slots as the node has last read them.
+    pub(crate) read_slots: Vec<PeerSample>,
     /// Milliseconds since [`START`].
     pub(crate) now: u64,
     pub(crate) actions: Vec<Action>,
@@ -23,6 +25,7 @@ pub(crate) struct Lab {
     pub(crate) votes: bool,
     /// True if writes to disk succeed.
     pub(crate) saves: bool,
+    pub(crate) saved_version: u32,
 }
 
 impl Lab {
@@ -39,11 +42,13 @@ impl Lab {
         });
         Self {
             node: Node::new(config, START),
-            slots: slots.collect(),
+            slots: slots.clone().collect(),
+            read_slots: slots.collect(),
             now: 0,
             actions: Vec::new(),
             votes: false,
             saves: true,
+            saved_version: 0,
         }
     }
 
@@ -162,31 +167,26 @@ impl Lab {
     }
 
     /// Runs a round at `ms`, with a fresh heartbeat from each of the `reachable` peers.
+    ///
+    /// The node gets only what the daemon would send: each write to disk once, and a peer's slot when it has changed
+    /// or is due. Any further event would force a full evaluation, and so hide a missing timer.
     pub(crate) fn round(&mut self, ms: u64, reachable: &[u8]) {
-        self.round_with(ms, reachable, |_| true);
-    }
-
-    /// Like [`Self::round`], but samples an unreachable peer's slot only when the node requests it, as the
-    /// agent does.
-    pub(crate) fn lazy_round(&mut self, ms: u64, reachable: &[u8]) {
-        self.round_with(ms, reachable, |deadline| {
-            deadline.is_some_and(|deadline| deadline <= at(ms))
-        });
-    }
-
-    fn round_with(&mut self, ms: u64, reachable: &[u8], is_read: impl Fn(Option<Instant>) -> bool) {
         self.now = ms;
-        if self.saves {
-            self.feed(Event::Persisted {
-                version: self.view().persistent_version,
-            });
+        let version = self.view().persistent_version;
+        if self.saves && core::mem::replace(&mut self.saved_version, version) != version {
+            self.feed(Event::Persisted { version });
         }
         reachable.iter().for_each(|peer| self.receive(*peer));
         for index in 1..self.slots.len() {
             let peer = u8::try_from(index).unwrap();
-            if reachable.contains(&peer) || is_read(self.node.peer_deadline(id(peer))) {
+            let is_due = self
+                .node
+                .peer_deadline(id(peer))
+                .is_some_and(|deadline| deadline <= at(ms));
+            if self.slots[index] != self.read_slots[index] || is_due {
                 self.slots[index].read_at = at(ms);
                 let slot = self.slots[index].clone();
+                self.read_slots[index] = slot.clone();
                 self.feed(Event::Sample(&slot));
             }
         }

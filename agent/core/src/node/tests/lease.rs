@@ -302,7 +302,7 @@ fn clock_slew_only_delays_freeing_the_vote_for_a_dead_holder() {
     lab.run(30, &[1, 2]);
     lab.claim(2, 9 << 8 | 2, 2, 0);
     let mut round = |ms| {
-        lab.lazy_round(ms, if ms % 5 == 0 { &[2] } else { &[] });
+        lab.round(ms, if ms % 5 == 0 { &[2] } else { &[] });
         (lab.view().nodes[1].state, lab.own_claim().candidate)
     };
     let seen: Vec<_> = (31..=95).map(&mut round).collect();

@@ -1,0 +1,69 @@
+//! Derives the time of a lease's next evaluation from its state. No rule registers a timer: one that depends on
+//! time is listed here.
+//!
+//! A renewal moves only the expiry, so it cannot lose a timer. The simulator checks that a full evaluation between
+//! two wakeups changes nothing.
+
+use crate::base::Instant;
+
+use super::ballot::Binding;
+use super::{GroupContext, Lease, LeasePhase};
+
+impl Lease {
+    /// Returns the time at which the lease must be evaluated, unless an event comes first.
+    #[inline]
+    pub(crate) fn next_wakeup(&self) -> Instant {
+        self.timer_at.min(self.held_until().unwrap_or(Instant::NEVER))
+    }
+
+    /// Returns the earliest of the timers that no renewal moves, after an evaluation.
+    pub(super) fn next_timer(&self, context: &GroupContext<'_>) -> Instant {
+        let cluster = context.cluster;
+        let now = cluster.now;
+        let switchover = &self.switchover;
+        let in_phase = match self.phase {
+            LeasePhase::Idle => now.earliest_later([
+                self.campaign_blocked_until,
+                self.campaign_timer.backoff_until(),
+                self.binding_ends_at(context),
+                switchover.request_at,
+                switchover.probation_ends_at(),
+            ]),
+            LeasePhase::Campaigning | LeasePhase::Lost => {
+                self.gives_up_at(context).min(self.step_down_timer(context))
+            }
+            LeasePhase::Holding => now.earliest_later([
+                self.step_down_timer(context),
+                self.candidacy.raises_epoch_at(self.highest_epoch, cluster),
+                self.watchdog_reset_at(self.exclusive.might_run, context.group, cluster),
+                self.split_brain.offline_until,
+            ]),
+            LeasePhase::Releasing => switchover.abort_at(self.since, context.local),
+        };
+        let in_any_phase = now.earliest_later([
+            self.kills_at(context),
+            self.drain.deadline(),
+            self.split_brain.advertise_until,
+        ]);
+        in_phase.min(in_any_phase)
+    }
+
+    /// Returns when time alone may give a holder or a candidate a reason to step down.
+    fn step_down_timer(&self, context: &GroupContext<'_>) -> Instant {
+        let switchover = &self.switchover;
+        context.cluster.now.earliest_later([
+            switchover.ranking.due_at,
+            switchover.carrier_loss.check_at,
+            switchover.failback_delay.until,
+            switchover.connectivity.explains_requests_from(context),
+            switchover.prepare_deadline(),
+        ])
+    }
+
+    fn binding_ends_at(&self, context: &GroupContext<'_>) -> Instant {
+        match self.ballot.binding(context.group, context.cluster) {
+            Binding::InGrace { until } | Binding::ToPredecessor { until } => until,
+            Binding::Free | Binding::Bound => Instant::NEVER,
+        }
+    }
+}
