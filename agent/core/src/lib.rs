@@ -59,7 +59,7 @@ pub use base::{
     ServicesState, Snapshot, SplitBrain, Transition, VotersView,
 };
 pub use base::{config, drain, gateway, handover, polling, snapshot};
-pub use node::Node;
+pub use node::{IdConflict, Node, Position, Sender};
 pub use votes::etcd_vote;
 
 use agent_common::Release;

@@ -166,7 +166,7 @@ impl World {
             self.queue.schedule(self.now + wait, SimEvent::Act { node, process });
             return;
         }
-        if let Some(incarnation) = agent.node.required_incarnation() {
+        if let Some(agent_core::IdConflict::Rejoin(incarnation)) = agent.node.id_conflict() {
             self.oracle.coverage.incarnation_bumps += 1;
             self.log(|| format!("node {node} restarts as incarnation {incarnation}"));
             self.kill(node);

@@ -28,7 +28,7 @@ impl Node {
         });
         self.commands.is_paused.then(|| HandoverState {
             incarnation: cluster.settings.incarnation,
-            seq: self.last_seq(),
+            seq: self.last_sent().seq,
             votes_version: self.outgoing.beat.votes_version,
             membership: promises.voters.membership,
             held_off_until: promises.hold_off.until,

@@ -1,11 +1,18 @@
-//! Handles two hosts with one node ID (docs/safety.md): collects the evidence, and derives this host's
-//! [`Identity`]. `peers/peer/duplicate.rs` has the proof, and `superseded` decides which host keeps the ID.
+//! Handles two hosts with one node ID (docs/safety.md): collects the evidence, derives this host's [`Identity`], and
+//! decides whether it must rejoin or exit.
+//!
+//! | evidence | module | shows |
+//! |---|---|---|
+//! | outdated heartbeats with a peer's ID | `peers/peer/duplicate.rs` | that the peer has a clone |
+//! | acks beyond what this host has sent | `superseded` | that the peers accept another host, and which one keeps the ID |
+//! | heartbeats with this node's ID | `own_id` | that another host was running first |
 
 use agent_common::{Beat, NodeSet};
 
-use crate::base::{Change, PeerSample};
+use crate::base::{Change, Config, Instant, PeerSample};
 use crate::votes::Identity;
 
+use super::own_id::{Position, Sender};
 use super::superseded::{Superseded, is_reclaimed};
 use super::{Node, Work};
 
@@ -13,19 +20,53 @@ use super::{Node, Work};
 /// prove that there is a second host.
 const CONTESTED_DEADTIMES: u32 = 10;
 
+/// The way in which this host must give up its incarnation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum IdConflict {
+    /// A peer has acknowledged a heartbeat that this host has not sent. Continue with [`Node::rejoin`], as this
+    /// incarnation.
+    Rejoin(u64),
+    /// Another host has this node's ID, and was running first. The process must end.
+    Exit,
+}
+
 impl Node {
-    /// Returns the incarnation with which this node must restart now, because a peer has acknowledged a
-    /// heartbeat that this host has not sent.
-    pub fn required_incarnation(&self) -> Option<u64> {
-        self.superseded.as_ref()?.next_incarnation(
-            &self.cluster.settings,
-            self.cluster.peers.len(),
-            self.cluster.now,
-        )
+    /// Returns what the caller must do about a conflict over this node's ID. Call it after each round.
+    pub fn id_conflict(&self) -> Option<IdConflict> {
+        if self.must_yield_id() {
+            return Some(IdConflict::Exit);
+        }
+        let cluster = &self.cluster;
+        let next = self
+            .superseded?
+            .next_incarnation(&cluster.settings, cluster.peers.len(), cluster.now);
+        next.map(IdConflict::Rejoin)
+    }
+
+    /// Creates this process's next node, for the incarnation in `config`.
+    #[must_use]
+    pub fn rejoin(&self, config: &Config, now: Instant) -> Self {
+        Self {
+            own_id: self.own_id.after_rejoin(self.last_sent()),
+            ..Self::new(config, now)
+        }
+    }
+
+    /// Examines an authentic heartbeat with this node's ID. The caller may drop all but the latest.
+    pub fn examine_own_id(&mut self, received: Position, now: Instant) -> Sender {
+        self.own_id.examine(received, self.last_sent(), now)
+    }
+
+    fn must_yield_id(&self) -> bool {
+        self.own_id.incumbent_since.is_some_and(|since| {
+            // Half a deadtime is more than a keepalive, and too little for a tie-break to let this node serve.
+            let has_waited = self.cluster.now.since(since) > self.cluster.settings.timing.deadtime / 2;
+            self.has_lost_id() || has_waited && !self.has_seen_peer()
+        })
     }
 
     /// Returns whether the peers accept the heartbeats of another host with this ID, instead of this one's.
-    pub fn has_lost_id(&self) -> bool {
+    fn has_lost_id(&self) -> bool {
         self.superseded
             .is_some_and(|superseded| superseded.has_rival(&self.cluster.settings))
     }
@@ -36,14 +77,18 @@ impl Node {
     }
 
     /// Returns whether a heartbeat of any peer has arrived, valid or not.
-    pub fn has_seen_peer(&self) -> bool {
+    fn has_seen_peer(&self) -> bool {
         self.cluster.peers.iter().any(|peer| peer.known.incarnation != 0)
     }
 
-    /// Returns the highest sequence number that this host has sent in its incarnation.
-    pub fn last_seq(&self) -> u64 {
-        self.superseded
-            .map_or(self.outgoing.beat.seq, |superseded| superseded.last_seq)
+    /// Returns the latest heartbeat that this host has sent.
+    pub(super) fn last_sent(&self) -> Position {
+        Position {
+            incarnation: self.cluster.settings.incarnation,
+            seq: self
+                .superseded
+                .map_or(self.outgoing.beat.seq, |superseded| superseded.last_seq),
+        }
     }
 
     /// *Incarnation*: detects an ack for a heartbeat that this host has not sent, or for a higher incarnation.

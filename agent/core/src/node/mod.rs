@@ -7,6 +7,7 @@ mod handover;
 mod identity;
 mod lateness;
 mod outgoing;
+mod own_id;
 mod pacer;
 mod poller;
 mod receiving;
@@ -31,9 +32,13 @@ use crate::votes::Cluster;
 use defense::Defense;
 use lateness::Lateness;
 use outgoing::Outgoing;
+use own_id::OwnId;
 use pacer::Pacer;
 use poller::Poller;
 use superseded::Superseded;
+
+pub use identity::IdConflict;
+pub use own_id::{Position, Sender};
 
 /// The amount of evaluation that the next round must do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -75,6 +80,7 @@ pub struct Node {
     etcd_check_at: Instant,
     actions: ActionQueue,
     superseded: Option<Superseded>,
+    own_id: OwnId,
     /// True if time alone may change what is known about duplicated IDs. Each round then checks it.
     has_identity_timers: bool,
 }
@@ -103,6 +109,7 @@ impl Node {
             etcd_check_at: Instant::NEVER,
             actions: ActionQueue::new(config),
             superseded: None,
+            own_id: OwnId::new(config, now),
             has_identity_timers: false,
             cluster,
         }

@@ -159,7 +159,7 @@ fn run_rt(rt: &mut Rt, settings: &Settings) -> Result<SessionEnd, RunError> {
                 if let Err(error) = generation::raise(&settings.runtime, incarnation) {
                     warn!("incarnation {incarnation} could not be saved: {error}");
                 }
-                rt.begin();
+                rt.begin_again();
             }
         }
     }

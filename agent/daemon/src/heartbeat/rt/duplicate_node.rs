@@ -1,24 +1,17 @@
-//! Collects the evidence of two machines with one node id. The core decides which of them keeps it.
+//! Passes the evidence of two machines with one node id to the core, which decides which of them keeps it, and
+//! reports that evidence.
 //!
 //! - For a peer's id, the core gets a sample of the heartbeats that the replay windows have rejected.
-//! - For this node's id, the eBPF program and the socket path record the latest heartbeat that this process has
-//!   not sent, with its source. Any of them may be a replay, and so is only reported and counted.
-//!
-//! A node that has just started exits if such a heartbeat is *ahead* of its own, by incarnation or sequence
-//! number, and the peers confirm that the sender is running. It also exits if there is no peer to ask.
+//! - For this node's id, the eBPF program and the socket path record the latest heartbeat, with its source.
 
 use std::net::IpAddr;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use agent_common::LinkId;
-use agent_common::duplicate_node::DuplicateNodes;
 use agent_common::maps::{DUPLICATE_KINDS, DuplicateNode, OutdatedFrame};
 use agent_common::wire::{TAG_LEN, decode};
-use agent_core::config::Start;
-use agent_core::{Event, Instant};
-use agent_kernel::clock;
-use agent_kernel::xdp::mapped::MappedDuplicates;
+use agent_core::{Event, IdConflict, Instant, Position, Sender};
 
 use crate::channels::thread_events::{DuplicateReport, ThreadEvent};
 use crate::heartbeat::rt::{ExitReason, Rt};
@@ -31,19 +24,22 @@ const STALE_FRAMES_MIN: u64 = 3;
 const REPORT_INTERVAL: Duration = Duration::from_secs(60);
 /// Maximum number of duplicates reported per [`REPORT_INTERVAL`]. Others are only counted.
 const KNOWN_MAX: usize = 4;
-/// Number of this process's earlier incarnations that are remembered, because their frames may still be in
-/// flight.
-const EARLIER_MAX: usize = 8;
+/// The eBPF program and the sockets.
+const PATHS: usize = 2;
 
+/// What has been counted and reported of the heartbeats with this node's id.
 #[derive(Debug, Default)]
-pub(super) struct DuplicateState {
-    detector: DuplicateDetector,
-    /// Time at which this process joined the cluster; zero if it resumed after a restart.
-    began: Option<Instant>,
+pub(super) struct DuplicateLog {
+    /// The frame counts at the last poll, by path and kind. `None` before the first poll: what a pinned map holds at
+    /// that time belongs to an earlier process.
+    counted: [[Option<u64>; DUPLICATE_KINDS]; PATHS],
     /// Number of frames of earlier incarnations seen.
     stale_frames: u64,
-    /// The first duplicate that was ahead of this node while it was newly started, and when.
-    incumbent: Option<(DuplicateReport, Instant)>,
+    /// The source addresses and times of the latest reports.
+    reported: [Option<(Option<IpAddr>, Instant)>; KNOWN_MAX],
+    newest: Option<DuplicateReport>,
+    /// The latest heartbeat that was ahead of this node's.
+    newest_ahead: Option<DuplicateReport>,
 }
 
 impl Rt {
@@ -64,126 +60,84 @@ impl Rt {
         }
     }
 
-    pub(super) fn check_for_duplicates(&mut self, now: Instant) {
-        let is_newly_started = self.is_newly_started(now);
-        let sent = self.last_sent();
+    /// Passes the latest heartbeats with this node's id to the core, and reports those of other senders.
+    pub(super) fn examine_own_id(&mut self, now: Instant) {
         if self.node.is_duplicated() {
-            let incarnation = sent.incarnation;
-            let unseen =
-                DuplicateReport { address: None, link: None, incarnation, is_ahead: true, frames: 0 };
-            self.report_duplicate(self.duplicate_state.detector.newest().unwrap_or(unseen), now);
+            self.report_duplicate(self.duplicate_log.newest.unwrap_or(self.unseen_duplicate()), now);
         }
-        let kernel = self.parts.kernel.as_ref().map(|kernel| &kernel.duplicates);
-        let socket: &DuplicateNodes = self.parts.receiver.duplicates();
-        let state = &mut self.duplicate_state;
-        let Some(duplicate) = state.detector.poll(kernel, socket, sent) else { return };
-        self.parts.stats.duplicate_node_heartbeats.fetch_add(duplicate.frames, Ordering::Relaxed);
-        if duplicate.is_ahead && is_newly_started {
-            state.incumbent.get_or_insert((duplicate, now));
+        for kind in 0..DUPLICATE_KINDS {
+            let in_kernel = self.parts.kernel.as_ref().and_then(|kernel| kernel.duplicates.read(kind));
+            let on_sockets = self.parts.receiver.duplicates().get(kind).copied();
+            for (path, entry) in [in_kernel, on_sockets].iter().enumerate() {
+                let Some(entry) = entry else { continue };
+                let frames = self.duplicate_log.count_new_frames(path, kind, entry.frames);
+                if frames != 0 {
+                    self.examine_own_frames(entry, frames, now);
+                }
+            }
         }
-        if !duplicate.is_ahead {
-            state.stale_frames = state.stale_frames.saturating_add(duplicate.frames);
-        }
-        if duplicate.is_ahead || state.stale_frames >= STALE_FRAMES_MIN {
+    }
+
+    fn examine_own_frames(&mut self, latest: &DuplicateNode, frames: u64, now: Instant) {
+        let position = Position { incarnation: latest.incarnation, seq: latest.seq };
+        let is_ahead = match self.node.examine_own_id(position, now) {
+            Sender::ThisProcess => return,
+            Sender::Behind => false,
+            Sender::Ahead => true,
+        };
+        let link = u8::try_from(latest.link).ok().and_then(LinkId::new);
+        let duplicate = DuplicateReport {
+            address: latest.address(),
+            link,
+            incarnation: latest.incarnation,
+            is_ahead,
+            frames,
+        };
+        self.parts.stats.duplicate_node_heartbeats.fetch_add(frames, Ordering::Relaxed);
+        if self.duplicate_log.record(duplicate) {
             self.report_duplicate(duplicate, now);
         }
     }
 
     /// Returns whether the loop must exit, because of a duplicate node or to raise the incarnation.
     pub(super) fn check_id_conflict(&self) -> Option<ExitReason> {
-        if let Some((incumbent, since)) = self.duplicate_state.incumbent {
-            // Half a deadtime is more than a keepalive, and too little for a tie-break to let this node serve.
-            let has_waited = clock::now().since(since) > self.parts.config.timing.deadtime / 2;
-            if self.node.has_lost_id() || has_waited && !self.node.has_seen_peer() {
-                return Some(ExitReason::DuplicateNode(incumbent));
+        Some(match self.node.id_conflict()? {
+            IdConflict::Rejoin(incarnation) => ExitReason::StaleIncarnation(incarnation),
+            IdConflict::Exit => {
+                ExitReason::DuplicateNode(self.duplicate_log.newest_ahead.unwrap_or(self.unseen_duplicate()))
             }
-        }
-        self.node.required_incarnation().map(ExitReason::StaleIncarnation)
+        })
     }
 
-    /// Returns whether this process started less than initdead ago, without the previous process's state.
-    fn is_newly_started(&mut self, now: Instant) -> bool {
-        let initdead = self.parts.config.timing.initdead;
-        let is_resumed = matches!(self.parts.config.start, Start::Resumed(_));
-        let began = *self.duplicate_state.began.get_or_insert(if is_resumed { Instant::ZERO } else { now });
-        now.since(began) < initdead
-    }
-
-    /// Records what this node has sent before it changes its incarnation, so that it is not mistaken for a
-    /// duplicate.
-    pub(super) fn remember_incarnation(&mut self) {
-        let sent = self.last_sent();
-        self.duplicate_state.detector.remember(sent);
-        self.duplicate_state.incumbent = None;
-    }
-
-    fn last_sent(&self) -> LastSent {
-        LastSent { incarnation: self.node.outgoing().incarnation, seq: self.node.last_seq() }
+    /// Returns the report for a second host whose heartbeats only the peers receive.
+    const fn unseen_duplicate(&self) -> DuplicateReport {
+        let incarnation = self.parts.config.incarnation;
+        DuplicateReport { address: None, link: None, incarnation, is_ahead: true, frames: 0 }
     }
 
     fn report_duplicate(&mut self, duplicate: DuplicateReport, now: Instant) {
-        if self.duplicate_state.detector.should_report(&duplicate, now) {
+        if self.duplicate_log.should_report(&duplicate, now) {
             self.send_event(ThreadEvent::DuplicateNode { at: now, duplicate });
         }
     }
 }
 
-/// The latest heartbeat that this node has sent.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
-struct LastSent {
-    incarnation: u64,
-    seq: u64,
-}
-
-#[derive(Debug, Default)]
-struct DuplicateDetector {
-    /// The frame counts at the last poll, by path (kernel, socket) and kind.
-    counted: [[u64; DUPLICATE_KINDS]; 2],
-    /// False until the first poll. What a pinned map holds at that time belongs to an earlier process.
-    has_polled: bool,
-    earlier: [LastSent; EARLIER_MAX],
-    /// The source addresses and times of the latest reports.
-    reported: [Option<(Option<IpAddr>, Instant)>; KNOWN_MAX],
-    newest: Option<DuplicateReport>,
-}
-
-impl DuplicateDetector {
-    /// Checks what the kernel and the sockets have recorded since the last poll. Returns the most conclusive
-    /// report.
-    fn poll(
-        &mut self,
-        kernel: Option<&MappedDuplicates>,
-        socket: &DuplicateNodes,
-        sent: LastSent,
-    ) -> Option<DuplicateReport> {
-        let mut found: Option<DuplicateReport> = None;
-        for kind in 0..DUPLICATE_KINDS {
-            let entries = [kernel.and_then(|kernel| kernel.read(kind)), socket.get(kind).copied()];
-            for (path, entry) in entries.into_iter().enumerate() {
-                let Some(duplicate) = entry.and_then(|entry| self.evaluate(path, kind, &entry, sent)) else {
-                    continue;
-                };
-                let outweighs = found.is_none_or(|found| duplicate.is_ahead && !found.is_ahead);
-                let frames = duplicate.frames + found.map_or(0, |found| found.frames);
-                found = Some(DuplicateReport { frames, ..found.filter(|_| !outweighs).unwrap_or(duplicate) });
-            }
-        }
-        self.has_polled = true;
-        self.newest = found.or(self.newest);
-        found
+impl DuplicateLog {
+    /// Returns by how many frames an entry has grown since the last poll.
+    fn count_new_frames(&mut self, path: usize, kind: usize, total: u64) -> u64 {
+        let counted = self.counted.get_mut(path).and_then(|kinds| kinds.get_mut(kind));
+        counted.and_then(|counted| counted.replace(total)).map_or(0, |before| total.wrapping_sub(before))
     }
 
-    const fn newest(&self) -> Option<DuplicateReport> {
-        self.newest
-    }
-
-    /// Records the last heartbeat of an incarnation that is ending, so that its frames still count as this
-    /// node's.
-    fn remember(&mut self, sent: LastSent) {
-        self.earlier.rotate_right(1);
-        if let Some(oldest) = self.earlier.first_mut() {
-            *oldest = sent;
+    /// Records another sender's heartbeats. Returns whether they are worth a report.
+    fn record(&mut self, duplicate: DuplicateReport) -> bool {
+        self.newest = Some(duplicate);
+        if duplicate.is_ahead {
+            self.newest_ahead = Some(duplicate);
+        } else {
+            self.stale_frames = self.stale_frames.saturating_add(duplicate.frames);
         }
+        duplicate.is_ahead || self.stale_frames >= STALE_FRAMES_MIN
     }
 
     /// Returns whether to report a duplicate now. Each address is reported once per [`REPORT_INTERVAL`].
@@ -201,130 +155,43 @@ impl DuplicateDetector {
         }
         has_capacity
     }
-
-    fn evaluate(
-        &mut self,
-        path: usize,
-        kind: usize,
-        entry: &DuplicateNode,
-        sent: LastSent,
-    ) -> Option<DuplicateReport> {
-        let counted = self.counted.get_mut(path)?.get_mut(kind)?;
-        let frames = entry.frames.wrapping_sub(std::mem::replace(counted, entry.frames));
-        let received = LastSent { incarnation: entry.incarnation, seq: entry.seq };
-        if frames == 0 || !self.has_polled || self.is_own(received, sent) {
-            return None;
-        }
-        Some(DuplicateReport {
-            address: entry.address(),
-            link: u8::try_from(entry.link).ok().and_then(LinkId::new),
-            incarnation: entry.incarnation,
-            is_ahead: received > sent,
-            frames,
-        })
-    }
-
-    fn is_own(&self, received: LastSent, sent: LastSent) -> bool {
-        let was_sent_by = |own: &LastSent| received.incarnation == own.incarnation && received.seq <= own.seq;
-        was_sent_by(&sent) || self.earlier.iter().any(was_sent_by)
-    }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{DuplicateDetector, KNOWN_MAX, LastSent, REPORT_INTERVAL};
-    use agent_common::duplicate_node::DuplicateNodes;
-    use agent_common::maps::DuplicateNode;
-    use agent_core::Instant;
+    use super::*;
 
-    use crate::channels::thread_events::DuplicateReport;
-
-    const SENT: LastSent = LastSent { incarnation: 50, seq: 1000 };
-
-    fn detector() -> DuplicateDetector {
-        let mut detector = DuplicateDetector::default();
-        assert_eq!(detector.poll(None, &DuplicateNodes::default(), SENT), None);
-        detector
-    }
-
-    fn record(incarnation: u64, seq: u64, frames: u64) -> DuplicateNode {
-        let source = std::net::IpAddr::from([10, 0, 0, 9]).into();
-        DuplicateNode { incarnation, seq, frames, source, ..DuplicateNode::default() }
-    }
-
-    fn poll_with(
-        detector: &mut DuplicateDetector,
-        another: DuplicateNode,
-        ours: DuplicateNode,
-    ) -> Option<(bool, u64, u64)> {
-        let found = detector.poll(None, &[another, ours], SENT)?;
-        assert_eq!(found.address, Some("10.0.0.9".parse().expect("an address")));
-        Some((found.is_ahead, found.incarnation, found.frames))
+    fn report_from(last: u8) -> DuplicateReport {
+        let address = Some(IpAddr::from([10, 0, 0, last]));
+        DuplicateReport { address, link: None, incarnation: 1, is_ahead: false, frames: 1 }
     }
 
     #[test]
-    fn own_heartbeats_are_not_a_duplicate_node() {
-        let mut detector = detector();
-        assert_eq!(poll_with(&mut detector, DuplicateNode::default(), record(50, 1000, 3)), None);
-        assert_eq!(
-            poll_with(&mut detector, DuplicateNode::default(), record(50, 1001, 4)),
-            Some((true, 50, 1))
-        );
-        assert_eq!(
-            poll_with(&mut detector, DuplicateNode::default(), record(50, 1001, 4)),
-            None,
-            "each frame once"
-        );
-        detector.remember(LastSent { incarnation: 49, seq: 7 });
-        assert_eq!(
-            poll_with(&mut detector, record(49, 7, 1), record(50, 1001, 4)),
-            None,
-            "from an earlier incarnation"
-        );
-        assert_eq!(poll_with(&mut detector, record(49, 8, 3), record(50, 1001, 4)), Some((false, 49, 2)));
+    fn each_frame_counts_once_and_old_entries_of_a_pinned_map_never() {
+        let mut log = DuplicateLog::default();
+        assert_eq!([5, 5, 7, 7].map(|total| log.count_new_frames(0, 1, total)), [0, 0, 2, 0]);
+        assert_eq!([0, 3].map(|total| log.count_new_frames(1, 1, total)), [0, 3]);
     }
 
     #[test]
-    fn only_a_heartbeat_newer_than_the_own_proves_a_duplicate() {
-        let mut detector = detector();
-        assert_eq!(
-            poll_with(&mut detector, record(49, 2000, 5), DuplicateNode::default()),
-            Some((false, 49, 5))
-        );
-        assert_eq!(poll_with(&mut detector, record(51, 1, 6), DuplicateNode::default()), Some((true, 51, 1)));
-        let both = poll_with(&mut detector, record(49, 2001, 8), record(50, 2000, 1));
-        assert_eq!(both, Some((true, 50, 3)), "a proven duplicate takes precedence");
-        assert_eq!(detector.newest().map(|found| found.incarnation), Some(50));
-    }
-
-    #[test]
-    fn old_entries_of_a_pinned_map_are_ignored() {
-        let mut detector = DuplicateDetector::default();
-        assert_eq!(poll_with(&mut detector, record(60, 1, 5), DuplicateNode::default()), None);
-        assert_eq!(
-            poll_with(&mut detector, record(60, 2, 6), DuplicateNode::default()),
-            Some((true, 60, 1)),
-            "positive control"
-        );
+    fn a_few_stale_frames_are_not_reported_but_one_that_is_ahead_is() {
+        let mut log = DuplicateLog::default();
+        let ahead = DuplicateReport { is_ahead: true, ..report_from(2) };
+        assert!(log.record(ahead));
+        assert_eq!([(); 3].map(|()| log.record(report_from(1))), [false, false, true]);
+        assert_eq!(log.newest_ahead, Some(ahead));
     }
 
     #[test]
     fn duplicate_is_reported_once_a_minute() {
-        let mut detector = detector();
+        let mut log = DuplicateLog::default();
         let at = |seconds: u64| Instant(1 + seconds * 1_000_000_000);
-        let from = |last: u8| DuplicateReport {
-            address: Some(std::net::IpAddr::from([10, 0, 0, last])),
-            link: None,
-            incarnation: 1,
-            is_ahead: false,
-            frames: 1,
-        };
-        assert!(detector.should_report(&from(1), at(0)));
-        assert!(!detector.should_report(&from(1), at(59)));
-        assert!(detector.should_report(&from(2), at(59)));
-        assert!(detector.should_report(&from(1), at(60)));
-        let reported = (3..100).filter(|last| detector.should_report(&from(*last), at(61))).count();
+        assert!(log.should_report(&report_from(1), at(0)));
+        assert!(!log.should_report(&report_from(1), at(59)));
+        assert!(log.should_report(&report_from(2), at(59)));
+        assert!(log.should_report(&report_from(1), at(60)));
+        let reported = (3..100).filter(|last| log.should_report(&report_from(*last), at(61))).count();
         assert_eq!(reported, KNOWN_MAX - 2, "however many addresses there are");
-        assert!(detector.should_report(&from(200), at(61 + REPORT_INTERVAL.as_secs())));
+        assert!(log.should_report(&report_from(200), at(61 + REPORT_INTERVAL.as_secs())));
     }
 }

@@ -44,7 +44,7 @@ use crate::heartbeat::net::receiver::FrameReceiver;
 use crate::heartbeat::net::sockets::LinkSockets;
 use crate::heartbeat::ping::PingResults;
 use crate::heartbeat::rt::drill::Drill;
-use crate::heartbeat::rt::duplicate_node::DuplicateState;
+use crate::heartbeat::rt::duplicate_node::DuplicateLog;
 use crate::heartbeat::rt::gaps::Gaps;
 use crate::heartbeat::rt::sender::HeartbeatSender;
 use crate::heartbeat::rt::slot_reader::{SlotRead, SlotReader};
@@ -119,7 +119,7 @@ pub struct RtParts {
 pub struct Rt {
     node: Node,
     slot_reader: SlotReader,
-    duplicate_state: DuplicateState,
+    duplicate_log: DuplicateLog,
     parts: RtParts,
     slew: Slew,
     /// The core's next deadline.
@@ -163,7 +163,7 @@ impl Rt {
         Self {
             node,
             slot_reader,
-            duplicate_state: DuplicateState::default(),
+            duplicate_log: DuplicateLog::default(),
             parts,
             slew: Slew::default(),
             due: Instant::NEVER,
@@ -185,6 +185,15 @@ impl Rt {
 
     /// Creates a new core at the current time, so that startup time does not count as lateness. Allocates.
     pub fn begin(&mut self) {
+        self.start(Node::new(&self.parts.config, clock::now()));
+    }
+
+    /// Like [`Self::begin`], for a later incarnation of this process.
+    pub fn begin_again(&mut self) {
+        self.start(self.node.rejoin(&self.parts.config, clock::now()));
+    }
+
+    fn start(&mut self, node: Node) {
         if let Some(gates) = &mut self.parts.gates {
             gates.forget_seen();
         }
@@ -192,7 +201,7 @@ impl Rt {
         self.slew = Slew::default();
         self.due = Instant::NEVER;
         self.gaps.sent_at = now;
-        self.node = Node::new(&self.parts.config, now);
+        self.node = node;
         self.parts.pings.iter_mut().for_each(PingResults::repeat);
         self.parts.gateways.iter_mut().for_each(GatewayResults::repeat);
         self.repeat_commands();
@@ -251,7 +260,7 @@ impl Rt {
         self.take_link_changes(now);
         self.take_epochs(now);
         let read_at = self.receive_frames();
-        self.check_for_duplicates(now);
+        self.examine_own_id(now);
         self.read_slots(read_at, now);
         self.examine_outdated(now);
         self.node.handle_timeout(now);
@@ -274,7 +283,6 @@ impl Rt {
     /// persistent state.
     pub fn reinitialize(&mut self, incarnation: u64) -> std::io::Result<()> {
         let now = clock::now();
-        self.remember_incarnation();
         self.close_all_gates();
         self.withdraw_all(now);
         let mut view = Snapshot::default();
@@ -290,7 +298,7 @@ impl Rt {
         if let Some(kernel) = &mut self.parts.kernel {
             kernel.set_incarnation(incarnation)?;
         }
-        self.begin();
+        self.begin_again();
         Ok(())
     }
 
