@@ -8,7 +8,8 @@ mod common;
 use std::sync::Arc;
 use std::time::Duration;
 
-use agent_core::PeerState;
+use agent_common::GroupId;
+use agent_core::{PeerState, ServicesReport, ServicesState};
 use agent_daemon::addresses::jobs::Task;
 use agent_daemon::channels::commands::Command;
 use agent_daemon::heartbeat::links::LinkChange;
@@ -17,6 +18,7 @@ use common::{Agent, agent, allocations, peer_states, run_until};
 const PORT: u16 = 46_950;
 const OTHER_PORT: u16 = 46_953;
 const SILENT_PORT: u16 = 46_956;
+const SERVICES_PORT: u16 = 46_960;
 
 #[test]
 fn heartbeats_and_a_failover_allocate_nothing() {
@@ -48,6 +50,19 @@ fn heartbeats_and_a_failover_allocate_nothing() {
     drop(std::hint::black_box(vec![1u8; 16]));
     assert_eq!(allocations() - before, 2, "the allocation counter works");
     assert_eq!((steady, reload, takeover), (0, 0, 0));
+}
+
+#[test]
+fn exchanging_commands_and_reports_with_the_services_thread_allocates_nothing() {
+    let mut alpha = common::agent_with_services(0, 5, SERVICES_PORT);
+    let before = allocations();
+    run_until(&mut [&mut alpha], |agents| agents[0].services.orders.read().commands[0].0 != 0);
+    let (number, _) = alpha.services.orders.get().commands[0];
+    let stopped = ServicesReport { number, state: ServicesState::Stopped, ..ServicesReport::default() };
+    alpha.services.report(GroupId::FIRST, stopped);
+    alpha.rt.run_once();
+    assert_eq!(allocations() - before, 0);
+    assert_ne!(alpha.services.orders.get().states.at, agent_core::Instant::ZERO);
 }
 
 /// The links thread opens and closes the sockets; the loop only uses and returns them.
@@ -83,7 +98,7 @@ fn a_node_in_a_drill_keeps_receiving_and_resumes_by_itself() {
     assert!(alpha.commands.send(Command::Mute(Duration::from_secs(1))).is_ok());
     alpha.rt.run_once();
     let (sent, received) = (alpha.sent(), alpha.received());
-    let has_died = |agents: &[&mut Agent]| agents[1].stats.overshoot.read().0.iter().sum::<u64>() > 0;
+    let has_died = |agents: &mut [&mut Agent]| agents[1].stats.overshoot.read().0.iter().sum::<u64>() > 0;
     run_until(&mut [&mut alpha, &mut beta], has_died);
     assert_eq!(alpha.sent(), sent);
     assert!(alpha.received() > received, "alpha still receives from beta");

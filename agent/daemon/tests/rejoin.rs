@@ -57,12 +57,12 @@ fn a_node_with_a_lower_incarnation_rejoins_with_a_higher_one() {
 #[test]
 fn service_commands_get_new_numbers_after_a_rejoin() {
     let mut agent = agent_with_services(0, 5, PORT + 2);
-    let latest_command = |agent: &common::Agent| agent.services.latest_command(GroupId::FIRST);
+    let latest_command = |agent: &mut common::Agent| agent.services.orders.read().commands[0];
     run_until(&mut [&mut agent], |agents| latest_command(agents[0]).0 != 0);
-    let before = latest_command(&agent);
+    let before = latest_command(&mut agent);
     agent.rt.reinitialize(6).unwrap();
     run_until(&mut [&mut agent], |agents| latest_command(agents[0]) != before);
-    assert_eq!(latest_command(&agent).1, before.1, "both incarnations stop the services");
+    assert_eq!(latest_command(&mut agent).1, before.1, "both incarnations stop the services");
 }
 
 /// The generation went back by one start: the incarnation number is reused, and its heartbeats, whose

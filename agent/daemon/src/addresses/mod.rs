@@ -42,7 +42,7 @@ use crate::addresses::interfaces::InterfaceReadiness;
 use crate::addresses::jobs::{AddressReport, AddressResult, Job, Task};
 use crate::addresses::open_gates::OpenGates;
 use crate::addresses::virtual_ip::VirtualIp;
-use crate::channels::clients::SharedLeases;
+use crate::channels::announcements::Announcements;
 use crate::channels::commands::PauseReason;
 use crate::channels::queue::{Receiver, Sender};
 use crate::channels::stats::Stats;
@@ -75,7 +75,7 @@ pub struct Queues {
     pub interfaces: Arc<InterfaceReadiness>,
     pub gates: Arc<OpenGates>,
     /// Used to notify the `clients` thread that a VIP was announced.
-    pub leases: Arc<SharedLeases>,
+    pub announcements: Arc<Announcements>,
     /// Set by the realtime thread before it exits, if the VIPs must stay for the next process.
     pub handed_over: Arc<OnceLock<PauseReason>>,
 }
@@ -370,7 +370,7 @@ impl AddressManager {
         let sent_time =
             self.packets.as_ref().and_then(|packets| address.announce(packets, &self.stats, true));
         if is_open {
-            self.queues.leases.record_announcement(address.id.group);
+            self.queues.announcements.record(address.id.group);
         }
         sent_time
     }
@@ -419,7 +419,8 @@ impl AddressManager {
         let Some(packets) = &self.packets else { return };
         let mut last: Option<(String, Option<[u8; 6]>)> = None;
         for address in &mut self.addresses {
-            if !address.take_due(now, self.refresh) || self.queues.leases.get(address.id.group).is_draining {
+            if !address.take_due(now, self.refresh) || self.queues.announcements.is_draining(address.id.group)
+            {
                 continue;
             }
             let device = address.device();

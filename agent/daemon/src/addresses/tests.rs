@@ -16,7 +16,7 @@ use crate::addresses::jobs::{AddressReport, AddressResult, Job, Task};
 use crate::addresses::open_gates::OpenGates;
 use crate::addresses::virtual_ip::RENEW_INTERVAL;
 use crate::addresses::{AddressManager, InterfaceReadiness, Queues, clock};
-use crate::channels::clients::SharedLeases;
+use crate::channels::announcements::Announcements;
 use crate::channels::queue::{Receiver, Sender, queue};
 use crate::channels::stats::Stats;
 use crate::channels::thread_events::ThreadEvent;
@@ -62,7 +62,7 @@ impl Fixture {
             events,
             interfaces,
             gates,
-            leases: Arc::new(SharedLeases::new(Waker::new().expect("a descriptor"))),
+            announcements: Arc::new(Announcements::new(Waker::new().expect("a descriptor"))),
             handed_over: Arc::new(OnceLock::new()),
         };
         let netlink = Netlink::open().expect("a route socket");

@@ -38,7 +38,7 @@ use crate::bgp::bid::{Bids, UnconfirmedBids};
 use crate::bgp::plan::Planner;
 use crate::bgp::router::{Router, SavedRouter};
 use crate::bgp::speaker::Speaker;
-use crate::channels::clients::SharedLeases;
+use crate::channels::announcements::Announcements;
 use crate::channels::commands::PauseReason;
 use crate::channels::queue::Sender;
 use crate::channels::routes::{self, BgpView, PasswordHash, RtEnd, SharedBgpView};
@@ -55,7 +55,7 @@ pub struct Queues {
     pub events: Sender<ThreadEvent>,
     pub view: SharedBgpView,
     /// Delays connection resets until a group's routes are announced.
-    pub leases: Arc<SharedLeases>,
+    pub announcements: Arc<Announcements>,
     /// Set by the realtime thread before it exits, if another process continues.
     pub handed_over: Arc<OnceLock<PauseReason>>,
 }
@@ -117,7 +117,7 @@ fn spawn(
     let saved = sessions.saved.unwrap_or_default();
     let mut routers: Vec<Router> = bgp.routers.iter().map(|router| Router::new(router, &bgp, now)).collect();
     router::resume_all(&mut routers, saved.routers, sessions.streams, now);
-    let (rt_end, rt) = routes::ends(queues.rt.clone(), Waker::new()?, now);
+    let (rt_end, rt) = routes::ends(&queues.rt, Waker::new()?, now);
     let mut speaker = Speaker {
         settings: Arc::clone(settings),
         planner: Planner::new(settings, &bgp, saved.bids, saved.unconfirmed, now),

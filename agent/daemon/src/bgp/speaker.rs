@@ -78,7 +78,7 @@ impl Speaker {
         let mut bids = bid::report(self.planner.groups(), &sent);
         bids.lifetime_s = self.planner.route_lifetime_s;
         self.rt.publish(SpeakerReport { unroutable: self.planner.yielded(now), bids });
-        self.queues.leases.set_awaiting_routes(self.planner.unannounced());
+        self.queues.announcements.set_awaiting_routes(self.planner.unannounced());
         self.publish_status(unroutable, now);
     }
 

@@ -1,69 +1,44 @@
 //! Passes service commands, fencing requests and their results between the realtime thread and the `services`
-//! thread. Each value overwrites the previous one, so nothing queues or is dropped.
+//! thread, and defines what the latter shares with the control thread.
 
-use std::array;
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
 use agent_api::executor::protocol::{EtcdReport, FenceReport, GroupReport, ProgramReport};
 use agent_api::problem::Details;
 use agent_api::sentence::Sentence;
-use agent_api::states::State as _;
 use agent_common::ids::{MAX_GROUPS, MAX_NODES};
 use agent_common::{GroupId, NodeId, NodeSet, Progress};
 use agent_core::replication::Watermarks;
-use agent_core::{
-    FailedChecks, Instant, PeerState, ServicesCommand, ServicesReport, ServicesState, Snapshot,
-};
+use agent_core::{Instant, PeerState, ServicesCommand, ServicesReport, ServicesState, Snapshot};
 use agent_kernel::waker::Waker;
 
 use crate::channels::group_states::GroupStates;
+use crate::channels::mailbox::{Reader, Writer, mailbox};
 
-/// Lock-free state shared by the realtime thread and the `services` thread.
-pub struct ExecutorMailbox {
-    groups: [GroupSlot; MAX_GROUPS],
-    pub group_states: GroupStates,
-    /// Indexed by the node to fence.
-    fences: [FenceSlot; MAX_NODES],
-    /// Times until which the etcd vote is needed, and until which this node has it.
-    etcd_vote_needed_until: AtomicU64,
-    etcd_vote_until: AtomicU64,
-    /// Maximum duration of a fencing operation, in nanoseconds.
-    fence_time: AtomicU64,
-    /// Bitmap of the dead nodes.
-    dead: AtomicU32,
-    /// See [`GroupContext::can_commit_without_predecessor`].
-    can_commit_without_predecessor: AtomicBool,
-    /// Set while there are reports that the realtime thread has not read.
-    has_reports: AtomicBool,
-    /// Wakes the realtime thread.
-    rt: Waker,
-    /// Wakes the `services` thread.
-    services: Waker,
+/// The realtime thread's input to the `services` thread.
+#[derive(Clone, Copy, Debug)]
+pub struct Orders {
+    /// By group: the latest command and its number, which is 0 before the first.
+    pub commands: [(u32, ServicesCommand); MAX_GROUPS],
+    pub contexts: [GroupContext; MAX_GROUPS],
+    /// By the node to fence.
+    pub fences: [FenceOrder; MAX_NODES],
+    pub etcd_vote_needed_until: Instant,
+    pub states: GroupStates,
 }
 
-/// The state of one group. In `command` and `report`, the command number is stored above the lowest byte.
-#[derive(Default)]
-struct GroupSlot {
-    command: AtomicU64,
-    report: AtomicU64,
-    healthy_until: AtomicU64,
-    /// Start of the current outage; 0 while the services respond.
-    unresponsive_since: AtomicU64,
-    sync_version: AtomicU32,
-    in_sync_replicas: AtomicU32,
-    /// The weight of the failed checks, shifted left by one, plus 1 if they are minor. 0 for none.
-    failed_checks: AtomicU32,
-    has_unsettled_check: AtomicBool,
-    /// Seqlock counter of the report: odd during an update.
-    changes: AtomicU32,
-    /// Id of the current or last holder, plus 1. 0 if there was none.
-    holder: AtomicU32,
-    /// The highest `sync_version` that a majority has on disk.
-    committed_version: AtomicU32,
-    is_switchover_pending: AtomicBool,
+/// The `services` thread's input to the realtime thread.
+#[derive(Clone, Copy, Debug)]
+pub struct Results {
+    pub groups: [ServicesReport; MAX_GROUPS],
+    /// By the node to fence.
+    pub fences: [FenceResult; MAX_NODES],
+    /// The longest duration that any fence device has reported.
+    pub fence_time: Duration,
+    /// The time until which this node has the etcd vote.
+    pub etcd_vote_until: Instant,
 }
 
 /// The cluster state that the replicated services of a group depend on.
@@ -80,245 +55,137 @@ pub struct GroupContext {
     pub is_switchover_pending: bool,
 }
 
-/// The fencing state of one node. Requests are numbered from 1.
-#[derive(Default)]
-struct FenceSlot {
-    requested: AtomicU32,
-    /// Number of the cancelled request, 0 for none.
-    cancelled: AtomicU32,
-    /// Number of the last completed request, shifted left by one. The lowest bit is set on success. 0 once
-    /// read.
-    answered: AtomicU64,
+/// The latest request to fence one node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct FenceOrder {
+    /// Requests are numbered from 1.
+    pub number: u32,
+    pub is_cancelled: bool,
 }
 
-/// Flag in a packed report: this node should serve the group only as a last resort.
-const LAST_RESORT: u64 = 128;
-/// A resource of the group is in use outside the cluster's control.
-const USED_EXTERNALLY: u64 = 64;
-/// The services must prepare for a switchover.
-const MUST_PREPARE: u64 = 32;
-const OUTDATED: u64 = 16;
+/// The result of the last completed request to fence one node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct FenceResult {
+    pub number: u32,
+    pub is_off: bool,
+}
 
-impl ExecutorMailbox {
-    /// Creates the mailbox. `healthy_until` starts as "never", since a group need not have a health check.
-    pub fn new(rt: Waker, services: Waker) -> Self {
-        let slot = |_| GroupSlot { healthy_until: AtomicU64::new(Instant::NEVER.0), ..GroupSlot::default() };
-        Self {
-            groups: array::from_fn(slot),
-            group_states: GroupStates::default(),
-            fences: array::from_fn(|_| FenceSlot::default()),
-            etcd_vote_needed_until: AtomicU64::new(0),
-            etcd_vote_until: AtomicU64::new(0),
-            fence_time: AtomicU64::new(0),
-            dead: AtomicU32::new(0),
-            can_commit_without_predecessor: AtomicBool::new(false),
-            has_reports: AtomicBool::new(false),
-            rt,
-            services,
-        }
-    }
+/// The realtime thread's end. None of its methods allocates.
+pub struct RtEnd {
+    orders: Writer<Orders>,
+    pub results: Reader<Results>,
+    /// By node: the number of the last fence result that was taken.
+    taken: [u32; MAX_NODES],
+    /// This node's id, if hooks follow the groups' states.
+    follows_groups: Option<NodeId>,
+}
 
-    /// Posts a new command. Called by the realtime thread.
-    pub fn post_command(&self, group: GroupId, number: u32, command: ServicesCommand) {
-        let Some(slot) = self.groups.get(group.index()) else { return };
-        slot.command.store(u64::from(number) << 8 | command as u64, Ordering::Release);
-        self.services.wake();
-    }
+/// The `services` thread's end.
+pub struct ServicesEnd {
+    pub orders: Reader<Orders>,
+    pub results: Writer<Results>,
+}
 
-    /// Returns the latest command for a group and its number, which is 0 before the first.
-    pub fn latest_command(&self, group: GroupId) -> (u32, ServicesCommand) {
-        let packed = self.groups.get(group.index()).map_or(0, |slot| slot.command.load(Ordering::Acquire));
-        let command = match packed & 255 {
-            0 => ServicesCommand::Run,
-            1 => ServicesCommand::Stop,
-            2 => ServicesCommand::Kill,
-            _ => ServicesCommand::Unmanage,
-        };
-        let number = (packed >> 8) as u32;
-        (number, if number == 0 { ServicesCommand::Unmanage } else { command })
-    }
+/// Creates both ends, with the waker of each thread. [`Orders::states`] is kept only with `follows_groups`.
+pub fn ends(rt: &Waker, services: &Waker, follows_groups: Option<NodeId>) -> (RtEnd, ServicesEnd) {
+    let orders = Orders {
+        commands: [(0, ServicesCommand::Unmanage); MAX_GROUPS],
+        contexts: [GroupContext::default(); MAX_GROUPS],
+        fences: [FenceOrder::default(); MAX_NODES],
+        etcd_vote_needed_until: Instant::ZERO,
+        states: GroupStates::NONE,
+    };
+    let results = Results {
+        groups: [ServicesReport::default(); MAX_GROUPS],
+        fences: [FenceResult::default(); MAX_NODES],
+        fence_time: Duration::ZERO,
+        etcd_vote_until: Instant::ZERO,
+    };
+    let (orders, orders_out) = mailbox(orders, services);
+    let (results, results_out) = mailbox(results, rt);
+    let rt_end = RtEnd { orders, results: results_out, taken: [0; MAX_NODES], follows_groups };
+    (rt_end, ServicesEnd { orders: orders_out, results })
+}
 
-    /// Posts a report from the executor. Called by the `services` thread.
-    pub fn report(&self, group: GroupId, report: ServicesReport) {
-        let Some(slot) = self.groups.get(group.index()) else { return };
-        let state =
-            ServicesState::ALL.iter().position(|state| *state == report.state).unwrap_or_default() as u64;
-        let flags = [
-            (report.is_last_resort, LAST_RESORT),
-            (report.is_used_externally, USED_EXTERNALLY),
-            (report.must_prepare, MUST_PREPARE),
-            (report.is_outdated, OUTDATED),
-        ];
-        let flags = flags.iter().filter(|(is_set, _)| *is_set).fold(0, |flags, (_, flag)| flags | flag);
-        slot.changes.fetch_add(1, Ordering::AcqRel);
-        slot.healthy_until.store(report.healthy_until.0, Ordering::Release);
-        slot.unresponsive_since
-            .store(report.unresponsive_since.map_or(0, |since| since.0), Ordering::Release);
-        slot.sync_version.store(report.sync_set_version, Ordering::Release);
-        slot.in_sync_replicas.store(report.in_sync_replicas.0, Ordering::Release);
-        let failed_checks = report
-            .failed_checks
-            .map_or(0, |checks| u32::from(checks.weight) << 1 | u32::from(checks.are_minor));
-        slot.failed_checks.store(failed_checks, Ordering::Release);
-        slot.has_unsettled_check.store(report.has_unsettled_check, Ordering::Release);
-        slot.report.store(u64::from(report.number) << 8 | flags | state, Ordering::Release);
-        slot.changes.fetch_add(1, Ordering::AcqRel);
-        self.has_reports.store(true, Ordering::Release);
-        self.rt.wake();
+impl RtEnd {
+    pub fn post_command(&mut self, group: GroupId, number: u32, command: ServicesCommand) {
+        self.orders.update(|orders| orders.commands[group.index()] = (number, command));
     }
 
     /// Publishes the cluster state from a new snapshot. Returns whether a service is waiting for its sync set
     /// to be committed, and so needs the next snapshot without delay.
-    pub fn publish_context(&self, view: &Snapshot) -> bool {
+    pub fn publish_context(&mut self, view: &Snapshot) -> bool {
         let nodes = NodeId::all().zip(&view.nodes);
         let dead: NodeSet =
             nodes.filter(|(_, node)| node.state == PeerState::Dead).map(|(id, _)| id).collect();
-        let can_commit = view.voters.membership.voter_config.voters.len() > 2;
-        let mut has_changed = self.dead.swap(dead.0, Ordering::AcqRel) != dead.0;
-        has_changed |= self.can_commit_without_predecessor.swap(can_commit, Ordering::AcqRel) != can_commit;
-        has_changed |= self.group_states.publish(view);
-        let mut awaits_commit = false;
-        for (slot, group) in self.groups.iter().zip(&view.groups) {
+        let contexts = view.groups.iter().map(|group| GroupContext {
             // Replicas must not follow a node that may have stale data.
-            if let Some(holder_id) = group.holder.filter(|_| group.progress != Progress::Waiting) {
-                let holder = u32::from(holder_id.raw()) + 1;
-                has_changed |= slot.holder.swap(holder, Ordering::AcqRel) != holder;
-            }
-            has_changed |= slot.is_switchover_pending.swap(group.is_switchover_pending, Ordering::AcqRel)
-                != group.is_switchover_pending;
-            has_changed |= slot.committed_version.swap(group.committed_version, Ordering::AcqRel)
-                != group.committed_version;
-            let sync_version = slot.sync_version.load(Ordering::Acquire);
-            awaits_commit |= sync_version != 0 && sync_version != group.committed_version;
+            holder: group.holder.filter(|_| group.progress != Progress::Waiting),
+            dead,
+            committed_version: group.committed_version,
+            can_commit_without_predecessor: view.voters.membership.voter_config.voters.len() > 2,
+            is_switchover_pending: group.is_switchover_pending,
+        });
+        let last = self.orders.get();
+        let has_changed = contexts.clone().zip(&last.contexts).any(|(next, last)| next.after(*last) != *last);
+        let states_of = self.follows_groups.filter(|me| last.states.are_outdated(view, *me));
+        if has_changed || states_of.is_some() {
+            self.orders.update(|orders| {
+                contexts.zip(&mut orders.contexts).for_each(|(next, last)| *last = next.after(*last));
+                states_of.into_iter().for_each(|me| orders.states.renew(view, me));
+            });
         }
-        if has_changed {
-            self.services.wake();
-        }
-        awaits_commit
+        let mut versions = self.results.get().groups.iter().zip(&view.groups);
+        versions.any(|(report, group)| ![0, group.committed_version].contains(&report.sync_set_version))
     }
 
-    pub fn context(&self, group: GroupId) -> GroupContext {
-        let Some(slot) = self.groups.get(group.index()) else { return GroupContext::default() };
-        let holder = slot.holder.load(Ordering::Acquire).checked_sub(1);
-        GroupContext {
-            holder: holder.and_then(|id| NodeId::new(u8::try_from(id).ok()?)),
-            dead: NodeSet(self.dead.load(Ordering::Acquire)),
-            committed_version: slot.committed_version.load(Ordering::Acquire),
-            can_commit_without_predecessor: self.can_commit_without_predecessor.load(Ordering::Acquire),
-            is_switchover_pending: slot.is_switchover_pending.load(Ordering::Acquire),
-        }
-    }
-
-    /// Requests that `node` be fenced. Called by the realtime thread.
-    pub fn request_fence(&self, node: NodeId) {
-        let Some(slot) = self.fences.get(node.index()) else { return };
-        slot.requested.fetch_add(1, Ordering::AcqRel);
-        self.services.wake();
+    pub fn request_fence(&mut self, node: NodeId) {
+        let number = self.orders.get().fences[node.index()].number.wrapping_add(1);
+        self.orders.update(|orders| orders.fences[node.index()] = FenceOrder { number, is_cancelled: false });
     }
 
     /// Cancels the latest fencing request, because `node` is reachable again.
-    pub fn cancel_fence(&self, node: NodeId) {
-        let Some(slot) = self.fences.get(node.index()) else { return };
-        slot.cancelled.store(slot.requested.load(Ordering::Acquire), Ordering::Release);
-        self.services.wake();
+    pub fn cancel_fence(&mut self, node: NodeId) {
+        self.orders.update(|orders| orders.fences[node.index()].is_cancelled = true);
     }
 
-    /// Returns the number of the cancelled fencing request for `node`, 0 for none.
-    pub fn cancelled_fence(&self, node: NodeId) -> u32 {
-        self.fences.get(node.index()).map_or(0, |slot| slot.cancelled.load(Ordering::Acquire))
+    /// Takes the fetched result of the latest fencing request: whether the node is off.
+    pub fn take_fence(&mut self, node: NodeId) -> Option<bool> {
+        let FenceResult { number, is_off } = self.results.get().fences[node.index()];
+        let is_new = std::mem::replace(&mut self.taken[node.index()], number) != number;
+        (is_new && number == self.orders.get().fences[node.index()].number).then_some(is_off)
     }
 
-    /// Returns the number of the latest fencing request for `node`, 0 for none.
-    pub fn requested_fence(&self, node: NodeId) -> u32 {
-        self.fences.get(node.index()).map_or(0, |slot| slot.requested.load(Ordering::Acquire))
+    pub fn request_etcd_vote(&mut self, until: Instant) {
+        self.orders.update(|orders| orders.etcd_vote_needed_until = until);
+    }
+}
+
+impl GroupContext {
+    /// Keeps the `last` holder while there is none.
+    fn after(self, last: Self) -> Self {
+        Self { holder: self.holder.or(last.holder), ..self }
+    }
+}
+
+impl ServicesEnd {
+    pub fn report(&mut self, group: GroupId, report: ServicesReport) {
+        self.results.update(|results| results.groups[group.index()] = report);
     }
 
-    /// Posts the result of a fencing request.
-    pub fn complete_fence(&self, node: NodeId, number: u32, is_fenced: bool) {
-        let Some(slot) = self.fences.get(node.index()) else { return };
-        slot.answered.store(u64::from(number) << 1 | u64::from(is_fenced), Ordering::Release);
-        self.has_reports.store(true, Ordering::Release);
-        self.rt.wake();
+    /// Returns the latest report.
+    pub fn reported(&self, group: GroupId) -> ServicesReport {
+        self.results.get().groups[group.index()]
     }
 
-    /// Takes the result of the latest fencing request: whether the node was fenced.
-    pub fn take_fence(&self, node: NodeId) -> Option<bool> {
-        let slot = self.fences.get(node.index())?;
-        let answered = slot.answered.swap(0, Ordering::AcqRel);
-        let is_newest = answered >> 1 == u64::from(slot.requested.load(Ordering::Acquire));
-        (answered != 0 && is_newest).then_some(answered & 1 == 1)
+    pub fn complete_fence(&mut self, node: NodeId, number: u32, is_off: bool) {
+        self.results.update(|results| results.fences[node.index()] = FenceResult { number, is_off });
     }
 
     /// Records how long a fence device may take, if that is a new maximum.
-    pub fn raise_fence_time(&self, duration: Duration) {
-        let nanos = u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
-        if self.fence_time.fetch_max(nanos, Ordering::AcqRel) < nanos {
-            self.has_reports.store(true, Ordering::Release);
-            self.rt.wake();
-        }
-    }
-
-    /// Returns the longest duration that any fence device has reported.
-    pub fn fence_time(&self) -> Duration {
-        Duration::from_nanos(self.fence_time.load(Ordering::Acquire))
-    }
-
-    /// Requests the etcd vote until this time. Called by the realtime thread.
-    pub fn request_etcd_vote(&self, until: Instant) {
-        self.etcd_vote_needed_until.store(until.0, Ordering::Release);
-        self.services.wake();
-    }
-
-    pub fn etcd_vote_needed_until(&self) -> Instant {
-        Instant(self.etcd_vote_needed_until.load(Ordering::Acquire))
-    }
-
-    /// Records that etcd has granted its vote until this time.
-    pub fn grant_etcd_vote(&self, until: Instant) {
-        self.etcd_vote_until.store(until.0, Ordering::Release);
-        self.has_reports.store(true, Ordering::Release);
-        self.rt.wake();
-    }
-
-    pub fn etcd_vote_until(&self) -> Instant {
-        Instant(self.etcd_vote_until.load(Ordering::Acquire))
-    }
-
-    /// Returns whether there are unread reports, and clears the flag.
-    pub fn take_has_reports(&self) -> bool {
-        self.has_reports.swap(false, Ordering::AcqRel)
-    }
-
-    /// Reads the latest report for the realtime thread. Returns `None` during an update; the thread is woken
-    /// afterwards.
-    pub fn try_read_report(&self, group: GroupId) -> Option<ServicesReport> {
-        let changes = || self.groups.get(group.index()).map(|slot| slot.changes.load(Ordering::Acquire));
-        let before = changes()?;
-        let report = self.reported(group);
-        (before.is_multiple_of(2) && changes() == Some(before)).then_some(report)
-    }
-
-    /// Reads the latest report without the seqlock. For the `services` thread, which is the only writer.
-    pub fn reported(&self, group: GroupId) -> ServicesReport {
-        let Some(slot) = self.groups.get(group.index()) else { return ServicesReport::default() };
-        let packed = slot.report.load(Ordering::Acquire);
-        let state = ServicesState::ALL.get((packed & (OUTDATED - 1)) as usize).copied().unwrap_or_default();
-        let checks = slot.failed_checks.load(Ordering::Acquire);
-        ServicesReport {
-            number: (packed >> 8) as u32,
-            state,
-            is_last_resort: packed & LAST_RESORT != 0,
-            failed_checks: (checks != 0)
-                .then_some(FailedChecks { weight: (checks >> 1) as u16, are_minor: checks & 1 != 0 }),
-            is_used_externally: packed & USED_EXTERNALLY != 0,
-            healthy_until: Instant(slot.healthy_until.load(Ordering::Acquire)),
-            unresponsive_since: Some(Instant(slot.unresponsive_since.load(Ordering::Acquire)))
-                .filter(|since| *since != Instant::ZERO),
-            sync_set_version: slot.sync_version.load(Ordering::Acquire),
-            in_sync_replicas: NodeSet(slot.in_sync_replicas.load(Ordering::Acquire)),
-            has_unsettled_check: slot.has_unsettled_check.load(Ordering::Acquire),
-            must_prepare: packed & MUST_PREPARE != 0,
-            is_outdated: packed & OUTDATED != 0,
+    pub fn raise_fence_time(&mut self, duration: Duration) {
+        if duration > self.results.get().fence_time {
+            self.results.update(|results| results.fence_time = duration);
         }
     }
 }
@@ -387,41 +254,8 @@ mod tests {
 
     use super::*;
 
-    #[test]
-    fn both_sides_see_the_newest_value_and_wake_for_it() {
-        let (rt, services) = (Waker::new().unwrap(), Waker::new().unwrap());
-        let mailbox = ExecutorMailbox::new(rt.clone(), services.clone());
-        let group = GroupId::new(63).unwrap();
-        assert_eq!(mailbox.latest_command(group), (0, ServicesCommand::Unmanage));
-        assert_eq!(mailbox.reported(group), ServicesReport::default());
-        for command in
-            [ServicesCommand::Run, ServicesCommand::Stop, ServicesCommand::Kill, ServicesCommand::Unmanage]
-        {
-            mailbox.post_command(group, u32::MAX, command);
-            assert_eq!(mailbox.latest_command(group), (u32::MAX, command));
-        }
-        assert!(services.reset() && !mailbox.take_has_reports());
-        for &state in ServicesState::ALL {
-            let report = ServicesReport {
-                number: 7,
-                state,
-                is_last_resort: true,
-                failed_checks: Some(FailedChecks { weight: 4080, are_minor: true }),
-                is_used_externally: true,
-                healthy_until: Instant(9),
-                unresponsive_since: Some(Instant(8)),
-                sync_set_version: 3,
-                in_sync_replicas: NodeSet(0b110),
-                has_unsettled_check: true,
-                must_prepare: true,
-                is_outdated: true,
-            };
-            mailbox.report(group, report);
-            assert_eq!((mailbox.reported(group), mailbox.try_read_report(group)), (report, Some(report)));
-        }
-        mailbox.groups[group.index()].changes.fetch_add(1, Ordering::AcqRel);
-        assert_eq!(mailbox.try_read_report(group), None, "an update is in progress");
-        assert!(rt.reset() && mailbox.take_has_reports() && !mailbox.take_has_reports());
+    fn both_ends() -> (RtEnd, ServicesEnd) {
+        ends(&Waker::new().unwrap(), &Waker::new().unwrap(), None)
     }
 
     fn expected_context(holder: Option<NodeId>, dead: NodeSet, committed: u32) -> GroupContext {
@@ -437,13 +271,14 @@ mod tests {
     #[test]
     fn services_thread_wakes_when_the_context_changes() {
         let services = Waker::new().unwrap();
-        let mailbox = ExecutorMailbox::new(Waker::new().unwrap(), services.clone());
+        let (mut rt, mut end) = ends(&Waker::new().unwrap(), &services, None);
         let (group, last, dead) = (GroupId::FIRST, NodeId::new(31), NodeSet(0b10));
         let mut view = Snapshot { groups: vec![GroupView::default()], ..Snapshot::default() };
         view.nodes = vec![NodeView::default(); 2];
-        mailbox.report(group, ServicesReport { sync_set_version: 7, ..ServicesReport::default() });
+        end.report(group, ServicesReport { sync_set_version: 7, ..ServicesReport::default() });
+        assert!(rt.results.fetch());
         assert!(
-            mailbox.publish_context(&view) && !services.reset(),
+            rt.publish_context(&view) && !services.reset(),
             "nothing has changed, and a commit is pending"
         );
 
@@ -463,38 +298,40 @@ mod tests {
             view.groups[0].committed_version = committed;
             view.nodes[1].state = state;
             for has_changed in [true, false] {
-                assert_eq!(mailbox.publish_context(&view), committed == 0);
-                assert_eq!((services.reset(), mailbox.context(group)), (has_changed, expected));
+                assert_eq!(rt.publish_context(&view), committed == 0);
+                assert_eq!((services.reset(), end.orders.read().contexts[0]), (has_changed, expected));
             }
         }
     }
 
     #[test]
     fn only_the_latest_fence_result_is_returned_and_only_once() {
-        let mailbox = ExecutorMailbox::new(Waker::new().unwrap(), Waker::new().unwrap());
+        let (mut rt, mut services) = both_ends();
         let node = NodeId::new(31).unwrap();
-        assert_eq!((mailbox.requested_fence(node), mailbox.take_fence(node)), (0, None));
-        mailbox.request_fence(node);
-        mailbox.complete_fence(node, 1, true);
-        mailbox.request_fence(node);
-        assert_eq!((mailbox.requested_fence(node), mailbox.take_fence(node)), (2, None));
-        assert_eq!(mailbox.cancelled_fence(node), 0);
-        mailbox.cancel_fence(node);
-        assert_eq!(mailbox.cancelled_fence(node), 2);
-        for is_fenced in [false, true] {
-            mailbox.complete_fence(node, 2, is_fenced);
-            assert_eq!((mailbox.take_fence(node), mailbox.take_fence(node)), (Some(is_fenced), None));
+        assert_eq!(rt.take_fence(node), None);
+        rt.request_fence(node);
+        rt.cancel_fence(node);
+        assert_eq!(services.orders.read().fences[31], FenceOrder { number: 1, is_cancelled: true });
+        services.complete_fence(node, 1, true);
+        for (number, is_off) in [(2, false), (3, true)] {
+            rt.request_fence(node);
+            assert_eq!(services.orders.read().fences[31], FenceOrder { number, is_cancelled: false });
+            rt.results.fetch();
+            assert_eq!(rt.take_fence(node), None, "the result is that of an earlier request");
+            services.complete_fence(node, number, is_off);
+            rt.results.fetch();
+            assert_eq!((rt.take_fence(node), rt.take_fence(node)), (Some(is_off), None));
         }
     }
 
     #[test]
     fn slowest_device_determines_the_fence_timeout() {
-        let mailbox = ExecutorMailbox::new(Waker::new().unwrap(), Waker::new().unwrap());
+        let (mut rt, mut services) = both_ends();
         for (seconds, longest, has_changed) in
             [(0, 0, false), (25, 25, true), (155, 155, true), (60, 155, false)]
         {
-            mailbox.raise_fence_time(Duration::from_secs(seconds));
-            assert_eq!((mailbox.fence_time().as_secs(), mailbox.take_has_reports()), (longest, has_changed));
+            services.raise_fence_time(Duration::from_secs(seconds));
+            assert_eq!((rt.results.fetch(), rt.results.get().fence_time.as_secs()), (has_changed, longest));
         }
     }
 }

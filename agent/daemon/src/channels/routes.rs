@@ -13,6 +13,8 @@ use agent_kernel::waker::Waker;
 use arc_swap::ArcSwap;
 use triple_buffer::{Input, Output, triple_buffer};
 
+use crate::channels::mailbox::{Reader, Writer, mailbox};
+
 /// The realtime thread's input to the `bgp` thread.
 #[derive(Clone, Debug)]
 pub struct ClusterView {
@@ -106,7 +108,7 @@ pub struct RtEnd {
     view: ClusterView,
     has_changed: bool,
     views: Input<ClusterView>,
-    reports: Output<SpeakerReport>,
+    pub reports: Reader<SpeakerReport>,
     /// Shared with the other end, and dropped before the waker, which then wakes that end.
     alive: Arc<()>,
     speaker: Waker,
@@ -116,28 +118,21 @@ pub struct RtEnd {
 pub struct SpeakerEnd {
     pub waker: Waker,
     pub views: Output<ClusterView>,
-    report: SpeakerReport,
-    reports: Input<SpeakerReport>,
+    /// Dropped before the mailbox, which then wakes the realtime thread.
     alive: Arc<()>,
-    rt: Waker,
+    reports: Writer<SpeakerReport>,
 }
 
 /// Creates both ends, with the waker of each thread.
-pub fn ends(rt: Waker, speaker: Waker, now: Instant) -> (RtEnd, SpeakerEnd) {
+pub fn ends(rt: &Waker, speaker: Waker, now: Instant) -> (RtEnd, SpeakerEnd) {
     let peers = [PeerRoutes::new(now); MAX_NODES];
     let view = ClusterView { at: Instant::ZERO, held: GroupSet::EMPTY, absent: [0; MAX_GROUPS], peers };
     let report = SpeakerReport { unroutable: GroupSet::EMPTY, bids: RouteBids::UNKNOWN };
     let (views, views_out) = triple_buffer(&view);
-    let (reports, reports_out) = triple_buffer(&report);
+    let (reports, reports_out) = mailbox(report, rt);
     let alive = Arc::new(());
-    let speaker_end = SpeakerEnd {
-        waker: speaker.clone(),
-        views: views_out,
-        report,
-        reports,
-        alive: Arc::clone(&alive),
-        rt,
-    };
+    let speaker_end =
+        SpeakerEnd { waker: speaker.clone(), views: views_out, alive: Arc::clone(&alive), reports };
     (RtEnd { view, has_changed: true, views, reports: reports_out, alive, speaker }, speaker_end)
 }
 
@@ -181,14 +176,6 @@ impl RtEnd {
         }
     }
 
-    pub fn has_new_report(&self) -> bool {
-        self.reports.updated()
-    }
-
-    pub fn report(&mut self) -> SpeakerReport {
-        *self.reports.read()
-    }
-
     /// Returns whether the `bgp` thread has exited.
     pub fn is_abandoned(&self) -> bool {
         Arc::strong_count(&self.alive) == 1
@@ -197,9 +184,8 @@ impl RtEnd {
 
 impl SpeakerEnd {
     pub fn publish(&mut self, report: SpeakerReport) {
-        if std::mem::replace(&mut self.report, report) != report {
-            self.reports.write(report);
-            self.rt.wake();
+        if *self.reports.get() != report {
+            self.reports.update(|last| *last = report);
         }
     }
 

@@ -10,7 +10,7 @@ use agent_config::keys::Keyring;
 use agent_config::settings::Settings;
 use agent_core::Instant;
 
-use crate::channels::clients::SharedLeases;
+use crate::channels::clients::Leases;
 use crate::connections::message::{self, Content, Header, Message, MessageKind};
 use crate::connections::sockets::MessageSockets;
 
@@ -61,7 +61,7 @@ impl Messenger {
         id: GroupId,
         kind: MessageKind,
         content: &impl Content,
-        leases: &SharedLeases,
+        leases: &Leases,
         now: Instant,
     ) -> usize {
         let nodes = self.groups.get(&id).into_iter().flat_map(|group| &group.nodes).copied();
@@ -69,7 +69,7 @@ impl Messenger {
         if readers.is_empty() {
             return 0;
         }
-        let frame = self.write(id, kind, content, leases.incarnation(), now);
+        let frame = self.write(id, kind, content, leases.incarnation, now);
         self.sockets.send(&frame, readers, leases, now);
         frame.len()
     }

@@ -47,10 +47,12 @@ use agent_kernel::waker::Waker;
 use nix::errno::Errno;
 use tracing::warn;
 
-use crate::channels::clients::{ClientsView, ControlEnd, MESSAGES, SharedLeases};
+use crate::channels::announcements::Announcements;
+use crate::channels::clients::{self, ClientsView, ControlEnd, Leases, MESSAGES};
 use crate::channels::commands::{COMMANDS, KEYRINGS, PauseReason};
 use crate::channels::drains;
 use crate::channels::frame::Frame;
+use crate::channels::mailbox::Reader;
 use crate::channels::queue::{Receiver, Sender, queue};
 use crate::channels::stats::Stats;
 use crate::channels::thread_events::ThreadEvent;
@@ -65,7 +67,8 @@ pub struct Queues {
     pub waker: Waker,
     /// Wakes the realtime thread.
     pub rt: Waker,
-    pub leases: Arc<SharedLeases>,
+    pub leases: Reader<Leases>,
+    pub announcements: Arc<Announcements>,
     /// Connection messages that the realtime thread received on a socket. This thread exits when the other
     /// end is dropped.
     pub messages: Receiver<Frame>,
@@ -83,6 +86,7 @@ pub struct Queues {
 pub struct RemoteEnds {
     /// Connection messages that arrive on a socket.
     pub messages: Sender<Frame>,
+    pub leases: clients::RtEnd,
     pub control: ControlEnd,
 }
 
@@ -97,11 +101,12 @@ pub fn ends(
     let (keys, keys_out) = queue(KEYRINGS, &waker);
     let (forget_missing, forget_missing_out) = queue(COMMANDS, &waker);
     let (view, view_out) = triple_buffer::triple_buffer(&Arc::default());
-    let leases = Arc::new(SharedLeases::new(waker.clone()));
+    let (leases, leases_out) = clients::ends(&waker);
     let queues = Queues {
         rt: rt.clone(),
         waker,
-        leases,
+        leases: leases_out,
+        announcements: Arc::clone(&leases.announcements),
         messages: messages_out,
         keys: keys_out,
         forget_missing: forget_missing_out,
@@ -109,7 +114,10 @@ pub fn ends(
         view,
         handed_over,
     };
-    Ok((queues, RemoteEnds { messages, control: ControlEnd { keys, forget_missing, view: view_out } }))
+    Ok((
+        queues,
+        RemoteEnds { messages, leases, control: ControlEnd { keys, forget_missing, view: view_out } },
+    ))
 }
 
 /// The inputs of the thread.

@@ -12,7 +12,7 @@ use agent_kernel::net::endpoint::{EndpointError, LinkEndpoint};
 use agent_kernel::net::heartbeat_socket::{BindAddress, HeartbeatSocket, socket_address};
 use socket2::SockAddr;
 
-use crate::channels::clients::SharedLeases;
+use crate::channels::clients::Leases;
 
 /// Retry interval for a failed socket, whose interface may be absent.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
@@ -48,13 +48,7 @@ impl MessageSockets {
     }
 
     /// Sends a message to each of these nodes, on the first link on which it is reachable.
-    pub(super) fn send(
-        &mut self,
-        frame: &[u8],
-        mut pending: Vec<NodeId>,
-        leases: &SharedLeases,
-        now: Instant,
-    ) {
+    pub(super) fn send(&mut self, frame: &[u8], mut pending: Vec<NodeId>, leases: &Leases, now: Instant) {
         for link in &mut self.links {
             let id = link.id;
             let is_reachable = |node: &NodeId| leases.links(*node).contains(id);
@@ -80,7 +74,7 @@ impl MessageSockets {
 
 /// Returns whether all nodes that would receive a broadcast or multicast on `link` accept connection
 /// messages.
-fn is_understood(link: LinkId, settings: &Settings, leases: &SharedLeases) -> bool {
+fn is_understood(link: LinkId, settings: &Settings, leases: &Leases) -> bool {
     let cast = settings.links.get(link.index()).and_then(|link| link.network()).map(|network| &network.cast);
     let mut reachable = settings.known_nodes().filter(|(node, _)| leases.links(*node).contains(link));
     match cast {

@@ -194,7 +194,8 @@ impl Clients {
             while let Some(keyring) = self.queues.keys.take() {
                 self.messenger.set_keys(&keyring);
             }
-            self.groups.iter_mut().for_each(|group| group.lease = self.queues.leases.get(group.id));
+            let leases = self.queues.leases.read();
+            self.groups.iter_mut().for_each(|group| group.lease = leases.get(group.id));
             // Apply changes and messages first: those from before a change of holder belong to the previous
             // holder.
             let has_changes = self.take_changes(now);
@@ -243,9 +244,9 @@ impl Clients {
 
     fn run_drains(&mut self, now: Instant) {
         let Self { drains: Some(drains), messenger, queues, stats, .. } = self else { return };
-        let output = drains.run(&queues.leases, stats, now);
+        let output = drains.run(queues.leases.read(), stats, now);
         for (group, message) in &output.messages {
-            messenger.send(*group, MessageKind::Drain, message, &queues.leases, now);
+            messenger.send(*group, MessageKind::Drain, message, queues.leases.read(), now);
         }
         for (group, progress) in output.events {
             let event = ConnectionEvent::Drain { group, progress };
@@ -273,7 +274,7 @@ impl Clients {
                     }
                 }
                 at => {
-                    let was_open = queues.leases.passed_at(group.id, Instant(at));
+                    let was_open = queues.leases.read().passed_at(group.id, Instant(at));
                     group.connections.ended(connection, Instant(at), was_open);
                 }
             }
@@ -319,7 +320,7 @@ impl Clients {
     /// Handles changes of each group's holder and of this node's gates.
     fn handle_transitions(&mut self, now: Instant) {
         let Self { groups, sync_scheduler, messenger, drains, queues, minute, .. } = self;
-        let leases = &queues.leases;
+        let leases = queues.leases.read();
         let mut moved_vips = Vec::new();
         for group in groups {
             let Group { id, connections, tracker, tickle_job, client_table, .. } = group;
@@ -327,7 +328,9 @@ impl Clients {
             let is_forwarding = drains.as_ref().is_some_and(|drains| drains.draining_peer(*id).is_some());
             let lease = LeaseState { is_up: group.lease.is_up && !is_forwarding, ..group.lease };
             connections.is_draining = lease.is_draining;
-            while let Some(transition) = tracker.next_transition(lease, leases.is_announced(*id)) {
+            while let Some(transition) =
+                tracker.next_transition(lease, queues.announcements.is_announced(*id))
+            {
                 match transition {
                     GroupTransition::GateClosed => {
                         client_table.stop_serving(now, *minute);
@@ -396,7 +399,7 @@ impl Clients {
         let held = groups.iter_mut().filter(|group| group.tracker.is_sender());
         let mut held: Vec<_> = held.map(|group| (group.id, &mut group.connections)).collect();
         sync_scheduler.send_due(now, &mut held, &mut |id, kind, batch| {
-            messenger.send(id, kind, batch, &queues.leases, now)
+            messenger.send(id, kind, batch, queues.leases.read(), now)
         });
     }
 
@@ -422,7 +425,7 @@ impl Clients {
                     return until;
                 }
                 // A closed gate would drop the packets.
-                if !queues.leases.get(*id).is_open {
+                if !queues.leases.read().get(*id).is_open {
                     break;
                 }
                 match job.next(connections, now) {
@@ -491,7 +494,7 @@ impl Clients {
             return;
         }
         self.store_client_tables();
-        let (now, incarnation) = (clock::now(), self.queues.leases.incarnation());
+        let (now, incarnation) = (clock::now(), self.queues.leases.read().incarnation);
         let mut messages = Vec::new();
         for group in &self.groups {
             let mut lost = group.connections.lost(None).peekable();

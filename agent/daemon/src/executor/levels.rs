@@ -20,12 +20,14 @@ pub(super) struct Levels {
     pub(super) sent_at: Option<Instant>,
 }
 
+/// Returns this node's id, if it has hooks that need the groups' states.
+pub fn follows_groups(settings: &Settings) -> Option<NodeId> {
+    settings.own_hooks().any(|hook| hook.follows_groups()).then_some(settings.me)
+}
+
 impl Levels {
-    pub(super) fn new(settings: &Settings, states: &GroupStates) -> Self {
+    pub(super) fn new(settings: &Settings) -> Self {
         let me = settings.me;
-        if settings.own_hooks().any(|hook| hook.follows_groups()) {
-            states.subscribe(me);
-        }
         let groups = settings.groups.iter().map(|group| (group.name.clone(), group.prefer.contains(&me)));
         Self {
             me,
@@ -42,9 +44,10 @@ impl Levels {
         states: &GroupStates,
         nodes: &[String],
     ) -> Option<BTreeMap<String, GroupLevel>> {
-        let (at, states) = states.read_after(self.sent_at?)?;
+        let at = states.at;
+        self.sent_at.filter(|sent_at| *sent_at < at)?;
         self.sent_at = Some(at);
-        let levels = self.groups.iter().zip(states).map(|((name, is_eligible), local)| {
+        let levels = self.groups.iter().zip(&states.groups).map(|((name, is_eligible), local)| {
             // Even without a lease, the next renewal may take a keepalive longer.
             let lease = local.held_until.since(at).max(self.deadtime);
             let expires = local.held_until != Instant::NEVER;

@@ -41,7 +41,9 @@ use agent_kernel::clock;
 use agent_kernel::waker::Waker;
 
 use crate::channels::commands::PauseReason;
-use crate::channels::executor::{ExecutorMailbox, ExecutorRequest, ExecutorView, ForwardError, GroupContext};
+use crate::channels::executor::{
+    ExecutorRequest, ExecutorView, FenceOrder, ForwardError, GroupContext, ServicesEnd,
+};
 use crate::channels::queue::{Receiver, Sender};
 use crate::channels::stats::Stats;
 use crate::channels::thread_events::ThreadEvent;
@@ -51,6 +53,8 @@ use crate::executor::launcher::Launcher;
 use crate::executor::levels::Levels;
 use crate::executor::processes::Processes;
 use crate::handover::process::Invocation;
+
+pub use levels::follows_groups;
 
 /// Time for which the last reports stay valid while the executor is unavailable.
 const REPORT_VALIDITY: Duration = Duration::from_secs(10);
@@ -74,7 +78,7 @@ const REASON_MAX: usize = 500;
 pub struct Queues {
     /// Signalled for each command and each request.
     pub waker: Waker,
-    pub mailbox: Arc<ExecutorMailbox>,
+    pub mailbox: ServicesEnd,
     pub requests: Receiver<ExecutorRequest>,
     /// Events for the control thread.
     pub thread_events: Sender<ThreadEvent>,
@@ -165,7 +169,7 @@ struct FenceTarget {
 }
 
 impl FenceTarget {
-    fn apply_report(&mut self, report: &FenceReport, mailbox: &ExecutorMailbox) {
+    fn apply_report(&mut self, report: &FenceReport, mailbox: &mut ServicesEnd) {
         let is_pending = report.number == self.requested && self.answered < self.requested;
         if let Some(is_off) = report.is_off.filter(|_| is_pending) {
             self.answered = self.requested;
@@ -235,7 +239,7 @@ impl ExecutorClient {
             configuration: configuration(settings),
             groups: groups.collect(),
             targets: targets.collect(),
-            levels: Levels::new(settings, &queues.mailbox.group_states),
+            levels: Levels::new(settings),
             etcd_vote_until: Instant::ZERO,
             queues,
             stats,
@@ -307,10 +311,11 @@ impl ExecutorClient {
         if self.executor.is_none() {
             return Ok(false);
         }
+        self.queues.mailbox.orders.fetch();
         self.send_cluster_state()?;
         self.forward_commands()?;
         self.forward_requests()?;
-        if let Some(levels) = self.levels.take(&self.queues.mailbox.group_states, &self.nodes) {
+        if let Some(levels) = self.levels.take(&self.queues.mailbox.orders.get().states, &self.nodes) {
             self.send(&Request::Levels(levels))?;
         }
         let report = self.executor.as_mut().map(Connection::next).transpose()?.flatten();
@@ -335,7 +340,7 @@ impl ExecutorClient {
         let Some(executor) = &mut self.executor else { return Ok(()) };
         let name = |node: NodeId| self.nodes.get(node.index()).cloned();
         for group in self.groups.iter_mut().filter(|group| group.replicates) {
-            let state = self.queues.mailbox.context(group.id);
+            let state = self.queues.mailbox.orders.get().contexts[group.id.index()];
             if group.cluster_state == Some(state) {
                 continue;
             }
@@ -357,25 +362,25 @@ impl ExecutorClient {
     /// Forwards the realtime thread's commands.
     fn forward_commands(&mut self) -> io::Result<()> {
         let Some(executor) = &mut self.executor else { return Ok(()) };
+        let orders = self.queues.mailbox.orders.get();
         for group in &mut self.groups {
-            let (number, command) = self.queues.mailbox.latest_command(group.id);
+            let (number, command) = orders.commands[group.id.index()];
             if number != group.last_command {
                 executor.send(&Request::Command { group: group.name.clone(), number, command })?;
                 group.last_command = number;
             }
         }
-        let until = self.queues.mailbox.etcd_vote_needed_until();
+        let until = orders.etcd_vote_needed_until;
         if std::mem::replace(&mut self.etcd_vote_until, until) != until {
             executor.send(&Request::EtcdVote { until })?;
         }
         for target in &mut self.targets {
-            let number = self.queues.mailbox.requested_fence(target.id);
+            let FenceOrder { number, is_cancelled } = orders.fences[target.id.index()];
             if number != target.requested {
                 executor.send(&Request::Fence { node: target.name.clone(), number })?;
                 target.requested = number;
             }
-            let cancelled = self.queues.mailbox.cancelled_fence(target.id);
-            if cancelled == number && cancelled > target.answered.max(target.cancelled) {
+            if is_cancelled && number > target.answered.max(target.cancelled) {
                 executor.send(&Request::CancelFence { node: target.name.clone(), number })?;
                 target.cancelled = number;
             }
@@ -449,7 +454,7 @@ impl ExecutorClient {
             Report::Fence(report) => self.handle_fence_report(report, now),
             Report::Etcd(mut report) => {
                 sanitize_failure(&mut report.failure);
-                self.queues.mailbox.grant_etcd_vote(report.until);
+                self.queues.mailbox.results.update(|results| results.etcd_vote_until = report.until);
                 let event = events::for_etcd(self.view.etcd.as_ref(), &report);
                 event.into_iter().for_each(|event| self.publish(event, now));
                 self.view.etcd = Some(report);
@@ -535,7 +540,7 @@ impl ExecutorClient {
         let target = self.targets.iter_mut().find(|target| target.name == report.node);
         let is_own = self.configuration.own_fences.iter().any(|own| own.node == report.node);
         if let Some(target) = target {
-            target.apply_report(&report, &self.queues.mailbox);
+            target.apply_report(&report, &mut self.queues.mailbox);
             self.queues.mailbox.raise_fence_time(report.max_duration);
         } else if !is_own {
             return;
@@ -594,7 +599,7 @@ impl ExecutorClient {
         self.view.background.clear();
         self.view.fences.clear();
         for target in &mut self.targets {
-            let number = self.queues.mailbox.requested_fence(target.id);
+            let number = self.queues.mailbox.orders.read().fences[target.id.index()].number;
             if number != target.answered {
                 target.requested = number;
                 target.answered = number;
@@ -616,7 +621,7 @@ impl ExecutorClient {
         let mut failed_groups = Vec::new();
         for group in &self.groups {
             let last = self.queues.mailbox.reported(group.id);
-            let (number, command) = self.queues.mailbox.latest_command(group.id);
+            let (number, command) = self.queues.mailbox.orders.read().commands[group.id.index()];
             let should_run = command == ServicesCommand::Run && number == last.number;
             let report = if may_give_up && should_run && group.processes.are_dead() {
                 ServicesReport {
@@ -643,7 +648,7 @@ impl ExecutorClient {
     }
 
     /// Reports that the state of the services is not known yet, and that no check has passed.
-    fn report_unknown(&self) {
+    fn report_unknown(&mut self) {
         for group in &self.groups {
             let last = self.queues.mailbox.reported(group.id);
             let healthy_until = if group.must_pass { Instant::ZERO } else { Instant::NEVER };

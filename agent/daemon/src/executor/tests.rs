@@ -16,7 +16,7 @@ use agent_config::services::{CheckMode, CheckSettings, GroupServices, OnNodes, P
 use agent_core::{GroupView, NodeView, PeerState, Snapshot};
 
 use super::*;
-use crate::channels::executor::REQUESTS;
+use crate::channels::executor::{self, REQUESTS, RtEnd};
 use crate::channels::queue::queue;
 use crate::control::tests::golden::{database_report, postgresql, with_nginx};
 
@@ -41,7 +41,7 @@ fn settings(directory: &std::path::Path, check: Option<CheckMode>) -> Settings {
 
 /// The other threads' ends of the channels.
 struct Others {
-    mailbox: Arc<ExecutorMailbox>,
+    mailbox: RtEnd,
     requests: Sender<ExecutorRequest>,
     thread_events: Receiver<ThreadEvent>,
     view: triple_buffer::Output<ExecutorView>,
@@ -49,6 +49,10 @@ struct Others {
 }
 
 impl Others {
+    fn reported(&mut self) -> ServicesReport {
+        self.mailbox.results.read().groups[web().index()]
+    }
+
     fn events(&mut self) -> Vec<String> {
         let text = |message: ThreadEvent| {
             let ThreadEvent::Services { at, event } = message else { panic!("{message:?}") };
@@ -60,13 +64,13 @@ impl Others {
 
 fn queues() -> (Queues, Others) {
     let [waker, rt, control] = [(); 3].map(|()| Waker::new().unwrap());
-    let mailbox = Arc::new(ExecutorMailbox::new(rt, waker.clone()));
+    let (rt_end, mailbox) = executor::ends(&rt, &waker, None);
     let (requests_in, requests) = queue(REQUESTS, &waker);
     let (thread_events, thread_events_out) = queue(64, &control);
     let (view, view_out) = triple_buffer::triple_buffer(&ExecutorView::default());
     let handed_over = Arc::<OnceLock<PauseReason>>::default();
     let others = Others {
-        mailbox: Arc::clone(&mailbox),
+        mailbox: rt_end,
         requests: requests_in,
         thread_events: thread_events_out,
         view: view_out,
@@ -170,7 +174,7 @@ fn commands_and_reports_are_forwarded() {
     executor.report(&Report::Group(Box::new(report(Phase::Running, None))));
     executor.report(&Report::Group(Box::new(report(Phase::Stopping, Some(("it\nended\u{1b}[2J ", 7))))));
     run_until_idle(&mut services, 1);
-    let seen = others.mailbox.reported(web());
+    let seen = others.reported();
     assert_eq!((seen.number, seen.state, seen.healthy_until), (4, ServicesState::Starting, Instant::NEVER));
     let expected = [
         "services of web are starting",
@@ -275,7 +279,7 @@ fn a_fence_request_is_cancelled_and_its_duration_is_forwarded() {
     others.mailbox.request_fence(beta);
     run_until_idle(&mut services, 1);
     assert_eq!(executor.read(), Request::Fence { node, number: 2 }, "the cancellation is sent once");
-    assert_eq!(others.mailbox.fence_time(), max_duration);
+    assert_eq!(others.mailbox.results.read().fence_time, max_duration);
     let events = others.events();
     assert!(events.iter().any(|event| event.contains("fencing of beta was cancelled")), "{events:?}");
 }
@@ -442,12 +446,12 @@ fn reports_survive_an_executor_restart_but_expire_if_it_stays_down() {
         .report(&Report::Group(Box::new(GroupReport { healthy_until: Some(Instant(5)), ..running.clone() })));
     executor.report(&Report::Healthy { group: "web".to_owned(), until: Instant(60_000_000_000) });
     run_until_idle(&mut services, 1);
-    let last_report = others.mailbox.reported(web());
+    let last_report = others.reported();
     assert_eq!((last_report.state, Some(last_report.healthy_until)), (ServicesState::Running, healthy_until));
 
     drop(executor);
     run_until_idle(&mut services, 2);
-    assert_eq!(others.mailbox.reported(web()), last_report);
+    assert_eq!(others.reported(), last_report);
     assert!(services.view.unreachable_reason.is_some());
     run_until_idle(&mut services, 3);
     let mut executor = FakeExecutor::accept(&listener);
@@ -455,17 +459,17 @@ fn reports_survive_an_executor_restart_but_expire_if_it_stays_down() {
     assert!(matches!(executor.read(), Request::Command { number: 4, .. }), "the command is sent again");
     executor.report(&Report::Group(Box::new(running)));
     run_until_idle(&mut services, 14);
-    assert_eq!(others.mailbox.reported(web()), last_report, "it is back");
+    assert_eq!(others.reported(), last_report, "it is back");
     assert_eq!(services.view.unreachable_reason, None);
 
     drop((executor, listener));
     for at_s in [20, 29] {
         run_until_idle(&mut services, at_s);
-        assert_eq!(others.mailbox.reported(web()), last_report);
+        assert_eq!(others.reported(), last_report);
     }
     run_until_idle(&mut services, 30);
     let unknown = ServicesReport { state: ServicesState::Unknown, ..last_report };
-    assert_eq!(others.mailbox.reported(web()), unknown, "the check's last result keeps its expiry");
+    assert_eq!(others.reported(), unknown, "the check's last result keeps its expiry");
     let problem = services.view.unreachable_reason.as_deref().unwrap();
     assert!(problem.contains("systemctl start xbeat-executor"), "{problem}");
     assert_eq!(
@@ -489,7 +493,7 @@ fn an_unresponsive_executor_releases_only_groups_with_dead_services() {
     for version in ["0.1.0", "0.2.0"] {
         let _ = std::fs::remove_file(settings.executor_socket());
         let listener = UnixListener::bind(settings.executor_socket()).unwrap();
-        let (queues, others) = queues();
+        let (queues, mut others) = queues();
         let mut services = ExecutorClient::new(&settings, queues, Arc::default(), Instant::ZERO);
         others.mailbox.post_command(web(), 4, ServicesCommand::Run);
         run_until_idle(&mut services, 1);
@@ -497,28 +501,25 @@ fn an_unresponsive_executor_releases_only_groups_with_dead_services() {
         executor.report(&Report::Version(version.to_owned()));
         executor.report(&Report::Group(Box::new(running.clone())));
         run_until_idle(&mut services, 2);
-        let last_report = others.mailbox.reported(web());
+        let last_report = others.reported();
         run_until_idle(&mut services, 5);
         assert_eq!(services.view.unreachable_reason, None);
         // The first release sends nothing while nothing changes.
         run_until_idle(&mut services, 60);
         if version == "0.1.0" {
-            assert_eq!(
-                (others.mailbox.reported(web()), services.view.unreachable_reason.as_deref()),
-                (last_report, None)
-            );
+            assert_eq!((others.reported(), services.view.unreachable_reason.as_deref()), (last_report, None));
             continue;
         }
         assert!(services.view.unreachable_reason.as_deref().unwrap().contains("it is unresponsive"));
         let unknown = ServicesReport { state: ServicesState::Unknown, ..last_report };
-        assert_eq!(others.mailbox.reported(web()), unknown, "a process of the service is alive");
+        assert_eq!(others.reported(), unknown, "a process of the service is alive");
         populated(0);
         run_until_idle(&mut services, 61);
         let dead = ServicesReport { state: ServicesState::Failed, is_last_resort: true, ..last_report };
-        assert_eq!(others.mailbox.reported(web()), dead);
+        assert_eq!(others.reported(), dead);
         others.mailbox.post_command(web(), 5, ServicesCommand::Stop);
         run_until_idle(&mut services, 62);
-        assert_eq!(others.mailbox.reported(web()).state, ServicesState::Unknown, "no executor can stop it");
+        assert_eq!(others.reported().state, ServicesState::Unknown, "no executor can stop it");
     }
 }
 
@@ -527,7 +528,7 @@ fn invalid_lines_are_skipped_and_a_flooding_or_unresponsive_executor_is_disconne
     let directory = tempfile::tempdir().unwrap();
     let settings = settings(directory.path(), None);
     let listener = UnixListener::bind(settings.executor_socket()).unwrap();
-    let (queues, others) = queues();
+    let (queues, mut others) = queues();
     let mut services = ExecutorClient::new(&settings, queues, Arc::default(), Instant::ZERO);
     run_until_idle(&mut services, 1);
     let mut executor = FakeExecutor::accept(&listener);
@@ -537,7 +538,7 @@ fn invalid_lines_are_skipped_and_a_flooding_or_unresponsive_executor_is_disconne
     executor.report(&Report::Group(Box::new(elsewhere)));
     executor.report(&Report::Group(Box::new(report(Phase::Running, None))));
     run_until_idle(&mut services, 1);
-    assert_eq!(others.mailbox.reported(web()).state, ServicesState::Running);
+    assert_eq!(others.reported().state, ServicesState::Running);
     assert_eq!(services.view.groups.keys().collect::<Vec<_>>(), ["web"]);
 
     // Write from another thread, since this one must keep reading.
@@ -551,9 +552,9 @@ fn invalid_lines_are_skipped_and_a_flooding_or_unresponsive_executor_is_disconne
     run_until_idle(&mut services, 3);
     let idle = FakeExecutor::accept(&listener);
     run_until_idle(&mut services, 11);
-    assert_eq!(others.mailbox.reported(web()).state, ServicesState::Running);
+    assert_eq!(others.reported().state, ServicesState::Running);
     run_until_idle(&mut services, 12);
-    assert_eq!(others.mailbox.reported(web()).state, ServicesState::Unknown);
+    assert_eq!(others.reported().state, ServicesState::Unknown);
     assert!(services.view.unreachable_reason.as_deref().unwrap().contains("it is unresponsive"));
     drop(idle);
 }
@@ -606,7 +607,7 @@ fn services_and_programs_stop_with_the_agent_unless_it_restarts() {
         };
         let thread =
             start(&settings, &invocation.into(), &Start::Fresh, queues, &Arc::default()).unwrap().unwrap();
-        assert_eq!(others.mailbox.reported(web()).healthy_until, Instant::ZERO);
+        assert_eq!(others.reported().healthy_until, Instant::ZERO);
         others.mailbox.post_command(web(), 1, ServicesCommand::Run);
         let mut executor = FakeExecutor::accept(&listener);
         let checks = vec![CheckReport {
@@ -616,7 +617,7 @@ fn services_and_programs_stop_with_the_agent_unless_it_restarts() {
             warning: None,
         }];
         executor.report(&Report::Group(Box::new(GroupReport { checks, ..report(Phase::Running, None) })));
-        while others.mailbox.reported(web()).state != ServicesState::Running {
+        while others.reported().state != ServicesState::Running {
             std::thread::yield_now();
         }
         if handed_over {

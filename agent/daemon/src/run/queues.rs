@@ -13,7 +13,7 @@ use crate::addresses::interfaces::InterfaceReadiness;
 use crate::addresses::open_gates::OpenGates;
 use crate::bgp;
 use crate::channels::commands::COMMANDS;
-use crate::channels::executor::{ExecutorMailbox, ExecutorView, REQUESTS};
+use crate::channels::executor::{self as executor_channel, ExecutorView, REQUESTS};
 use crate::channels::frame::Frame;
 use crate::channels::gaps::MEASUREMENTS;
 use crate::channels::pings::PingView;
@@ -63,7 +63,7 @@ pub(super) fn create(settings: &Settings) -> Result<Queues, Errno> {
     let (pings, pings_out) = triple_buffer::triple_buffer(&PingView::default());
     let (view, view_out) = triple_buffer::triple_buffer(&ExecutorView::default());
     let (requests, requests_out) = queue(REQUESTS, &services);
-    let mailbox = Arc::new(ExecutorMailbox::new(rt.clone(), services.clone()));
+    let (orders, mailbox) = executor_channel::ends(&rt, &services, executor::follows_groups(settings));
     let readiness = Arc::new(InterfaceReadiness::new(settings, takeover.clone()));
     let gates = Arc::new(OpenGates::new(takeover.clone()));
     let handed_over = Arc::new(OnceLock::new());
@@ -74,7 +74,7 @@ pub(super) fn create(settings: &Settings) -> Result<Queues, Errno> {
             rt: rt.clone(),
             events: thread_events.add(EVENT_QUEUE_SMALL),
             view: Arc::default(),
-            leases: Arc::clone(&clients.leases),
+            announcements: Arc::clone(&clients.announcements),
             handed_over: Arc::clone(&handed_over),
         },
         rt: RtQueues {
@@ -89,8 +89,8 @@ pub(super) fn create(settings: &Settings) -> Result<Queues, Errno> {
             store: store_rt,
             gates: Arc::clone(&gates),
             handed_over: Arc::clone(&handed_over),
-            services: Arc::clone(&mailbox),
-            leases: Arc::clone(&clients.leases),
+            services: orders,
+            leases: ends.leases,
         },
         takeover: addresses::Queues {
             waker: takeover,
@@ -99,7 +99,7 @@ pub(super) fn create(settings: &Settings) -> Result<Queues, Errno> {
             events: thread_events.add(address_event_capacity(settings)),
             interfaces: Arc::clone(&readiness),
             gates,
-            leases: Arc::clone(&clients.leases),
+            announcements: Arc::clone(&clients.announcements),
             handed_over: Arc::clone(&handed_over),
         },
         monitor: MonitorQueues { rt: monitor, readiness, events: thread_events.add(EVENT_QUEUE_SMALL) },

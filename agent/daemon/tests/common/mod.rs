@@ -25,9 +25,9 @@ use agent_core::config::{self, Membership, Policy, Quorum, ServicesKind, TieBrea
 use agent_core::{Change, Config, PeerState, Snapshot};
 use agent_daemon::addresses::jobs::{AddressReport, Job};
 use agent_daemon::addresses::open_gates::OpenGates;
-use agent_daemon::channels::clients::SharedLeases;
+use agent_daemon::channels::clients;
 use agent_daemon::channels::commands::Command;
-use agent_daemon::channels::executor::ExecutorMailbox;
+use agent_daemon::channels::executor::{self, ServicesEnd};
 use agent_daemon::channels::queue::{Receiver, Sender, queue};
 use agent_daemon::channels::stats::Stats;
 use agent_daemon::channels::store::{self, StoreEnd};
@@ -196,7 +196,7 @@ pub(crate) struct Agent {
     pub(crate) notes: Receiver<ThreadEvent>,
     pub(crate) commands: Sender<Command>,
     pub(crate) monitor: MonitorEnd,
-    pub(crate) services: Arc<ExecutorMailbox>,
+    pub(crate) services: ServicesEnd,
     _others: (Sender<AddressReport>, triple_buffer::Output<Snapshot>, StoreEnd),
 }
 
@@ -255,7 +255,7 @@ fn build(settings: &Settings, incarnation: u64, services_kind: ServicesKind) -> 
     let (line_messages, _) = queue(256, &other);
     let (line, serial) = serial::start(settings, &stats, &waker, line_messages).unwrap().unzip();
     let gates = Arc::new(OpenGates::new(other.clone()));
-    let services = Arc::new(ExecutorMailbox::new(waker.clone(), other));
+    let (orders, services) = executor::ends(&waker, &other, Some(settings.me));
     let (store, unwritten) = store::ends(settings.groups.len(), &waker).unwrap();
     let queues = RtQueues {
         store,
@@ -269,8 +269,8 @@ fn build(settings: &Settings, incarnation: u64, services_kind: ServicesKind) -> 
         links,
         gates,
         handed_over: Arc::default(),
-        services: Arc::clone(&services),
-        leases: Arc::new(SharedLeases::new(Waker::new().unwrap())),
+        services: orders,
+        leases: clients::ends(&Waker::new().unwrap()).0,
     };
     let parts = RtParts {
         routes: None,
@@ -314,7 +314,7 @@ impl Agent {
 }
 
 /// Iterates the agents' loops, without sleeping, until `done` returns true.
-pub(crate) fn run_until(agents: &mut [&mut Agent], mut done: impl FnMut(&[&mut Agent]) -> bool) {
+pub(crate) fn run_until(agents: &mut [&mut Agent], mut done: impl FnMut(&mut [&mut Agent]) -> bool) {
     let limit = clock::now().after(Duration::from_secs(30));
     while !done(agents) {
         assert!(clock::now() < limit, "nothing comes of it");

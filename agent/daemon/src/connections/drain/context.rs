@@ -7,7 +7,7 @@ use agent_kernel::net::packet::PacketSocket;
 use agent_kernel::xdp::drain::DrainPaths;
 
 use super::message::DrainMessage;
-use crate::channels::clients::SharedLeases;
+use crate::channels::clients::Leases;
 use crate::channels::drain_view::DrainProgress;
 
 pub(super) struct Context<'a> {
@@ -15,7 +15,7 @@ pub(super) struct Context<'a> {
     /// Sorted by address, so that the order is the same on all nodes.
     pub(super) vips: &'a [AddressSettings],
     pub(super) settings: &'a Settings,
-    pub(super) leases: &'a SharedLeases,
+    pub(super) leases: &'a Leases,
     pub(super) paths: Option<&'a mut DrainPaths>,
     pub(super) packets: Option<&'a PacketSocket>,
     pub(super) now: Instant,

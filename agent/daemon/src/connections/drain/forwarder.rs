@@ -148,7 +148,7 @@ impl Forwarder {
             return;
         };
         let Forwarding { node, id, until } = active.forwarding;
-        if now >= until || context.leases.dead_nodes().contains(node) {
+        if now >= until || context.leases.dead.contains(node) {
             let outcome = if now >= active.deadline { DrainOutcome::Deadline } else { DrainOutcome::Lost };
             self.end(Some(outcome), context);
         } else if now >= active.query_at {

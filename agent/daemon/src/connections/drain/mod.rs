@@ -31,7 +31,7 @@ use self::context::Context;
 use self::forwarder::Forwarder;
 use self::local::LocalDrain;
 use self::message::DrainMessage;
-use crate::channels::clients::SharedLeases;
+use crate::channels::clients::Leases;
 use crate::channels::drain_view::{DrainProgress, DrainView};
 use crate::channels::drains::ClientsEnd;
 use crate::channels::stats::Stats;
@@ -108,7 +108,7 @@ impl Drains {
     }
 
     /// Handles the core's decisions, then the messages that may follow from them, then the timers.
-    pub(super) fn run(&mut self, leases: &SharedLeases, stats: &Stats, now: Instant) -> Output {
+    pub(super) fn run(&mut self, leases: &Leases, stats: &Stats, now: Instant) -> Output {
         let states: Vec<_> = self.core.states.drain().collect();
         let mut output = Output::default();
         for (&id, Group { vips, local, forwarder, inbox, history }) in &mut self.groups {

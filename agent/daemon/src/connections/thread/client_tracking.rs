@@ -68,7 +68,7 @@ impl Clients {
     fn send_expected_clients(&mut self, now: Instant) {
         for group in self.groups.iter_mut().filter(|group| group.tracker.is_holder()) {
             if let Some((kind, batch)) = group.list_cursor.next(&group.client_table, now, self.minute) {
-                self.messenger.send(group.id, kind, &batch, &self.queues.leases, now);
+                self.messenger.send(group.id, kind, &batch, self.queues.leases.read(), now);
             }
         }
     }

@@ -190,7 +190,7 @@ impl Rt {
             let snapshot = snapshots.input_buffer_mut();
             self.node.snapshot_into(snapshot, now);
             store.publish(snapshot);
-            leases.update(snapshot, gates.groups(), now);
+            leases.publish(snapshot, gates.groups(), now);
             self.parts.routes.iter_mut().for_each(|routes| routes.publish(snapshot, self.parts.config.me));
             self.is_commit_pending = services.publish_context(snapshot);
             snapshots.publish();

@@ -27,10 +27,10 @@ use agent_kernel::xdp::mapped::Gates;
 
 use crate::addresses::jobs::{AddressReport, AddressResult, Job};
 use crate::addresses::open_gates::OpenGates;
-use crate::channels::clients::SharedLeases;
+use crate::channels::clients;
 use crate::channels::commands::{COMMANDS, Command, PauseReason};
 use crate::channels::drains;
-use crate::channels::executor::ExecutorMailbox;
+use crate::channels::executor;
 use crate::channels::gaps::Measurement;
 use crate::channels::probe_ports::ProbeChannel;
 use crate::channels::queue::{Receiver, Sender};
@@ -88,9 +88,9 @@ pub struct RtQueues {
     /// process.
     pub handed_over: Arc<OnceLock<PauseReason>>,
     /// Commands for each group's services, and their reports.
-    pub services: Arc<ExecutorMailbox>,
+    pub services: executor::RtEnd,
     /// Publishes each group's holder to the `clients` thread.
-    pub leases: Arc<SharedLeases>,
+    pub leases: clients::RtEnd,
 }
 
 /// The inputs of the realtime thread.
@@ -303,7 +303,7 @@ impl Rt {
     }
 
     /// Posts the previous process's service commands again, since they still apply.
-    fn repeat_commands(&self) {
+    fn repeat_commands(&mut self) {
         let Start::Resumed(handover) = &self.parts.config.start else { return };
         for (group, handover) in GroupId::all().zip(&handover.groups) {
             let HandoverServices { command, number, .. } = handover.services;
@@ -342,20 +342,20 @@ impl Rt {
         {
             self.handle(Event::Drain { group, report }, now);
         }
-        if self.parts.routes.as_ref().is_some_and(routes::RtEnd::has_new_report) {
+        if self.parts.routes.as_mut().is_some_and(|routes| routes.reports.fetch()) {
             self.update_reachability(now);
         }
-        if self.parts.queues.services.take_has_reports() {
+        if self.parts.queues.services.results.fetch() {
             // The `services` thread may be waiting for data that only a snapshot provides.
             self.changed = true;
             for group in GroupId::all().take(self.parts.config.groups.len()) {
-                let Some(mut report) = self.parts.queues.services.try_read_report(group) else { continue };
+                let mut report = self.parts.queues.services.results.get().groups[group.index()];
                 report.number = report.number.wrapping_sub(self.command_offset);
                 self.handle(Event::Services { group, report }, now);
             }
-            let until = self.parts.queues.services.etcd_vote_until();
+            let until = self.parts.queues.services.results.get().etcd_vote_until;
             self.handle(Event::EtcdVote { until }, now);
-            let longest = self.parts.queues.services.fence_time();
+            let longest = self.parts.queues.services.results.get().fence_time;
             self.handle(Event::FenceTimeout { longest }, now);
             for peer in NodeId::all().take(self.parts.config.nodes.len()) {
                 if let Some(done) = self.parts.queues.services.take_fence(peer) {
@@ -369,7 +369,7 @@ impl Rt {
     /// probe port is like a missing carrier.
     fn update_reachability(&mut self, now: Instant) {
         let mut groups = self.no_carrier | self.no_probe_port;
-        if let Some(report) = self.parts.routes.as_mut().map(routes::RtEnd::report) {
+        if let Some(report) = self.parts.routes.as_mut().map(|routes| *routes.reports.read()) {
             groups = groups | report.unroutable;
             self.node.handle(Event::RouteBids(report.bids), now);
         }
