@@ -8,7 +8,7 @@ mod common;
 
 use std::sync::atomic::Ordering;
 
-use agent_common::{GroupId, Reject};
+use agent_common::Reject;
 use agent_core::PeerState;
 use agent_daemon::addresses::jobs::Task;
 use agent_daemon::heartbeat::rt::ExitReason;
