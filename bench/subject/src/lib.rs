@@ -14,8 +14,8 @@ use agent_core::{Action, Config, Event, Instant, Node, PeerSample};
 /// Groups, spread over all nodes.
 pub const GROUPS: usize = 64;
 pub const KEEPALIVE: Duration = Duration::from_millis(10);
-/// Rounds until all votes are given.
-const ROUNDS_TO_SETTLE: usize = 100;
+/// Rounds until all votes are given, and the timers of the start have ended at `initdead`.
+const ROUNDS_TO_SETTLE: usize = 250;
 
 /// One node, and the slots of its peers.
 pub struct Cluster {

@@ -45,12 +45,14 @@ impl Slew {
         grew
     }
 
-    /// Forgets the worst rate once every wait that began under it has ended.
-    pub(crate) fn expire(&mut self, now: Instant) {
-        if now >= self.worst_until {
+    /// Forgets the worst rate once every wait that began under it has ended. Returns whether it did.
+    pub(crate) fn expire(&mut self, now: Instant) -> bool {
+        let is_over = now >= self.worst_until;
+        if is_over {
             self.worst_ppm = self.ppm;
             self.worst_until = Instant::NEVER;
         }
+        is_over
     }
 
     /// Returns the margin by which a promise is shorter than the deadtime, in ppm.

@@ -549,7 +549,7 @@ impl GroupEntry {
         for _ in 0..PASSES_MAX {
             self.resources.tick(is_only_candidate, now, out);
             let local = self.status(cluster);
-            let before = (local.phase, self.lease.phase);
+            let before = (local.phase, local.services, self.lease.phase);
             let context = GroupContext {
                 group: &self.group,
                 claims: &self.claims,
@@ -572,7 +572,8 @@ impl GroupEntry {
             let has_conflict = |address| cluster.configs.has_conflict(address, &cluster.peers);
             self.resources
                 .apply(command, has_conflict, cluster.in_maintenance(), now, out);
-            if (self.resources.status().phase, self.lease.phase) == before {
+            let after = self.resources.status();
+            if (after.phase, after.services, self.lease.phase) == before {
                 break;
             }
         }

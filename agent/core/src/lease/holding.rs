@@ -22,9 +22,11 @@ impl Lease {
         }
     }
 
-    /// Extends the lease in the Holding phase. Returns false if it has expired, or if another timer is due.
+    /// Extends the lease in the Holding phase. Returns false if that is not enough.
     fn extend(&mut self, group: &Group, cluster: &Cluster, out: &mut ActionQueue) -> bool {
-        if self.next_wakeup() <= cluster.now {
+        // Promises also decide when a lease gets an expiry again, and whose lists of writers count.
+        let awaits_promises = self.until == Instant::NEVER || !self.exclusive.might_run.is_empty();
+        if self.next_wakeup() <= cluster.now || awaits_promises {
             return false;
         }
         self.candidacy.update_grant(self.phase, cluster);

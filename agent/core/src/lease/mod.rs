@@ -327,6 +327,9 @@ impl Lease {
         self.follow_drain(context, out);
         self.exclusive.might_run = self.others_that_might_run(context);
         self.update_claimed_since(context);
+        if self.phase == LeasePhase::Idle {
+            self.update_allowed_until(context.cluster);
+        }
         let command = self.resource_command(context);
         if command == ResourceCommand::Serve && !self.drain.needs_vips() {
             self.exclusive.writers.started(context.cluster.settings.me);

@@ -7,13 +7,14 @@
 //! 5. This node's vote is free.
 //! 6. No preferred node is about to campaign.
 //! 7. A majority is reachable.
-//! 8. The `campaign_timer` has expired. It runs only while the conditions above hold.
-//! 9. The campaign would not fail like the last one.
-//! 10. With two nodes, the tie-break allows a failover.
+//! 8. The campaign would not end at once, for a switchover.
+//! 9. The `campaign_timer` has expired. It runs only while the conditions above hold.
+//! 10. The campaign would not fail like the last one.
+//! 11. With two nodes, the tie-break allows a failover.
 //!
 //! Each check returns the reason that `xbeat status` shows, and the time of the next check.
 
-use crate::base::{GroupPhase, Instant, Lifecycle, Reason};
+use crate::base::{GroupPhase, Instant, LeaseReason, Lifecycle, Reason};
 use crate::peers::Peer;
 use crate::votes::{Cluster, Identity, OtherNode};
 
@@ -38,7 +39,8 @@ impl Lease {
             .or_else(|| check_cluster(context))
             .or_else(|| check_own_vote(&self.ballot, context))
             .or_else(|| check_preferred_node(priority, context))
-            .or_else(|| check_majority(context));
+            .or_else(|| check_majority(context))
+            .or_else(|| self.check_switchover(context));
         if blocker.is_some() {
             self.campaign_timer.stop();
             return blocker;
@@ -48,6 +50,21 @@ impl Lease {
             .remaining_wait(priority, context)
             .or_else(|| check_futile_retry(&self.campaign_timer, context))
             .or_else(|| check_tie_break(context.cluster))
+    }
+
+    /// Blocks a campaign that would end at once, for a switchover to another node. A lost carrier and this node's
+    /// own request do not block, because the first campaign uses them up.
+    fn check_switchover(&mut self, context: &GroupContext<'_>) -> Option<Wait> {
+        self.switchover.observe_as_holder(false, context);
+        let may_move = !self.switchover.is_requesting && !self.has_newest_data(context.cluster.settings.me);
+        let reason = self
+            .switchover
+            .due_reason(context)
+            .filter(|reason| may_move && *reason != LeaseReason::NoCarrier)?;
+        Some(Wait {
+            reason: reason.into(),
+            until: self.step_down_timer(context),
+        })
     }
 
     /// Blocks if votes on disk reserve the group for other nodes, so that this one could not win. If it has a

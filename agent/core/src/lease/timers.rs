@@ -43,13 +43,20 @@ impl Lease {
         let in_any_phase = now.earliest_later([
             self.kills_at(context),
             self.drain.deadline(),
+            context.local.healthy_until,
+            // The hold-off ends, and a missing watchdog begins to count.
+            cluster.promises.hold_off.until,
+            cluster
+                .settings
+                .started_at
+                .after(cluster.settings.timing.initdead),
             self.split_brain.advertise_until,
         ]);
         in_phase.min(in_any_phase)
     }
 
     /// Returns when time alone may give a holder or a candidate a reason to step down.
-    fn step_down_timer(&self, context: &GroupContext<'_>) -> Instant {
+    pub(super) fn step_down_timer(&self, context: &GroupContext<'_>) -> Instant {
         let switchover = &self.switchover;
         context.cluster.now.earliest_later([
             switchover.ranking.due_at,

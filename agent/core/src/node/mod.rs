@@ -40,6 +40,10 @@ use superseded::Superseded;
 pub use identity::IdConflict;
 pub use own_id::{Position, Sender};
 
+/// The number of evaluations before a round sends its heartbeat. If the last one has still changed something, the
+/// next round follows at once.
+const EVALUATIONS_MAX: usize = 3;
+
 /// The amount of evaluation that the next round must do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Work {
@@ -66,6 +70,9 @@ pub struct Node {
     had_quorum: bool,
     /// True if a majority was acknowledging this node's heartbeats at the last check.
     was_acked: bool,
+    /// At the last evaluation of the membership: whether a group was reserved, and whether the peer of a pair
+    /// supported all leases. Both change without an event.
+    membership_inputs: [bool; 2],
     outgoing: Outgoing,
     /// The links on which the latest heartbeat was sent without a reported error.
     sent_links: LinkSet,
@@ -99,6 +106,7 @@ impl Node {
             work: Work::Everything,
             had_quorum: false,
             was_acked: false,
+            membership_inputs: [false; 2],
             outgoing: Outgoing::new(config),
             sent_links: LinkSet::EMPTY,
             poller: Poller::new(&pacer, &cluster.settings, cluster.peers.len()),
@@ -222,7 +230,12 @@ impl Node {
                 self.actions.report(now, Change::Late { by });
             }
             self.detect_failures();
-            self.evaluate();
+            for _ in 0..EVALUATIONS_MAX {
+                self.evaluate();
+                if self.work == Work::Nothing {
+                    break;
+                }
+            }
             self.send();
         }
         self.lateness.end(self.poll_timeout());
@@ -331,9 +344,17 @@ impl Node {
             self.evaluate_identity();
         }
         self.sync_maintenance();
+        if self.cluster.promises.slew.expire(self.cluster.now) {
+            self.work = Work::Everything;
+        }
         self.evaluate_membership();
         let is_acked = self.cluster.is_acked_by_majority();
         if core::mem::replace(&mut self.was_acked, is_acked) != is_acked {
+            self.work = Work::Everything;
+        }
+        // A tie-break's evidence expires without an event.
+        let has_tie_break = self.cluster.promises.two_node.is_some();
+        if has_tie_break && self.had_quorum != self.cluster.has_quorum() {
             self.work = Work::Everything;
         }
         if self.work == Work::Everything {
@@ -396,7 +417,13 @@ impl Node {
         let is_supported = |entry: &GroupEntry| entry.lease.is_supported(cluster);
         let are_supported = !cluster.promises.voters.are_pair() || groups.entries.iter().all(is_supported);
         let before = cluster.promises.voters.nodes();
-        if !cluster.evaluate_membership(self.work == Work::Everything, has_reserved, are_supported) {
+        let inputs = [has_reserved, are_supported];
+        let has_changed = core::mem::replace(&mut self.membership_inputs, inputs) != inputs;
+        if !cluster.evaluate_membership(
+            has_changed || self.work == Work::Everything,
+            has_reserved,
+            are_supported,
+        ) {
             return;
         }
         let membership = cluster.promises.voters.membership;
@@ -443,6 +470,8 @@ impl Node {
         for entry in &mut self.groups.entries {
             let claim = entry.lease.claim(&self.cluster, entry.status(&self.cluster));
             if self.outgoing.set_claim(entry.group.id, claim) {
+                // A rule that was applied earlier may depend on this change, and no event would follow.
+                self.work = Work::Everything;
                 self.pacer.send_soon();
             } else if entry.must_answer {
                 // *Carrier*: only a new version makes the holder's kernel wake its agent.

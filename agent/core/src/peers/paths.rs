@@ -45,6 +45,8 @@ struct Verdict {
     is_suspect: bool,
     /// True if this process has just started, and receives no peer here.
     is_unsettled: bool,
+    /// True if no peer is received here. The gateway's evidence depends on that.
+    is_deaf: bool,
     /// True if no path has worked for [`SILENT_TIME`].
     is_silent: bool,
     /// When the loss began, once it has lasted.
@@ -117,7 +119,7 @@ impl Paths {
             let before = port.verdict;
             let paths = LinkPaths { link, me, peers, now };
             port.update(&paths, settings, now < self.resumes_until);
-            port.verdict.is_unsettled = now < self.settles_at && !paths.receives_any();
+            port.verdict.is_unsettled = now < self.settles_at && port.verdict.is_deaf;
             has_changed |= port.verdict != before;
             self.is_active |= port.reports_left != 0 || port.verdict.is_unsettled;
         }
@@ -192,6 +194,7 @@ impl Port {
                 .map(|since| since.before(settings.timing.warntime)),
             is_suspect: has_evidence,
             is_unsettled: false,
+            is_deaf: !paths.receives_any(),
             is_silent: self
                 .isolated_since
                 .is_some_and(|since| since.after(SILENT_TIME) <= now),

@@ -114,7 +114,6 @@ impl Cluster {
             now,
             ..
         } = self;
-        promises.slew.expire(*now);
         let context = MembershipContext {
             peers,
             has_reserved,
@@ -165,6 +164,9 @@ impl Cluster {
     pub(crate) fn set_slew(&mut self, ppm: u32) {
         self.promises.set_slew(ppm, &self.settings, self.now);
         self.settings.slew_ppm = self.settings.slew_ppm.max(ppm);
+        for peer in &mut self.peers {
+            peer.apply_slew(&self.settings);
+        }
     }
 
     /// Returns whether every peer has been seen or declared dead. Non-voters are not waited for.

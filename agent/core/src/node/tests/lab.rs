@@ -192,6 +192,11 @@ impl Lab {
         }
         self.node.handle_timeout(at(ms));
         self.drain();
+        // A lease that needs no vote begins with the heartbeat, and the next round follows at once.
+        if self.node.cluster.promises.renews_on_send() {
+            self.node.handle_timeout(at(ms));
+            self.drain();
+        }
         assert!(self.node.poll_timeout() > at(ms), "would spin");
     }
 
