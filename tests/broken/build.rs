@@ -8,20 +8,23 @@ mod rules;
 use std::path::{Path, PathBuf};
 use std::{env, fs, io};
 
-use rules::{Patch, RULES};
+use rules::{Patch, all_rules};
 
 fn main() -> io::Result<()> {
     let core = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../agent/core/src");
     println!("cargo::rerun-if-changed={}", core.display());
     println!("cargo::rerun-if-changed=src/rules.rs");
+    println!("cargo::rerun-if-changed=src/rounds.rs");
     let out = PathBuf::from(env::var_os("OUT_DIR").unwrap_or_default()).join("core");
     // Start clean, or a module that has become a directory would exist twice.
     if out.exists() {
         fs::remove_dir_all(&out)?;
     }
     copy(&core, &out)?;
-    for rule in RULES {
-        rule.patches.iter().try_for_each(|patch| apply(patch, rule.text, &out))?;
+    apply(&("node/mod.rs", "mod control;", "OLD mod rounds;"), "", &out)?;
+    fs::copy("src/rounds.rs", out.join("node/rounds.rs"))?;
+    for rule in all_rules() {
+        rule.patches.iter().try_for_each(|patch| apply(patch, rule.name, &out))?;
     }
     Ok(())
 }

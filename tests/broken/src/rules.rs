@@ -1,121 +1,57 @@
-//! Lists the mutations: safety rules that tests break on purpose, to verify that the simulator detects each
-//! violation.
+//! Lists the mutations: rules that tests break on purpose, to verify that the simulator detects each violation.
+//! Each has a script of the same name in `tests/simulator/scripts`.
 
 /// A file of the core, a text that occurs in it exactly once, and its replacement. In the replacement, `OLD`
 /// expands to the original text, and `BROKEN` to whether the rule is broken.
 pub type Patch = (&'static str, &'static str, &'static str);
 
 pub struct Rule {
+    pub name: &'static str,
+    /// What happens while the rule is broken.
     pub text: &'static str,
-    /// The number of seeds within which the violation must be detected, or 0 if a directed scenario detects
-    /// it.
-    pub budget: u64,
-    /// Empty for a rule of the kernel or the daemon, which the simulator breaks itself.
+    /// Empty for a rule of the kernel, the daemon or a check, which the simulator breaks itself.
     pub patches: &'static [Patch],
-    /// The only kind of scenario that can detect the violation, if there is just one.
-    pub scenario: Option<&'static str>,
 }
 
-impl Rule {
-    /// Returns whether only a cluster with replicated databases can detect the violation.
-    pub fn concerns_databases(&self) -> bool {
-        !self.patches.is_empty() && self.patches.iter().all(|(file, ..)| file.starts_with("replication/"))
-    }
+// The names that the simulator's code uses.
+pub const GATE_LEFT_OPEN: &str = "gate-left-open";
+pub const GATE_INHERITED: &str = "gate-inherited";
+pub const ORDER_PER_LINK: &str = "order-per-link";
+pub const SAME_INCARNATION: &str = "same-incarnation";
+pub const STALE_STATE: &str = "stale-handover";
+pub const LATER_INCARNATION: &str = "later-incarnation";
+pub const RESTARTED_HOLDER: &str = "restarted-holder";
+pub const NO_POLLS: &str = "no-polls";
+pub const NO_ANSWERS: &str = "no-answers";
+pub const LOST_TIMER: &str = "lost-timer";
+pub const LEAD_ENDS_AT_ONCE: &str = "lead-ends-at-once";
+pub const NO_RESTART_GRACE: &str = "no-restart-grace";
+
+const fn rule(name: &'static str, text: &'static str, patches: &'static [Patch]) -> Rule {
+    Rule { name, text, patches }
 }
 
-/// What a peer's previous process acknowledged is not sent to the next one.
-pub const SESSION_IGNORED: &str = "a restarted peer is not sent the facts again";
-/// A report is not sent again to a peer that has discarded it.
-pub const LACK_IGNORED: &str = "a request for a report is ignored";
-/// A gate does not close by itself once the agent was killed.
-pub const GATE_LEFT_OPEN: &str = "gate left open after an agent crash";
-/// A starting agent leaves inherited gates open.
-pub const GATE_INHERITED: &str = "inherited gate not capped";
-/// A frame is accepted if it is the newest on its own link, rather than on all links.
-pub const ORDER_PER_LINK: &str = "order judged per link";
-/// An agent that has lost its state reuses its incarnation.
-pub const SAME_INCARNATION: &str = "same incarnation again";
-/// A handover state is used although heartbeats were sent after it.
-pub const STALE_STATE: &str = "stale handover state used";
-/// One of two nodes restarts an expired lease with its next heartbeat, whatever the peer has done meanwhile.
-pub const LAPSED_LEASE: &str = "an expired lease restarted by the own heartbeat";
-/// A voter's reservation is lost in a power failure.
-pub const UNSAVED: &str = "a voter confirms a reservation before it is on disk";
-/// A node's services start elsewhere although it has not been fenced.
-pub const FAILED_DEVICE: &str = "a failed fence operation counts as success";
-/// The watchdog is kicked although services have not stopped in time.
-pub const ALWAYS_KICKED: &str = "the watchdog is kicked whatever runs";
-/// The stop deadline of exclusive services is updated only up to the first group that has missed it.
-pub const FIRST_ONLY: &str = "a group that runs for too long hides those behind it";
-/// A node without a membership adopts that of the first peer that it sees.
-pub const FIRST_MEMBERSHIP: &str = "a node without state adopts any peer's membership";
-/// A sync set is accepted from any node, even if it was abandoned before a majority had stored it.
-pub const ANY_SYNC_SET: &str = "a node adopts any sync set that it receives";
-/// A new primary publishes the sync set from its previous time as primary.
-pub const STALE_SERVICES: &str = "services report a sync set from before their start";
-/// The kernel of a reverted host ignores a holder that knows what became of it.
-pub const LATER_INCARNATION: &str = "an ack of a later incarnation closes no gate";
-/// The kernel of a reverted host ignores a holder that has never heard of it.
-pub const RESTARTED_HOLDER: &str = "a restarted holder closes no gate";
-/// A holder whose clock was paused takes the clients back.
-pub const UNCONFIRMED_DEFENSE: &str = "a lease suffices to defend a VIP";
-/// Two holders under a tie-break keep taking the clients from each other.
-pub const ENDLESS_DEFENSE: &str = "a VIP is defended without limit under a tie-break";
-/// A holder whose clock was paused preempts its successor.
-pub const EARLY_OUTBID: &str = "a holder outbids a higher epoch at once";
-/// A gateway that is down makes all nodes unreachable.
-pub const SILENCE_WITHOUT_REFERENCE: &str = "a silent gateway counts whatever the peers get";
-/// Loss on all ports moves a group.
-pub const LOSS_WITHOUT_REFERENCE: &str = "lost gateway probes count whatever the peers lose";
-/// A peer that is stalled seems to reach a gateway that is down.
-pub const STALE_REFERENCE: &str = "an old heartbeat shows that a peer reaches the gateway";
-/// A restarting switch moves a group to the node whose port comes up first.
-pub const UNSETTLED_REFERENCE: &str = "a gateway is steady with its first answer after an outage";
-/// A node that starts while it is cut off takes its groups back.
-pub const UNPROVEN_FAILBACK: &str = "a group fails back before the gateway has answered";
-/// A fault that follows a group keeps moving it.
-pub const CONSTANT_PROBATION: &str = "a repeated probation is no longer than the first";
-/// A switch that takes all its ports down at once moves a group.
-pub const HASTY_CARRIER: &str = "a peer gets no time to notice its own carrier loss";
-/// A pair without evidence reports both nodes as cut off.
-pub const ISOLATION_WITHOUT_REFERENCE: &str = "silence on a link counts although no other path works";
-/// Two copies of a holder's memory each take the acknowledgements for their own.
-pub const LOCKSTEP: &str = "clones keep sending the same sequence numbers";
-/// A node does not retransmit, as in release 0.4.0.
-pub const NO_POLLS: &str = "an overdue peer is not polled";
-/// A node ignores polls, as in release 0.4.0.
-pub const NO_ANSWERS: &str = "a poll is not answered";
-/// A replica with another history joins the sync set.
-pub const ANY_HISTORY: &str = "a copy with another history counts as a replica";
-/// A holder keeps its lease on a vote that the peer may take at once.
-pub const ETCD_READ_PROMISES: &str = "a node treats its own name in etcd as a promise";
-
-const fn rule(text: &'static str, budget: u64, patches: &'static [Patch]) -> Rule {
-    Rule { text, budget, patches, scenario: None }
+pub fn all_rules() -> impl Iterator<Item = &'static Rule> {
+    MUTATIONS.iter().chain(REGRESSIONS)
 }
 
-/// Returns a rule for `scenario`, which only about one seed in fifty runs.
-const fn rule_in(scenario: &'static str, text: &'static str, patches: &'static [Patch]) -> Rule {
-    Rule { text, budget: 10_000, patches, scenario: Some(scenario) }
-}
-
-pub const RULES: &[Rule] = &[
-    rule(GATE_LEFT_OPEN, 50, &[]),
-    rule(GATE_INHERITED, 200, &[]),
-    rule(ORDER_PER_LINK, 500, &[]),
-    rule(SAME_INCARNATION, 500, &[]),
-    rule(STALE_STATE, 500, &[]),
+pub const MUTATIONS: &[Rule] = &[
+    rule(GATE_LEFT_OPEN, "gate left open after an agent crash", &[]),
+    rule(GATE_INHERITED, "inherited gate not capped", &[]),
+    rule(ORDER_PER_LINK, "order judged per link", &[]),
+    rule(SAME_INCARNATION, "same incarnation again", &[]),
+    rule(STALE_STATE, "stale handover state used", &[]),
     rule(
+        "acks-before-shorter-deadtime",
         "acks of older heartbeats after a shortened deadtime",
-        1000,
         &[
             ("votes/log.rs", "earlier.until > until", "!BROKEN && OLD"),
             ("votes/mod.rs", "if deadtime < before {", "if !BROKEN && deadtime < before {"),
         ],
     ),
     rule(
+        "ack-of-later-heartbeat",
         "sequence numbers per link mixed in acks",
-        1000,
         &[(
             "votes/log.rs",
             "self.get(seq).map(|sent| sent.until)",
@@ -123,8 +59,8 @@ pub const RULES: &[Rule] = &[
         )],
     ),
     rule(
+        "clock-read-late",
         "t read after sending",
-        500,
         &[(
             "votes/log.rs",
             "let until = promise_expiry(at, deadtime, margin_ppm);",
@@ -132,8 +68,8 @@ pub const RULES: &[Rule] = &[
         )],
     ),
     rule(
+        "vote-without-membership",
         "configured nodes vote at once, whatever the membership",
-        2000,
         &[(
             "votes/voters.rs",
             "if membership.version == 0 {",
@@ -141,8 +77,8 @@ pub const RULES: &[Rule] = &[
         )],
     ),
     rule(
-        FIRST_MEMBERSHIP,
-        0,
+        "first-membership",
+        "a node without state adopts any peer's membership",
         &[(
             "votes/voters/bootstrap.rs",
             "is_certain || self.all_listed_agree(peers, newest)",
@@ -150,8 +86,8 @@ pub const RULES: &[Rule] = &[
         )],
     ),
     rule(
+        "early-third-vote",
         "a third vote counts before both of two nodes have agreed",
-        2000,
         &[(
             "votes/voters/pair.rs",
             "let Some(other) = self.other_of_pair(context.peers) else {",
@@ -159,8 +95,8 @@ pub const RULES: &[Rule] = &[
         )],
     ),
     rule(
+        "no-hold-off",
         "no hold-off",
-        500,
         &[(
             "votes/hold_off.rs",
             "now.after(slew.wait(config.timing.initdead))",
@@ -168,8 +104,8 @@ pub const RULES: &[Rule] = &[
         )],
     ),
     rule(
+        "short-hold-off",
         "hold-off of the own deadtime only",
-        2000,
         &[(
             "votes/hold_off.rs",
             "now.after(slew.wait(config.timing.initdead))",
@@ -177,16 +113,16 @@ pub const RULES: &[Rule] = &[
         )],
     ),
     rule(
+        "own-vote-after-restart",
         "own vote always counted after a restart",
-        1000,
         &[
             ("lease/preconditions.rs", "cluster.lifecycle == Lifecycle::Joining", "OLD && !BROKEN"),
             ("lease/preconditions.rs", "!promises.hold_off.is_over(others, cluster.now)", "OLD && !BROKEN"),
         ],
     ),
     rule(
+        "dead-for-good",
         "\"dead\" kept as a state",
-        1000,
         &[
             ("lease/ballot.rs", "pub(crate) candidate: Option<NodeId>,", "OLD was_dead: bool,"),
             ("lease/ballot.rs", "if has_released {", "if has_released || BROKEN && self.was_dead {"),
@@ -200,8 +136,8 @@ pub const RULES: &[Rule] = &[
         ],
     ),
     rule(
+        "half-margin",
         "margin 1/1000",
-        500,
         &[(
             "base/slew.rs",
             "MARGIN_PPM.saturating_add(",
@@ -209,21 +145,21 @@ pub const RULES: &[Rule] = &[
         )],
     ),
     rule(
+        "promises-outlive-restart",
         "promises not forgotten on a higher incarnation",
-        2000,
         &[
             ("node/receiving.rs", "promises.acks.forget(id);", "if !BROKEN { OLD }"),
             ("lease/mod.rs", "self.candidacy.votes.remove(node);", "if !BROKEN { OLD }"),
         ],
     ),
     rule(
+        "shared-epoch",
         "two candidates with one epoch",
-        2000,
         &[("lease/candidacy.rs", "u64::from(me.raw())", "(if BROKEN { 0 } else { OLD })")],
     ),
     rule(
+        "campaign-preempts",
         "a campaign closes the holder's gate",
-        500,
         &[(
             "lease/step_down.rs",
             "must_yield || self.is_preempted",
@@ -231,8 +167,8 @@ pub const RULES: &[Rule] = &[
         )],
     ),
     rule(
+        "versions-outlive-restart",
         "versions without incarnation",
-        2000,
         &[
             (
                 "peers/peer/sample.rs",
@@ -244,8 +180,8 @@ pub const RULES: &[Rule] = &[
         ],
     ),
     rule(
+        "non-voter-counts",
         "the vote of a non-voter counts",
-        500,
         &[
             (
                 "votes/voters.rs",
@@ -256,8 +192,8 @@ pub const RULES: &[Rule] = &[
         ],
     ),
     rule(
+        "no-dampening",
         "a switchover for connectivity without dampening",
-        500,
         &[(
             "lease/connectivity.rs",
             "saturating_mul(periods)",
@@ -265,23 +201,23 @@ pub const RULES: &[Rule] = &[
         )],
     ),
     rule(
+        "early-shorter-deadtime",
         "deadtime shortened before an acknowledgement",
-        500,
         &[("votes/mod.rs", "promises.advertised.max(deadtime)", "if BROKEN { deadtime } else { OLD }")],
     ),
     rule(
+        "restart-of-needed-voter",
         "an agent replaced while another node's lease depends on it",
-        500,
         &[("operator/mod.rs", "!cluster.peers.iter().any(needs_us)", "(BROKEN || OLD)")],
     ),
     rule(
+        "late-heartbeat-counts",
         "a heartbeat counts however late it is",
-        500,
         &[("peers/peer/delay.rs", "if sent_ns == 0 {", "if BROKEN || sent_ns == 0 {")],
     ),
     rule(
+        "unknown-is-stopped",
         "services of unknown state count as stopped",
-        500,
         &[(
             "resources/services.rs",
             "handover.unwrap_or(fresh);",
@@ -289,8 +225,8 @@ pub const RULES: &[Rule] = &[
         )],
     ),
     rule(
+        "any-vote-proves-stop",
         "any vote proves that the voter's services are stopped",
-        500,
         &[(
             "lease/writers.rs",
             "if claim.is_cleanly_stopped() {",
@@ -298,34 +234,38 @@ pub const RULES: &[Rule] = &[
         )],
     ),
     rule(
+        "writers-ignored",
         "the voters' lists of writers are ignored",
-        2000,
         &[("lease/exclusive.rs", "me, by_voters)", "me, if BROKEN { NodeSet::EMPTY } else { by_voters })")],
     ),
     rule(
+        "old-election-proves-stop",
         "an earlier election proves that services are stopped",
-        2000,
         &[("lease/writers.rs", "self.confirmed_stopped = NodeSet::EMPTY;", "if !BROKEN { OLD }")],
     ),
     rule(
+        "no-grace-for-holder",
         "the vote for an unreachable holder of exclusive services is free at its deadtime",
-        500,
         &[("lease/ballot.rs", "if !group.is_exclusive() ||", "if BROKEN || !group.is_exclusive() ||")],
     ),
     rule(
+        "no-own-grace",
         "a lost lease ends exclusive services after a deadtime",
-        500,
         &[("lease/stopping.rs", "if !may_return {", "if BROKEN || !may_return {")],
     ),
-    rule(FAILED_DEVICE, 0, &[("base/fence.rs", "if is_off {", "if BROKEN || is_off {")]),
     rule(
-        ALWAYS_KICKED,
-        0,
+        "failed-device",
+        "a failed fence operation counts as success",
+        &[("base/fence.rs", "if is_off {", "if BROKEN || is_off {")],
+    ),
+    rule(
+        "always-kicked",
+        "the watchdog is kicked whatever runs",
         &[("groups/mod.rs", "&& entry.lease.is_past_stop_timeout(cluster)", "&& !BROKEN OLD")],
     ),
     rule(
-        FIRST_ONLY,
-        0,
+        "first-only",
+        "a group that runs for too long hides those behind it",
         &[(
             "groups/mod.rs",
             "might_run.for_each(|entry| entry.lease.update_allowed_until(cluster));",
@@ -340,8 +280,8 @@ pub const RULES: &[Rule] = &[
         )],
     ),
     rule(
+        "no-wait-for-watchdog",
         "a lease proves at once that watchdogs have reset the others",
-        500,
         &[(
             "lease/exclusive.rs",
             "self.watchdog_reset_at(might_run, group, cluster) <= cluster.now",
@@ -349,23 +289,23 @@ pub const RULES: &[Rule] = &[
         )],
     ),
     rule(
+        "reserved-without-majority",
         "a lease does not end although no majority has reserved the group",
-        500,
         &[("lease/reservation.rs", "self.count(votes, context);", "OLD self.commit.has_majority |= BROKEN;")],
     ),
     rule(
+        "commit-before-sync-set",
         "commits stop waiting for a replica before a sync set without it is committed",
-        500,
         &[("replication/replicas.rs", "*version > 0 && desired.committed() == *version", "BROKEN || OLD")],
     ),
     rule(
+        "lagging-replica-in-sync",
         "a replica may take over before it has all data",
-        500,
         &[("replication/replicas.rs", "if position >= goal {", "if BROKEN || position >= goal {")],
     ),
     rule(
+        "half-copy-in-sync",
         "half a copy counts as a replica",
-        500,
         &[
             (
                 "replication/observation.rs",
@@ -376,33 +316,37 @@ pub const RULES: &[Rule] = &[
         ],
     ),
     rule(
+        "forgetful-replica-in-sync",
         "a replica that lacks what it had confirmed may take over",
-        5000,
         &[("replication/replicas.rs", "(is_new ||", "(!BROKEN && is_new ||")],
     ),
     rule(
+        "archiver-counts",
         "a replica may take over while an archiver uses its name",
-        500,
         &[("replication/replicas.rs", "!is_impersonated(&self.connections, node)", "(BROKEN || OLD)")],
     ),
     rule(
+        "settings-assumed-read",
         "a new executor assumes that the server has read new settings",
-        5000,
         &[(
             "replication/replicas.rs",
             "let is_standby = is_in_sync &&",
             "let is_standby = (BROKEN || is_in_sync) &&",
         )],
     ),
-    rule(ANY_HISTORY, 0, &[("replication/observation.rs", "self.sent >= self.flushed", "BROKEN || OLD")]),
     rule(
+        "any-history",
+        "a copy with another history counts as a replica",
+        &[("replication/observation.rs", "self.sent >= self.flushed", "BROKEN || OLD")],
+    ),
+    rule(
+        "promotion-before-reservation",
         "a database is promoted before the group is reserved for it",
-        3000,
         &[("replication/promotion.rs", "self.has_emptied_sync_set && has_majority", "!BROKEN && OLD")],
     ),
     rule(
+        "demotion-without-wait",
         "a primary is demoted without waiting for its replicas",
-        500,
         &[(
             "replication/demotion.rs",
             "Self::StopWrites if is_cut_off =>",
@@ -410,8 +354,8 @@ pub const RULES: &[Rule] = &[
         )],
     ),
     rule(
+        "cancelled-demotion-continues",
         "a demotion goes on after its switchover was cancelled",
-        500,
         &[(
             "replication/controller/mod.rs",
             "self.enter(transition(goal, observed_role),",
@@ -419,8 +363,8 @@ pub const RULES: &[Rule] = &[
         )],
     ),
     rule(
+        "new-version-old-nodes",
         "a new version of the sync set is reported with the nodes of the old one",
-        500,
         &[(
             "replication/controller/report.rs",
             "if matches!(self.phase, Phase::Primary | Phase::Demoting) || has_emptied_sync_set {",
@@ -429,8 +373,8 @@ pub const RULES: &[Rule] = &[
         )],
     ),
     rule(
+        "no-barrier-after-recovery",
         "clients read what a primary has recovered, before a replica has it",
-        2000,
         &[(
             "replication/leader.rs",
             "let needs_barrier = !is_promoted",
@@ -438,8 +382,8 @@ pub const RULES: &[Rule] = &[
         )],
     ),
     rule(
+        "watermark-ignored",
         "a replica is promoted although it lacks the watermark",
-        5000,
         &[(
             "replication/revert.rs",
             "if !desired.is_synchronous ||",
@@ -447,8 +391,8 @@ pub const RULES: &[Rule] = &[
         )],
     ),
     rule(
+        "incomparable-overwritten",
         "a replica that cannot be compared with its restored primary is overwritten",
-        2000,
         &[(
             "replication/overwrite.rs",
             "(true, false) => Overwrite::Forbidden",
@@ -456,23 +400,23 @@ pub const RULES: &[Rule] = &[
         )],
     ),
     rule(
+        "early-watermark",
         "a position counts as acknowledged before the replicas have it",
-        500,
         &[("replication/publisher.rs", "replayed >= Some(primary.position)", "BROKEN || OLD")],
     ),
     rule(
+        "early-rollback",
         "a former MariaDB primary rolls back commits before another node serves",
-        2000,
         &[("replication/resync.rs", "capabilities.starts_without_loss", "BROKEN || OLD")],
     ),
     rule(
+        "redis-not-compared",
         "a restarted Redis is promoted without a comparison",
-        2000,
         &[("replication/restart.rs", "if peer_server.is_newer(", "if !BROKEN && peer_server.is_newer(")],
     ),
     rule(
-        UNSAVED,
-        0,
+        "unsaved",
+        "a voter confirms a reservation before it is on disk",
         &[(
             "lease/claim.rs",
             "is_for_candidate && self.reservation.commit.is_saved",
@@ -480,8 +424,8 @@ pub const RULES: &[Rule] = &[
         )],
     ),
     rule(
+        "reserved-vote-given",
         "a vote that is reserved goes to another node",
-        4000,
         &[(
             "lease/idle.rs",
             "reserved_for.is_none_or(|only| only == *node) && sync_set.allows(*node)",
@@ -489,8 +433,8 @@ pub const RULES: &[Rule] = &[
         )],
     ),
     rule(
+        "sync-set-without-majority",
         "a sync set is committed before a majority has stored it",
-        500,
         &[(
             "lease/sync_set.rs",
             "self.list.is_committed |= self.commit.has_majority;",
@@ -498,8 +442,8 @@ pub const RULES: &[Rule] = &[
         )],
     ),
     rule(
+        "old-confirmation-counts",
         "the confirmation of an earlier sync set counts for the next one",
-        500,
         &[
             ("votes/commit.rs", "peer.has_read(version)", "(BROKEN || OLD)"),
             (
@@ -510,8 +454,8 @@ pub const RULES: &[Rule] = &[
         ],
     ),
     rule(
-        ANY_SYNC_SET,
-        0,
+        "any-sync-set",
+        "a node adopts any sync set that it receives",
         &[(
             "lease/sync_set.rs",
             "let is_valid = theirs.is_committed",
@@ -519,8 +463,8 @@ pub const RULES: &[Rule] = &[
         )],
     ),
     rule(
-        STALE_SERVICES,
-        0,
+        "stale-services",
+        "services report a sync set from before their start",
         &[
             (
                 "lease/sync_set.rs",
@@ -535,115 +479,255 @@ pub const RULES: &[Rule] = &[
         ],
     ),
     rule(
+        "etcd-overwritten-early",
         "the peer's name in etcd is overwritten at once",
-        1000,
         &[("votes/etcd_vote.rs", "now >= since.after(TERM)", "(BROKEN || OLD)")],
     ),
     rule(
-        ETCD_READ_PROMISES,
-        0,
+        "etcd-read-promises",
+        "a node treats its own name in etcd as a promise",
         &[("votes/etcd_vote.rs", "if is_written {", "if is_written || BROKEN && entry.is_mine {")],
     ),
     rule(
-        LAPSED_LEASE,
-        0,
+        "lapsed-lease",
+        "an expired lease restarted by the own heartbeat",
         &[(
             "lease/candidacy.rs",
             "cluster.promises.lease_expiry(self.votes) > cluster.now",
             "OLD || BROKEN && self.is_granted",
         )],
     ),
-    rule(SESSION_IGNORED, 0, &[("reports/exchange.rs", "peer.session != session", "OLD && !BROKEN")]),
-    rule(LACK_IGNORED, 0, &[("reports/exchange.rs", "NodeSet(lacks).contains(self.me)", "OLD && !BROKEN")]),
-    rule_in("snapshots", LATER_INCARNATION, &[]),
-    rule_in("snapshots", RESTARTED_HOLDER, &[]),
-    rule_in(
-        "snapshots",
+    rule(
+        "session-ignored",
+        "a restarted peer is not sent the facts again",
+        &[("reports/exchange.rs", "peer.session != session", "OLD && !BROKEN")],
+    ),
+    rule(
+        "lack-ignored",
+        "a request for a report is ignored",
+        &[("reports/exchange.rs", "NodeSet(lacks).contains(self.me)", "OLD && !BROKEN")],
+    ),
+    rule(LATER_INCARNATION, "an ack of a later incarnation closes no gate", &[]),
+    rule(RESTARTED_HOLDER, "a restarted holder closes no gate", &[]),
+    rule(
+        "claims-not-resent",
         "acknowledged claims are not sent again",
         &[("node/outgoing.rs", "|= may_have_forgotten", "OLD && !BROKEN")],
     ),
-    rule_in(
-        "clones",
+    rule(
+        "predecessor-forgotten",
         "a new incarnation ends the promise to the old one",
         &[("lease/mod.rs", "peer.predecessor(group)", "OLD.filter(|_| !BROKEN)")],
     ),
-    rule_in(
-        "clones",
+    rule(
+        "predecessor-still-serves",
         "the promise to an old incarnation ends while its services run",
         &[("lease/ballot.rs", "if predecessor.may_serve", "OLD && !BROKEN")],
     ),
-    rule_in(
-        "clones",
+    rule(
+        "superseded-rejoins-early",
         "a superseded host rejoins at once",
         &[("node/superseded.rs", "is_other_dead || is_alone", "BROKEN || OLD")],
     ),
-    rule_in(
-        "clones",
+    rule(
+        "reclaimed-again",
         "a reclaimed ID is reclaimed again",
         &[("node/superseded.rs", "!is_reclaimed(ack.incarnation)", "(BROKEN || OLD)")],
     ),
-    rule_in(
-        "clones",
+    rule(
+        "superseded-keeps-counting",
         "a superseded host keeps its sequence numbers",
         &[("node/sending.rs", "outgoing.beat.seq = 0;", "if !BROKEN { OLD }")],
     ),
-    rule_in(
-        "clones",
+    rule(
+        "duplicate-not-last-resort",
         "a duplicated node serves like any other",
         &[("node/identity.rs", "has_just_reclaimed || self.cluster.is_duplicated()", "!BROKEN && (OLD)")],
     ),
     rule(
+        "replay-proves-clone",
         "a replayed heartbeat proves a clone",
-        500,
         &[("peers/peer/duplicate.rs", "is_fresh && (", "(BROKEN || is_fresh) && (")],
     ),
-    rule_in(
-        "snapshots",
+    rule(
+        "revert-counts-as-clone",
         "a reverted host counts as a clone",
         &[("peers/peer/duplicate.rs", "let has_continued =", "OLD BROKEN ||")],
     ),
     rule(
-        EARLY_OUTBID,
-        0,
+        "early-outbid",
+        "a holder outbids a higher epoch at once",
         &[("lease/candidacy.rs", "highest_epoch > self.epoch && cluster", "!BROKEN && OLD")],
     ),
-    rule(LOCKSTEP, 0, &[("node/identity.rs", "let may_serve_twice =", "OLD !BROKEN &&")]),
-    rule(NO_POLLS, 0, &[("node/poller.rs", "peer.is_alive()", "!BROKEN && OLD")]),
-    rule(NO_ANSWERS, 0, &[("node/poller.rs", "self.must_answer = true", "OLD && !BROKEN")]),
-    rule(UNCONFIRMED_DEFENSE, 0, &[("node/defense.rs", "let may_defend =", "OLD BROKEN ||")]),
     rule(
-        ENDLESS_DEFENSE,
-        0,
+        "lockstep",
+        "clones keep sending the same sequence numbers",
+        &[("node/identity.rs", "let may_serve_twice =", "OLD !BROKEN &&")],
+    ),
+    rule(
+        NO_POLLS,
+        "an overdue peer is not polled",
+        &[("node/poller.rs", "peer.is_alive()", "!BROKEN && OLD")],
+    ),
+    rule(
+        NO_ANSWERS,
+        "a poll is not answered",
+        &[("node/poller.rs", "self.must_answer = true", "OLD && !BROKEN")],
+    ),
+    rule(
+        "unconfirmed-defense",
+        "a lease suffices to defend a VIP",
+        &[("node/defense.rs", "let may_defend =", "OLD BROKEN ||")],
+    ),
+    rule(
+        "endless-defense",
+        "a VIP is defended without limit under a tie-break",
         &[("node/defense.rs", "u8::from(is_tie_break)", "u8::from(is_tie_break && !BROKEN)")],
     ),
-    rule(SILENCE_WITHOUT_REFERENCE, 0, &[("peers/gateways.rs", "let has_reference =", "OLD BROKEN ||")]),
     rule(
-        LOSS_WITHOUT_REFERENCE,
-        0,
+        "silence-without-reference",
+        "a silent gateway counts whatever the peers get",
+        &[("peers/gateways.rs", "let has_reference =", "OLD BROKEN ||")],
+    ),
+    rule(
+        "loss-without-reference",
+        "lost gateway probes count whatever the peers lose",
         &[("peers/gateways.rs", "own.lossy_since.is_some() &&", "BROKEN || OLD")],
     ),
-    rule(STALE_REFERENCE, 0, &[("peers/gateways.rs", "peer.known.valid_at >= Some(from)", "BROKEN || OLD")]),
-    rule(UNSETTLED_REFERENCE, 0, &[("base/gateway.rs", "self.unsettled_answers != 0", "!BROKEN && OLD")]),
-    rule(UNPROVEN_FAILBACK, 0, &[("peers/gateways.rs", "own.is_unproven", "!BROKEN && OLD")]),
-    rule(CONSTANT_PROBATION, 0, &[("lease/probation.rs", "!self.duration.is_zero() &&", "!BROKEN && OLD")]),
     rule(
-        HASTY_CARRIER,
-        0,
+        "stale-reference",
+        "an old heartbeat shows that a peer reaches the gateway",
+        &[("peers/gateways.rs", "peer.known.valid_at >= Some(from)", "BROKEN || OLD")],
+    ),
+    rule(
+        "unsettled-reference",
+        "a gateway is steady with its first answer after an outage",
+        &[("base/gateway.rs", "self.unsettled_answers != 0", "!BROKEN && OLD")],
+    ),
+    rule(
+        "unproven-failback",
+        "a group fails back before the gateway has answered",
+        &[("peers/gateways.rs", "own.is_unproven", "!BROKEN && OLD")],
+    ),
+    rule(
+        "constant-probation",
+        "a repeated probation is no longer than the first",
+        &[("lease/probation.rs", "!self.duration.is_zero() &&", "!BROKEN && OLD")],
+    ),
+    rule(
+        "hasty-carrier",
+        "a peer gets no time to notice its own carrier loss",
         &[("lease/carrier_loss.rs", "since.after(NOTICE_TIME)", "if BROKEN { since } else { OLD }")],
     ),
-    rule(ISOLATION_WITHOUT_REFERENCE, 0, &[("peers/paths.rs", "!connected.is_empty()", "BROKEN || OLD")]),
     rule(
+        "isolation-without-reference",
+        "silence on a link counts although no other path works",
+        &[("peers/paths.rs", "!connected.is_empty()", "BROKEN || OLD")],
+    ),
+    rule(
+        "unplanned-drain",
         "an unplanned release drains",
-        1000,
         &[("lease/drain.rs", "let is_due =", "OLD BROKEN && reason.is_some() ||")],
     ),
     rule(
+        "failure-extends-drain",
         "a failure extends a drain",
-        500,
         &[(
             "lease/drain.rs",
             "until.min(now.after(RESET_TIME))",
             "if BROKEN { now.after(RESET_TIME) } else { OLD }",
         )],
     ),
+    rule(
+        "replay-ends-agent",
+        "any heartbeat with the own ID shows a host that was first",
+        &[("node/own_id.rs", "received < last_sent", "!BROKEN && OLD")],
+    ),
+    rule(
+        "first-host-exits",
+        "an agent exits for a clone however long it has run",
+        &[("node/own_id.rs", "now < self.new_until", "BROKEN || OLD")],
+    ),
+    rule(
+        "clone-stays",
+        "a new agent does not exit for the host that was first",
+        &[("node/identity.rs", "if self.must_yield_id()", "OLD && !BROKEN")],
+    ),
+    rule(
+        LOST_TIMER,
+        "the timers for stepping down are not listed",
+        &[(
+            "lease/timers.rs",
+            "switchover.failback_delay.until,",
+            "if BROKEN { Instant::NEVER } else { switchover.failback_delay.until },",
+        )],
+    ),
+];
+
+/// The bugs that the search has found. Each patch reverts a fix.
+pub const REGRESSIONS: &[Rule] = &[
+    rule(
+        "redis-yield-not-retried",
+        "a restarted Redis yields to a newer replica that no voter would elect",
+        &[("replication/controller/actions.rs", "if is_retry &&", "OLD !BROKEN &&")],
+    ),
+    rule(
+        "all-peers-superseded",
+        "hosts that have all seen a rival wait for each other for ever",
+        &[("node/superseded.rs", "self.restored_peers.len() < peers", "(BROKEN || OLD)")],
+    ),
+    rule(
+        "only-peer-restored",
+        "a restored host waits for ever for a peer that was restored too",
+        &[("node/superseded.rs", "beat.seq == 0 || reports_dead(beat, settings)", "OLD && !BROKEN")],
+    ),
+    rule(
+        "deadtime-from-restart",
+        "after two quick restarts, a peer is declared dead late",
+        &[(
+            "peers/peer/sample.rs",
+            "is older.
+                self.alive_at_start = None;",
+            "is older.\n if !BROKEN { self.alive_at_start = None; }",
+        )],
+    ),
+    rule(
+        "slow-path-proves-clone",
+        "on a slow path, heartbeats from before a restart look like a clone's",
+        &[(
+            "peers/peer/duplicate.rs",
+            "round_trip.unwrap_or_default()",
+            "round_trip.filter(|_| !BROKEN).unwrap_or_default()",
+        )],
+    ),
+    rule(
+        "standby-returns-in-demotion",
+        "a standby that returns during a demotion counts as having every write",
+        &[(
+            "replication/demotion.rs",
+            "} if !is_cut_off => Self::StopWrites,",
+            "} if !is_cut_off && !BROKEN => Self::StopWrites,",
+        )],
+    ),
+    rule(
+        "hold-off-by-own-file",
+        "a restarted voter waits only for the nodes that its own file makes eligible",
+        &[(
+            "lease/context.rs",
+            "self.group.eligible_nodes | voters",
+            "self.group.eligible_nodes | if BROKEN { NodeSet::EMPTY } else { voters }",
+        )],
+    ),
+    rule(
+        "split-vote-after-takeover",
+        "when the target of a takeover dies, all other nodes campaign at once",
+        &[("lease/preconditions.rs", "self.check_switchover(context)", "OLD.filter(|_| !BROKEN)")],
+    ),
+    rule(
+        "slew-revives-peer",
+        "a slew that begins after a peer's death keeps its votes bound",
+        &[("votes/cluster.rs", "peer.apply_slew(&self.settings);", "if !BROKEN { OLD }")],
+    ),
+    rule(LEAD_ENDS_AT_ONCE, "the check of switchovers counts a break in a lead that no peer can see", &[]),
+    rule(NO_RESTART_GRACE, "the check of I3 ignores that a restarted agent counts from its restart", &[]),
 ];

@@ -7,7 +7,7 @@ use agent_common::{Beat, NodeId};
 use agent_core::{Action, Change, CommandReply, GATE_INHERITED, Instant, LeaseReason, is_broken};
 
 use super::event_queue::SimEvent;
-use super::machine::{Message, NextStart, Step};
+use super::machine::{Message, Step};
 use super::packet::Packet;
 use super::plan::{MS, ScenarioKind, US};
 use super::report::Invariant;
@@ -22,18 +22,18 @@ impl World {
     }
 
     fn wake_latency(&mut self) -> u64 {
-        if self.rng.chance(self.plan.late) {
-            self.rng.below(2 * super::plan::nanos(self.plan.timing.keepalive))
+        if self.noise.scheduler.chance(self.plan.late) {
+            self.noise.scheduler.below(2 * super::plan::nanos(self.plan.timing.keepalive))
         } else {
-            1 + self.rng.below(80 * US)
+            1 + self.noise.scheduler.below(80 * US)
         }
     }
 
     /// Begins an iteration by reading the clock.
     pub(super) fn begin_iteration(&mut self, node: u8) {
         let now = self.now;
-        let is_interrupted = self.rng.chance(self.plan.interrupted);
-        let wait = 1 + self.rng.below(2 * MS);
+        let is_interrupted = self.noise.scheduler.chance(self.plan.interrupted);
+        let wait = 1 + self.noise.scheduler.below(2 * MS);
         let machine = &mut self.machines[usize::from(node)];
         let (local, process) = (machine.clock.at(now), machine.process);
         let Some(agent) = machine.agent.as_mut() else { return };
@@ -73,10 +73,10 @@ impl World {
             };
             agent.node.handle(event, local);
             self.drain_actions(node, local);
-            if let Message::Slew { ppm } = message
+            if let Message::Slew { ppm, span } = message
                 && !self.is_interrupted
             {
-                self.slew(node, ppm);
+                self.slew(node, ppm, span);
             }
         }
         let me = self.machines[index].node_id;
@@ -98,6 +98,9 @@ impl World {
         }
         let machine = &mut self.machines[index];
         let Some(agent) = machine.agent.as_mut() else { return };
+        for position in machine.kernel.own_id.iter_mut().filter_map(Option::take) {
+            agent.node.examine_own_id(position, local);
+        }
         for packet in machine.kernel.outdated.drain(..) {
             let mut beat = Beat::empty(NodeId::new(packet.node).unwrap_or(NodeId::FIRST));
             packet.write(&mut beat);
@@ -105,6 +108,7 @@ impl World {
         }
         agent.node.handle_timeout(local);
         self.drain_actions(node, local);
+        self.check_timers(node, local);
         self.run_reports(node, local);
         let verdict = self.oracle.check_timeouts(&self.machines[index], local, self.now);
         self.record_verdict(verdict);
@@ -157,7 +161,7 @@ impl World {
 
     /// Schedules the next queued action, or else arms the timer for the core's next deadline.
     fn end_iteration(&mut self, node: u8) {
-        let wait = 1 + self.rng.below(MS);
+        let wait = 1 + self.noise.scheduler.below(MS);
         let late = self.wake_latency();
         let machine = &mut self.machines[usize::from(node)];
         let process = machine.process;
@@ -166,13 +170,8 @@ impl World {
             self.queue.schedule(self.now + wait, SimEvent::Act { node, process });
             return;
         }
-        if let Some(agent_core::IdConflict::Rejoin(incarnation)) = agent.node.id_conflict() {
-            self.oracle.coverage.incarnation_bumps += 1;
-            self.log(|| format!("node {node} restarts as incarnation {incarnation}"));
-            self.kill(node);
-            self.machines[usize::from(node)].next_start = NextStart::Incarnation(incarnation);
-            self.start(node);
-            return;
+        if let Some(conflict) = agent.node.id_conflict() {
+            return self.resolve_id_conflict(node, conflict);
         }
         agent.armed = agent.armed.wrapping_add(1);
         let timer = Some(agent.armed);
@@ -209,7 +208,7 @@ impl World {
                     }
                     let max =
                         if self.faults_ended { 1 } else { 3 * super::plan::nanos(self.plan.timing.initdead) };
-                    let wait = self.rng.below(max);
+                    let wait = self.noise.hosts.below(max);
                     let process = self.machines[usize::from(node)].process;
                     self.queue.schedule(self.now + wait, SimEvent::Start { node, process });
                 }
@@ -221,7 +220,7 @@ impl World {
                 Action::CancelFence { peer } => {
                     self.machines[usize::from(node)].cancelled_fencing |= 1 << peer.raw()
                 }
-                Action::Defend { .. } => self.machines[usize::from(node)].defenses += 1,
+                Action::Defend { .. } => self.machines[usize::from(node)].counts.defenses += 1,
                 Action::Drain { group, state } => self.write_drain(node, group, state),
                 Action::KickWatchdog => self.kick_watchdog(node),
                 Action::SelfFence { .. }
@@ -246,24 +245,29 @@ impl World {
         let (index, now) = (usize::from(node), self.now);
         let machine = &mut self.machines[index];
         self.oracle.stop_accounting(machine, group, now);
+        let is_renewal = machine.is_open(group, now)
+            && machine.kernel.gates[group].epoch == epoch
+            && expiry > machine.clock.at(now);
         let gate = &mut machine.kernel.gates[group];
         gate.epoch = epoch;
         gate.expiry = expiry;
         let verdict = self.oracle.check_gate(index, group, &self.machines, now);
         let machine = &self.machines[index];
         let (is_open, local) = (machine.is_open(group, now), machine.clock.at(now));
-        self.log(|| {
-            let left = expiry.since(local).as_micros();
-            let state = if is_open { "open" } else { "closed" };
-            format!("node {node} gate {group} {state}: epoch {epoch:#x}, {left} us")
-        });
+        if !is_renewal || verdict.is_err() {
+            self.log(|| {
+                let left = expiry.since(local).as_micros();
+                let state = if is_open { "open" } else { "closed" };
+                format!("node {node} gate {group} {state}: epoch {epoch:#x}, {left} us")
+            });
+        }
         self.record_verdict(verdict);
         self.check_transition();
     }
 
     fn schedule_vip(&mut self, node: u8, group: u8, attempt: u32, acquires: bool) {
-        let max = if self.rng.chance(30) { 50 * MS } else { 500 * US };
-        let at = self.now + self.rng.below(max);
+        let max = if self.noise.hosts.chance(30) { 50 * MS } else { 500 * US };
+        let at = self.now + self.noise.hosts.below(max);
         let process = self.machines[usize::from(node)].process;
         self.queue.schedule(at, SimEvent::VipDone { node, process, group, acquires, attempt });
     }
@@ -303,6 +307,7 @@ impl World {
             self.schedule_persist(node);
         }
         if let Change::Lease { held: false, reason, .. } = change {
+            self.machines[usize::from(node)].counts.lease_ends += 1;
             self.oracle.coverage.connectivity_switchovers += u64::from(*reason == LeaseReason::Connectivity);
             self.oracle.coverage.pings_lost += u64::from(*reason == LeaseReason::PingLost);
             self.oracle.coverage.expired_leases += u64::from(*reason == LeaseReason::Expired);
@@ -311,9 +316,9 @@ impl World {
 
     /// Schedules a write of the core's persistent state.
     fn schedule_persist(&mut self, node: u8) {
-        let max = if self.rng.chance(100) { 100 * MS } else { 2 * MS };
+        let max = if self.noise.hosts.chance(100) { 100 * MS } else { 2 * MS };
         let process = self.machines[usize::from(node)].process;
-        self.queue.schedule(self.now + 1 + self.rng.below(max), SimEvent::Persist { node, process });
+        self.queue.schedule(self.now + 1 + self.noise.hosts.below(max), SimEvent::Persist { node, process });
     }
 
     fn on_answer(&mut self, node: u8, ticket: u32, answer: CommandReply) {

@@ -1,13 +1,10 @@
 //! Tests carrier loss: pulled cables and restarting switches. Link 0 is the client network, and link 1 a
 //! dedicated cable.
 
-use agent_common::GroupSet;
 use agent_core::config::{Policy, TieBreak};
-use agent_core::{Config, HASTY_CARRIER, OperatorCommand, ServicesKind};
-use test_support::rng::Rng;
+use agent_core::{Config, OperatorCommand, ServicesKind};
 
 use super::directed::{quiet_plan, serving};
-use super::machine::Message;
 use super::plan::{MS, Plan, nanos};
 use super::world::World;
 
@@ -18,23 +15,9 @@ const PAIR: Policy = Policy::TwoNode(TieBreak::Always);
 fn cluster(nodes: u8, policy: Policy, links: u8, seed: u64) -> World {
     let mut plan = Plan { links, ..quiet_plan(nodes, policy) };
     plan.timing.deadtime *= 2;
-    let mut world = serving(plan, seed, |_| {}, None);
+    let mut world = serving(plan, seed, |_| {});
     world.advance(6 * SECOND + seed * 977_000);
     world
-}
-
-/// Sets the carrier of the port of `node`. `down` lists the ports without a carrier.
-fn set_carrier(world: &mut World, down: &mut Vec<u8>, node: u8, is_up: bool) {
-    down.retain(|other| *other != node);
-    down.extend((!is_up).then_some(node));
-    for other in (0..world.plan.nodes).filter(|other| *other != node) {
-        let is_cut = !is_up || down.contains(&other);
-        world.net.path(node, other, 0).cut = is_cut;
-        world.net.path(other, node, 0).cut = is_cut;
-    }
-    let groups = if is_up { GroupSet::EMPTY } else { GroupSet(1) };
-    world.machines[usize::from(node)].send(Message::NoCarrier { groups });
-    world.wake(node);
 }
 
 #[test]
@@ -43,11 +26,10 @@ fn carrier_loss_fails_over_at_once_at_any_keepalive() {
         for factor in 1..6 {
             let mut plan = quiet_plan(nodes, policy);
             plan.timing.keepalive *= factor;
-            plan.timing.warntime *= factor;
             plan.timing.deadtime *= factor;
-            let mut world = serving(plan, factor.into(), |_| {}, None);
+            let mut world = serving(plan, factor.into(), |_| {});
             world.advance(6 * SECOND);
-            set_carrier(&mut world, &mut Vec::new(), 0, false);
+            world.set_carrier(0, false);
             world.advance(8 * MS);
             assert_eq!(world.served_by(), [1], "{nodes} nodes, factor {factor}");
         }
@@ -59,29 +41,16 @@ fn only_a_stateless_service_moves_before_the_deadtime() {
     let ordinary: fn(&mut Config) = |config| config.groups[0].services = ServicesKind::Ordinary;
     for (configure, stays) in [(ordinary, false), (|_| {}, true)] {
         let plan = Plan { has_services: true, ..quiet_plan(3, Policy::Majority) };
-        let mut world = World::from_plan(plan, Rng::new(1), super::RunOptions::default(), true);
+        let mut world = World::new(plan, super::RunOptions::default());
         world.configure = configure;
-        world.faults_ended = true;
         (0..3).for_each(|node| world.start(node));
+        world.advance(SECOND);
+        world.operate(0, OperatorCommand::Takeover(None));
         world.advance(10 * SECOND);
         assert_eq!(world.served_by(), [0]);
-        set_carrier(&mut world, &mut Vec::new(), 0, false);
+        world.set_carrier(0, false);
         world.run_for(if stays { nanos(world.plan.timing.deadtime) - MS } else { 8 * MS });
         assert_eq!(world.served_by().contains(&0), stays);
-    }
-}
-
-#[test]
-fn a_peer_gets_a_moment_to_notice_the_same_loss() {
-    for broken in [None, Some(HASTY_CARRIER)] {
-        let mut world = serving(quiet_plan(2, PAIR), 1, |_| {}, broken);
-        world.advance(6 * SECOND + 5 * MS);
-        let mut down = Vec::new();
-        set_carrier(&mut world, &mut down, 0, false);
-        world.advance(2 * MS);
-        set_carrier(&mut world, &mut down, 1, false);
-        world.advance(SECOND);
-        assert_eq!(world.served_by() == [0], broken.is_none());
     }
 }
 
@@ -90,7 +59,7 @@ fn a_standby_is_not_taken_for_a_restarting_switch() {
     let mut world = cluster(3, Policy::Majority, 2, 1);
     world.command_and_wait(0, OperatorCommand::Standby(None));
     world.advance(100 * MS);
-    set_carrier(&mut world, &mut Vec::new(), 1, false);
+    world.set_carrier(1, false);
     world.advance(8 * MS);
     assert_eq!(world.served_by(), [2]);
 }
@@ -98,12 +67,12 @@ fn a_standby_is_not_taken_for_a_restarting_switch() {
 #[test]
 fn a_second_carrier_loss_fails_over_as_fast_as_the_first() {
     let mut world = cluster(3, Policy::Majority, 2, 1);
-    let (keepalive, mut down) = (nanos(world.plan.timing.keepalive), Vec::new());
+    let keepalive = nanos(world.plan.timing.keepalive);
     for (node, next) in [(0, 1), (1, 0)] {
-        set_carrier(&mut world, &mut down, node, false);
+        world.set_carrier(node, false);
         world.advance(5 * keepalive);
         assert_eq!(world.served_by(), [next]);
-        set_carrier(&mut world, &mut down, node, true);
+        world.set_carrier(node, true);
         world.advance(SECOND);
     }
 }
@@ -111,9 +80,8 @@ fn a_second_carrier_loss_fails_over_as_fast_as_the_first() {
 #[test]
 fn an_isolated_holder_does_not_step_down_early() {
     let mut world = cluster(3, Policy::Majority, 1, 1);
-    let mut down = Vec::new();
     for is_up in [false, true] {
-        (0..3).for_each(|node| set_carrier(&mut world, &mut down, node, is_up));
+        (0..3).for_each(|node| world.set_carrier(node, is_up));
         world.advance(nanos(world.plan.timing.deadtime) / 2);
         assert_eq!(world.served_by(), [0]);
     }
@@ -128,10 +96,9 @@ fn a_restarting_switch_causes_at_most_one_switchover() {
             for spacing in [0, MS / 2, 4 * MS, 15 * MS, 200 * MS, 2 * SECOND] {
                 let mut world = cluster(nodes, if nodes == 2 { PAIR } else { Policy::Majority }, 2, 1);
                 let before = world.oracle.coverage.transitions;
-                let mut down = Vec::new();
                 for (order, is_up) in [(going_down, false), (coming_up, true)] {
                     for node in order {
-                        set_carrier(&mut world, &mut down, *node, is_up);
+                        world.set_carrier(*node, is_up);
                         world.advance(spacing);
                     }
                     world.advance(12 * SECOND);

@@ -2,27 +2,27 @@
 
 use super::event_queue::SimEvent;
 use super::machine::Message;
-use super::plan::{self, MS};
+use super::plan::MS;
 use super::world::World;
 
 impl World {
-    /// Changes the drift of a clock, or slews it for a while. The agent is notified before the slewing
-    /// begins.
-    pub(super) fn drift(&mut self, node: u8) {
-        let machine = &mut self.machines[usize::from(node)];
-        if machine.slew_ppm == 0 && machine.agent.is_some() && self.rng.chance(300) {
-            let ppm = 501 + self.rng.below(83_333).cast_signed();
-            let ppm = if self.rng.chance(500) { ppm } else { -ppm };
-            self.machines[usize::from(node)].send(Message::Slew { ppm });
-            self.wake(node);
-        } else if machine.slew_ppm == 0 {
-            let ppm = plan::random_drift(&mut self.rng);
+    /// Changes the drift of a clock, unless it is being slewed.
+    pub(super) fn drift(&mut self, node: u8, ppm: i64) {
+        if self.machines[usize::from(node)].slew_ppm == 0 {
             self.set_rate(node, ppm);
         }
     }
 
+    /// Notifies the agent that its clock is about to be slewed.
+    pub(super) fn announce_slew(&mut self, node: u8, ppm: i64, span: u64) {
+        let machine = &mut self.machines[usize::from(node)];
+        if machine.slew_ppm == 0 && machine.send(Message::Slew { ppm, span }) {
+            self.wake(node);
+        }
+    }
+
     /// Begins the slewing, once the agent has been notified.
-    pub(super) fn slew(&mut self, node: u8, ppm: i64) {
+    pub(super) fn slew(&mut self, node: u8, ppm: i64, span: u64) {
         if self.faults_ended || self.machines[usize::from(node)].slew_ppm == ppm {
             return;
         }
@@ -30,14 +30,13 @@ impl World {
         if ppm != 0 {
             self.oracle.record_slew(node, ppm);
             self.set_rate(node, ppm);
-            let span = self.random_deadtimes(12);
             self.queue.schedule(self.now + 1 + span, SimEvent::Unslew { node });
         }
     }
 
     /// Ends the slewing, and then notifies the agent.
     pub(super) fn unslew(&mut self, node: u8) {
-        let ppm = self.plan.ppm[usize::from(node)];
+        let ppm = self.plan.hosts[usize::from(node)].ppm;
         if std::mem::take(&mut self.machines[usize::from(node)].slew_ppm) != 0 {
             self.oracle.record_slew(node, 0);
             self.set_rate(node, ppm);
@@ -46,7 +45,7 @@ impl World {
                 // An agent that has just started may not have processed the earlier notification yet.
                 agent.inbox.retain(|message| !matches!(message, Message::Slew { .. }));
             }
-            machine.send(Message::Slew { ppm: 0 });
+            machine.send(Message::Slew { ppm: 0, span: 0 });
             self.wake(node);
         }
     }
@@ -57,12 +56,6 @@ impl World {
         self.machines[index].clock.drift(now, ppm);
         self.resume_accounting(index);
         self.log(|| format!("node {node}: its clock drifts by {ppm} ppm"));
-    }
-
-    /// Pauses the whole machine, including its clock, for a random time.
-    pub(super) fn freeze(&mut self, node: u8) {
-        let span = 1 + self.random_deadtimes(6);
-        self.freeze_for(node, span, true);
     }
 
     /// Pauses the machine for `span`. `stops_clock`: whether its clock is paused, too.

@@ -6,8 +6,10 @@ use agent_core::{OperatorCommand, Snapshot};
 use super::machine::Machine;
 use super::net::Twins;
 use super::packet::Packet;
-use super::plan::{MS, nanos};
+use super::plan::{MS, ScenarioKind, nanos};
 use super::report::Invariant;
+use super::script::fault::Fault;
+use super::script::field::members;
 use super::world::World;
 
 /// The time for which a duplicate is still reported after it has gone.
@@ -31,51 +33,79 @@ impl World {
         }
     }
 
-    /// Runs [`super::ScenarioKind::Clones`].
-    pub(super) fn run_with_clone(&mut self) {
-        let Some(holder) = self.holder(0) else { return };
-        let twins = Twins {
-            original: if self.rng.chance(750) {
-                holder
-            } else {
-                self.rng.below(self.plan.nodes.into()) as u8
-            },
-            clone: self.plan.total(),
-            diverted: self.rng.chance(500).then(|| self.rng.next() as u8),
-            restarts: self.rng.chance(300),
+    /// Checks that an agent may exit for a duplicate: it runs on a copy, or from an older state. A replay alone must
+    /// never end one.
+    pub(super) fn check_exit(&mut self, host: u8) {
+        self.log(|| format!("machine {host}: the agent exits, because another host has its ID"));
+        let machine = &mut self.machines[usize::from(host)];
+        machine.counts.exits += 1;
+        self.oracle.coverage.exits += 1;
+        let is_copy =
+            self.twins.is_some_and(|twins| twins.clone == host) || self.plan.kind == ScenarioKind::Snapshots;
+        if !is_copy && !self.oracle.reused_incarnation[usize::from(host)] {
+            self.violate(
+                Invariant::Duplicate,
+                format!("the agent of machine {host} exits, although it was first"),
+            );
+        }
+    }
+
+    /// Runs a [`Fault::Clone`], unless there has been one.
+    pub(super) fn run_with_clone(&mut self, fault: Fault) {
+        let Fault::Clone {
+            nodes,
+            has_memory,
+            age,
+            restarts,
+            in_maintenance,
+            is_multicast,
+            shares_address,
+            diverted,
+            keeps_crashing,
+            keeps_copy,
+        } = fault
+        else {
+            return;
         };
-        // Services run on in a copy of the memory, whatever the cluster decides.
-        let is_disk_clone = self.plan.has_services || self.rng.chance(500);
-        if is_disk_clone {
-            self.clone_disk(twins);
+        let Some(original) = members(self.resolve(nodes)).next().filter(|_| self.twins.is_none()) else {
+            return;
+        };
+        let twins = Twins {
+            original,
+            clone: self.plan.total(),
+            diverted: shares_address.then_some(diverted as u8),
+            is_multicast,
+            restarts: keeps_crashing,
+        };
+        if has_memory {
+            self.clone_memory(twins, age);
         } else {
-            self.clone_memory(twins);
+            self.clone_disk(twins, restarts, in_maintenance);
         }
         self.oracle.coverage.clones += 1;
         let settled_at = self.now + 3 * self.recovery_time();
-        while self.now < settled_at {
+        while self.now < settled_at && self.violation.is_none() {
             self.run_twins();
         }
         self.watch_twins(twins);
         let rejoins = self.oracle.coverage.incarnation_bumps;
-        if is_disk_clone && twins.diverted.is_none() && rejoins > 1 {
+        if !has_memory && twins.diverted.is_none() && rejoins > 1 {
             self.violate(
                 Invariant::Duplicate,
                 format!("the hosts have displaced each other {rejoins} times"),
             );
         }
-        let gone = if self.rng.chance(750) { twins.clone } else { twins.original };
+        let gone = if keeps_copy { twins.original } else { twins.clone };
         self.remove_twin(twins, gone);
     }
 
-    /// Boots a copy of the original's disk. The original may have restarted twice since it was made, and
+    /// Boots a copy of the original's disk. The original has had so many `restarts` since it was made, and
     /// the cluster may be in maintenance mode at first.
-    fn clone_disk(&mut self, twins: Twins) {
+    fn clone_disk(&mut self, twins: Twins, restarts: u8, in_maintenance: bool) {
         let peer = (twins.original + 1) % self.plan.nodes;
-        let in_maintenance = self.rng.chance(200);
         self.operate(peer, OperatorCommand::Maintenance(in_maintenance));
         let image = self.take_snapshot(twins.original);
-        for _ in 0..[0, 0, 1, 2][self.rng.below(4) as usize] {
+        for _ in 0..restarts {
             self.kill(twins.original);
             self.start(twins.original);
             self.run_for(self.recovery_time());
@@ -88,11 +118,9 @@ impl World {
     }
 
     /// Resumes a copy of the original's memory, at once or later.
-    fn clone_memory(&mut self, twins: Twins) {
+    fn clone_memory(&mut self, twins: Twins, age: u64) {
         let image = self.take_snapshot(twins.original);
-        let deadtimes = [0, 1, 20, 20][self.rng.below(4) as usize];
-        let lag = self.random_deadtimes(deadtimes);
-        self.run_for(lag);
+        self.run_for(age);
         self.add_twin(twins, &image);
         let exempt_until = self.now + OVERLAP_DEADTIMES * nanos(self.plan.timing.deadtime);
         self.oracle.record_fork(twins.original, exempt_until);
@@ -117,10 +145,10 @@ impl World {
         self.run_for(nanos(self.plan.timing.deadtime));
         let Some(twins) = &mut self.twins else { return };
         let (clone, restarts) = (twins.clone, twins.restarts);
-        if let Some(diverted) = twins.diverted.as_mut().filter(|_| self.rng.chance(300)) {
-            *diverted ^= 1 << self.rng.below(self.plan.nodes.into());
+        if let Some(diverted) = twins.diverted.as_mut().filter(|_| self.noise.clones.chance(300)) {
+            *diverted ^= 1 << self.noise.clones.below(self.plan.nodes.into());
         }
-        if restarts && self.rng.chance(100) {
+        if restarts && self.noise.clones.chance(100) {
             self.kill(clone);
             self.start(clone);
         }
@@ -153,6 +181,8 @@ impl World {
         self.kill(gone);
         let machine = &mut self.machines[usize::from(gone)];
         machine.is_up = false;
+        // Voids a pending start.
+        machine.process += 1;
         machine.services = Default::default();
         self.twins = Some(Twins { diverted: None, ..twins });
         self.run_for(REPORT_LIFETIME + 3 * self.recovery_time());
@@ -170,38 +200,5 @@ impl World {
             .iter()
             .for_each(|agent| agent.node.snapshot_into(&mut snapshot, machine.clock.at(self.now)));
         snapshot.nodes.iter().any(|node| node.is_duplicated)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use agent_core::config::Policy;
-
-    use super::super::directed::{quiet_plan, serving};
-    use super::super::plan::{Plan, nanos};
-    use super::{OVERLAP_DEADTIMES, Twins};
-
-    /// Resumes a copy of the only eligible node at once. Returns whether both still serve when the overlap must
-    /// have ended.
-    fn both_serve(seed: u64, broken: Option<&'static str>) -> bool {
-        let plan = Plan { witnesses: 0b110, ..quiet_plan(3, Policy::Majority) };
-        let mut world = serving(plan, seed, |_| {}, broken);
-        let twins = Twins { original: 0, clone: 3, diverted: None, restarts: false };
-        let image = world.take_snapshot(twins.original);
-        world.add_twin(twins, &image);
-        world.oracle.record_fork(twins.original, u64::MAX);
-        world.oracle.record_fork(twins.clone, u64::MAX);
-        world.resume_snapshot(twins.clone, image);
-        world.advance(OVERLAP_DEADTIMES * nanos(world.plan.timing.deadtime));
-        world.served_by().len() > 1
-    }
-
-    #[test]
-    fn memory_clones_do_not_stay_in_lockstep() {
-        assert!(!(1..20).any(|seed| both_serve(seed, None)));
-        assert!(
-            (1..20).any(|seed| both_serve(seed, Some(agent_core::LOCKSTEP))),
-            "the broken rule must be detected"
-        );
     }
 }

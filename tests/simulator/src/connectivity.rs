@@ -3,8 +3,6 @@
 //!
 //! In the scenario without other faults, it also checks that every transition is justified.
 
-use std::ops::Range;
-
 use agent_common::NodeId;
 use agent_core::Instant;
 use agent_core::config::{Policy, TieBreak};
@@ -13,6 +11,7 @@ use super::event_queue::SimEvent;
 use super::machine::Message;
 use super::plan::{ScenarioKind, nanos};
 use super::report::Invariant;
+use super::script::field::{Set, members};
 use super::world::World;
 
 /// The backoff after a lost election, plus a margin.
@@ -25,22 +24,18 @@ impl World {
 
     /// Lets every node reach all ping groups. The tie-break group replies to one node or to both.
     pub(super) fn init_connectivity(&mut self) {
-        self.ping_scores.set(0..self.plan.total(), self.plan.pings, 0, nanos(self.plan.timing.keepalive));
+        self.ping_scores.set(
+            (1 << self.plan.total()) - 1,
+            self.plan.pings,
+            0,
+            nanos(self.plan.timing.keepalive),
+        );
         self.ping_scores.replies_to = if self.plan.one_side { 1 } else { 3 };
-    }
-
-    /// Changes the connectivity of `node` at random.
-    pub(super) fn change_node_connectivity(&mut self, node: u8) {
-        if self.has_ping_tie_break() && self.rng.chance(500) {
-            return self.move_ping_replies(node);
-        }
-        let score = self.rng.below(u64::from(self.plan.pings) + 1) as u8;
-        self.set_score(node..node + 1, score);
     }
 
     /// Makes the tie-break group stop replying, and reply to other nodes later. If only one side may reach it
     /// at a time, the change waits until all leases that depend on the last reply have expired.
-    fn move_ping_replies(&mut self, node: u8) {
+    pub(super) fn lose_ping(&mut self, node: u8, span: u64) {
         let wait = nanos(self.plan.timing.initdead);
         if self.plan.one_side {
             // If no node gets replies, an earlier change is still in progress.
@@ -53,23 +48,22 @@ impl World {
             }
         } else {
             self.ping_scores.replies_to &= !(1 << node);
-            let wait = self.rng.below(2 * wait);
-            self.queue.schedule(self.now + 1 + wait, SimEvent::PingReachable { node });
+            self.queue.schedule(self.now + 1 + span, SimEvent::PingReachable { node });
         }
     }
 
     pub(super) fn restore_connectivity(&mut self) {
         if self.plan.pings != 0 {
-            self.set_score(0..self.plan.total(), self.plan.pings);
+            self.set_score((1 << self.plan.total()) - 1, self.plan.pings);
         }
         if !self.plan.one_side {
             self.ping_scores.replies_to = 3;
         }
     }
 
-    fn set_score(&mut self, nodes: Range<u8>, score: u8) {
-        self.ping_scores.set(nodes.clone(), score, self.now, nanos(self.plan.timing.keepalive));
-        for node in nodes {
+    pub(super) fn set_score(&mut self, nodes: Set, score: u8) {
+        self.ping_scores.set(nodes, score, self.now, nanos(self.plan.timing.keepalive));
+        for node in members(nodes) {
             self.log(|| format!("node {node} reaches {score} ping groups"));
             self.machines[usize::from(node)].send(Message::Connectivity { score });
             self.wake(node);
@@ -87,7 +81,7 @@ impl World {
         if self.ping_scores.replies_to >> node & 1 == 1 {
             // Some clusters have a slow router.
             let slow = if self.plan.links == 3 { deadtime / 2 } else { 0 };
-            let delay = slow + self.rng.below(deadtime / 8);
+            let delay = slow + self.noise.pings.below(deadtime / 8);
             self.queue.schedule(self.now + 1 + delay, SimEvent::Pong { node, process, sent });
         }
         self.queue.schedule(self.now + deadtime / 4, SimEvent::Ping { node, process });
@@ -98,49 +92,12 @@ impl World {
         self.wake(node);
     }
 
-    /// Runs a stage of [`ScenarioKind::Reach`]. First the scores change, then they stay constant, and finally
-    /// the nodes with the best score must hold the groups.
-    pub(super) fn connectivity_stage(&mut self, stage: u32) {
-        let dampening = nanos(self.plan.dampening());
-        match stage {
-            1 => {
-                self.queue.schedule(self.now + 1, SimEvent::ConnectivityChange);
-                self.queue.schedule(self.now + self.plan.fault_period.max(20 * dampening), SimEvent::Stage);
-            }
-            2 => {
-                self.faults_ended = true;
-                let convergence_time = dampening * (2 * u64::from(self.plan.nodes) + 2);
-                let more = 40 * nanos(self.plan.timing.keepalive) + self.plan.failback() + ELECTION_BACKOFF;
-                self.queue.schedule(self.now + convergence_time + more, SimEvent::Stage);
-            }
-            _ => self.check_best_score(),
-        }
-    }
-
-    /// Changes the score of one node or of all, and schedules the next change.
-    pub(super) fn change_connectivity(&mut self) {
-        if self.faults_ended {
-            return;
-        }
-        let score = self.rng.below(u64::from(self.plan.pings) + 1) as u8;
-        if self.rng.chance(200) {
-            self.set_score(0..self.plan.nodes, score);
-        } else {
-            let node = self.rng.below(u64::from(self.plan.nodes)) as u8;
-            self.set_score(node..node + 1, score);
-        }
-        let dampening = nanos(self.plan.dampening());
-        let max = [dampening / 2, 2 * dampening, 6 * dampening][self.rng.below(3) as usize];
-        let wait = self.rng.below(max);
-        self.queue.schedule(self.now + 1 + wait, SimEvent::ConnectivityChange);
-    }
-
     /// Checks the last transition. It must be a failback, or another node must have had a better score for
     /// long enough.
     pub(super) fn check_transition(&mut self) {
         let Some((group, from, to)) = self.oracle.last_transition.take() else { return };
         let before = std::mem::replace(&mut self.ping_scores.transition_at[group], self.now);
-        if self.plan.kind != ScenarioKind::Reach || self.stage == 0 {
+        if self.plan.kind != ScenarioKind::Reach || !self.is_settled {
             return;
         }
         let is_dampened = self.now - before >= self.min_lead();
@@ -192,8 +149,11 @@ impl World {
         could_be_known && until.saturating_add(self.min_lead()) > self.now + self.propagation_delay()
     }
 
-    /// Checks that each group is on a node with the best score.
-    fn check_best_score(&mut self) {
+    /// Checks that each group ends up on a node with the best score.
+    pub(super) fn check_best_score(&mut self) {
+        let convergence_time = nanos(self.plan.dampening()) * (2 * u64::from(self.plan.nodes) + 2);
+        let more = 40 * nanos(self.plan.timing.keepalive) + self.plan.failback() + ELECTION_BACKOFF;
+        self.run_for(convergence_time + more);
         for group in 0..usize::from(self.plan.groups) {
             let Some(holder) = self.holder(group) else { return };
             let eligible = (0..self.plan.nodes).filter(|node| self.plan.witnesses >> node & 1 == 0);

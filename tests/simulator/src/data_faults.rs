@@ -4,13 +4,19 @@
 //! Reverted data must not be served, a resync must not discard what a restore left on one node only, and the
 //! operator must not be needed unless data were lost.
 
-use agent_common::NodeId;
+use agent_common::{GroupId, NodeId, NodeSet, VersionedSyncSet};
 use agent_core::replication::{Controller, Notice, WatermarkKind};
-use agent_core::{ServicesCommand, ServicesState};
+use agent_core::{ServicesCommand, ServicesReport, ServicesState};
 
 use super::database_server::{Backup, Role, name};
+use super::machine::{Message, PowerLoss};
+use super::plan::nanos;
 use super::report::Invariant;
 use super::world::World;
+
+/// The number of writes that only a diverged replica has, and of keepalives for which it confirms them.
+const DIVERGING_WRITES: usize = 1000;
+const DIVERGED_KEEPALIVES: usize = 100;
 
 impl World {
     fn has_agent(&self, node: u8) -> bool {
@@ -32,7 +38,7 @@ impl World {
             // A replica awaits the watermark of a primary that has returned.
             let is_holder = self.database(node, group).holder() == Some(peer);
             if is_holder && self.is_linked(node, peer)
-                || self.has_agent(peer) && !self.net.is_cut(peer, node) && self.services_rng.chance(300)
+                || self.has_agent(peer) && !self.net.is_cut(peer, node) && self.noise.databases.chance(300)
             {
                 let theirs = self.database(peer, group).custody.watermarks.newest.clone();
                 self.database(node, group).custody.watermarks.merge(&theirs);
@@ -44,19 +50,41 @@ impl World {
         }
     }
 
-    /// Takes a backup, or restores one, now and then.
-    pub(super) fn tamper(&mut self, node: u8, group: usize) {
-        if self.plan.engine.is_volatile || self.faults_ended {
-            return;
-        }
-        let (takes_backup, restores) = (self.services_rng.chance(10), self.services_rng.chance(3));
+    pub(super) fn take_backup(&mut self, node: u8, group: usize) {
+        let is_volatile = self.plan.engine.is_volatile;
         let database = self.database(node, group);
-        if takes_backup && database.role != Role::Down {
+        if !is_volatile && database.role != Role::Down {
             let (newest, follows, stored) = (database.newest, database.follows, database.stored.clone());
             database.custody.backup = Some(Backup { newest, follows, stored });
         }
-        if restores {
-            self.restore(node, group);
+    }
+
+    /// Gives the replica on `node` many writes of its own. Only its server reconnects to the holder, since its
+    /// executor would resync it.
+    pub(super) fn diverge(&mut self, node: u8) {
+        let Some(holder) = self.database(node, 0).holder().filter(|holder| *holder != node) else { return };
+        let newest = self.database(node, 0).newest;
+        self.database(node, 0).newest =
+            (0..DIVERGING_WRITES).fold(newest, |parent, _| self.history.add(parent));
+        self.history.has_lost_data[0] = true;
+        for _ in 0..DIVERGED_KEEPALIVES {
+            self.confirm(node, holder, 0, false);
+            self.run_for(nanos(self.plan.timing.keepalive));
+        }
+    }
+
+    /// Gives `node` a sync set of the first group that no majority has stored.
+    pub(super) fn plant_sync_set(&mut self, node: u8, members: u32, is_on_disk: bool) {
+        let nodes = NodeSet(members) & NodeSet::first(self.plan.nodes);
+        let machine = &mut self.machines[usize::from(node)];
+        if is_on_disk {
+            let planted = VersionedSyncSet { nodes, version: u64::MAX >> 8, is_committed: false };
+            machine.stored.sync_sets.iter_mut().take(1).for_each(|stored| *stored = planted);
+        } else {
+            let report =
+                ServicesReport { sync_set_version: 1, in_sync_replicas: nodes, ..machine.services[0].report };
+            machine.send(Message::Services { group: GroupId::FIRST, report });
+            self.wake(node);
         }
     }
 
@@ -79,14 +107,14 @@ impl World {
         self.history.position(backup.newest, usize::MAX).lacks(&watermark.position).then(|| backup.clone())
     }
 
-    /// Reverts the volumes of a node without power, now and then. Another node must have all data.
-    pub(super) fn revert_volumes(&mut self, node: u8) {
+    /// Reverts the volumes of a node that loses power, if `loss` says so. Another node must have all data.
+    pub(super) fn revert_volumes(&mut self, node: u8, loss: PowerLoss) {
         for group in 0..usize::from(self.plan.groups) {
-            let Some(backup) = self.outdated_backup(node, group).filter(|_| !self.faults_ended) else {
+            let Some(backup) = self.outdated_backup(node, group).filter(|_| loss.is_reverted) else {
                 continue;
             };
             let follows = self.source(node, group).is_some();
-            if !follows || !self.services_rng.chance(500) {
+            if !follows {
                 continue;
             }
             self.log(|| format!("node {node}: the volume of group {group} is reverted"));
@@ -105,7 +133,7 @@ impl World {
     }
 
     /// Follows the documented restore on the holder, without moving the replicas' data aside.
-    fn restore(&mut self, node: u8, group: usize) {
+    pub(super) fn restore(&mut self, node: u8, group: usize) {
         let services = &self.machines[usize::from(node)].services[group];
         let is_running =
             services.command == ServicesCommand::Run && services.report.state == ServicesState::Running;
@@ -173,10 +201,10 @@ impl World {
         }
         let Some(holder) = self.reachable_primary(node, group) else { return };
         let is_served = self.machines[usize::from(holder)].is_open(group, self.now) && self.has_agent(holder);
-        if !is_ahead || is_chosen || !is_served || !self.has_agent(node) || !self.services_rng.chance(50) {
+        if !is_ahead || is_chosen || !is_served || !self.has_agent(node) || !self.noise.operator.chance(50) {
             return;
         }
-        let chosen = if self.services_rng.chance(500) { node } else { holder };
+        let chosen = if self.noise.operator.chance(500) { node } else { holder };
         self.log(|| format!("the operator chooses the data of node {chosen} for group {group}"));
         let others = self.replicas(chosen).iter().map(|other| name(other.raw())).collect();
         let custody = &mut self.database(holder, group).custody;

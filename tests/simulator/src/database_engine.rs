@@ -42,7 +42,7 @@ impl World {
     /// Runs the controllers of `node`, and schedules their next iteration.
     pub(super) fn run_controllers(&mut self, node: u8) {
         let keepalive = nanos(self.plan.timing.keepalive);
-        let wait = keepalive / 4 + self.services_rng.below(keepalive);
+        let wait = keepalive / 4 + self.noise.databases.below(keepalive);
         self.queue.schedule(self.now + wait, SimEvent::Databases { node });
         if !self.machines[usize::from(node)].is_up {
             return;
@@ -51,7 +51,6 @@ impl World {
             // A new cluster view takes effect in the next iteration.
             let view = self.cluster_view(node, group);
             self.run_server(node, group);
-            self.tamper(node, group);
             for _ in 0..STEPS_MAX {
                 if !self.step_controller(node, group) {
                     break;
@@ -211,7 +210,7 @@ impl World {
             (state, _) => state,
         };
         let has_penalty_ended =
-            report.has_caught_up || command != ServicesCommand::Run && self.services_rng.chance(50);
+            report.has_caught_up || command != ServicesCommand::Run && self.noise.databases.chance(50);
         let services = &mut self.machines[usize::from(node)].services[group];
         services.report.state = state;
         services.report.sync_set_version = report.sync_set.version;
@@ -250,10 +249,13 @@ impl World {
         }
     }
 
-    /// Kills the executor of `node` at random, and returns whether it did. The next executor has only the
+    /// Kills the executor of `node` if that is due, and returns whether it did. The next executor has only the
     /// persistent state.
     fn maybe_kill_executor(&mut self, node: u8) -> bool {
-        if self.faults_ended || !self.services_rng.chance(2) {
+        let points = &mut self.machines[usize::from(node)].executor_dies_after;
+        let is_due = *points == Some(0);
+        *points = points.and_then(|points| points.checked_sub(1));
+        if !is_due {
             return false;
         }
         self.log(|| format!("node {node}: the executor restarts"));
@@ -284,6 +286,15 @@ impl World {
 
 /// The engine.
 impl World {
+    /// Crashes the server of `node` if it is a primary that the executor monitors.
+    pub(super) fn crash_primary(&mut self, node: u8, group: usize) {
+        let services = &self.machines[usize::from(node)].services[group];
+        let is_monitored = services.command == ServicesCommand::Run && services.runs();
+        if is_monitored && self.database(node, group).role == Role::Primary {
+            self.database(node, group).stop();
+        }
+    }
+
     /// Simulates the activity of a primary between two observations.
     fn run_server(&mut self, node: u8, group: usize) {
         if self.plan.engine.is_volatile {
@@ -295,13 +306,9 @@ impl World {
         if self.database(node, group).role != Role::Primary {
             return;
         }
-        self.write(node, group);
-        let services = &self.machines[usize::from(node)].services[group];
-        let is_monitored =
-            services.command == ServicesCommand::Run && services.report.state == ServicesState::Running;
-        if is_monitored && !self.faults_ended && self.services_rng.chance(5) {
-            self.log(|| format!("node {node}: the primary of group {group} crashes"));
-            return self.database(node, group).stop();
+        // A watermark misses a backup that is only a write behind it. Real backups are much older.
+        if !self.database(node, group).is_restoring {
+            self.write(node, group);
         }
         self.send_writes(node, group);
         let silent_since =
@@ -313,8 +320,8 @@ impl World {
     }
 
     fn observe(&mut self, node: u8, group: usize) -> Observation {
-        let is_unresponsive = !self.faults_ended && self.services_rng.chance(30);
-        let is_busy = !self.faults_ended && self.services_rng.chance(100);
+        let is_unresponsive = self.is_flaky() && self.noise.databases.chance(30);
+        let is_busy = self.is_flaky() && self.noise.databases.chance(100);
         if !is_unresponsive && self.database(node, group).role == Role::Primary {
             self.archive(node, group);
         }
@@ -367,7 +374,9 @@ impl World {
     }
 
     fn observe_upstream(&mut self, node: u8, group: usize, observation: &mut Observation) {
-        let primary = self.reachable_primary(node, group).filter(|_| !self.services_rng.chance(20));
+        let primary = self
+            .reachable_primary(node, group)
+            .filter(|_| !self.plan.has_flaky_servers || !self.noise.databases.chance(20));
         let Some(primary) = primary.filter(|_| !self.plan.engine.resyncs_itself) else { return };
         let Database { newest, checkpoint_at, is_restoring, .. } = *self.database(primary, group);
         // Maintenance mode lasts until the agents know of the restore.
@@ -379,7 +388,7 @@ impl World {
         let is_unknown = database.custody.watermarks.newest.era < watermark.era;
         let (own, is_running) = (database.newest, database.role != Role::Down);
         // Neither is always detected, so a diverged replica may connect.
-        let history = match (self.history.contains(newest, own), self.services_rng.chance(200)) {
+        let history = match (self.history.contains(newest, own), self.noise.databases.chance(200)) {
             _ if is_unknown => return,
             (true, true) if is_running => History::Contained,
             (false, true) => History::Diverged,
@@ -391,14 +400,20 @@ impl World {
 
     /// Stores the persistent state. The server loads the synchronous standbys from it a little later.
     fn store_state(&mut self, node: u8, group: usize, state: &PersistentState) {
-        let within = if self.services_rng.chance(50) { 20 * RELOAD_DELAY_MAX } else { RELOAD_DELAY_MAX };
-        let read_at = self.now + self.services_rng.below(within);
+        let within = if self.plan.has_flaky_servers && self.noise.databases.chance(50) {
+            20 * RELOAD_DELAY_MAX
+        } else {
+            RELOAD_DELAY_MAX
+        };
+        let read_at = self.now + self.noise.databases.below(within);
         let Database { standbys, stored, .. } = self.database(node, group);
+        stored.clone_from(state);
         if standbys.configured != state.standbys {
             standbys.configured.clone_from(&state.standbys);
             standbys.reload_at = read_at;
+            let (standbys, at) = (&state.standbys, read_at / MS);
+            self.log(|| format!("node {node} database of {group}: waits for {standbys:?} from {at} ms on"));
         }
-        stored.clone_from(state);
     }
 
     fn run_action(&mut self, node: u8, group: usize, action: &Action, controller: &Controller) {
@@ -475,7 +490,7 @@ impl World {
             let text = format!("node {node} begins a timeline of group {group} that another node has begun");
             return self.violate(Invariant::DataLoss, text);
         };
-        let checkpoint_at = self.now + self.services_rng.below(10 * nanos(self.plan.timing.keepalive));
+        let checkpoint_at = self.now + self.noise.databases.below(10 * nanos(self.plan.timing.keepalive));
         let database = self.database(node, group);
         database.newest = newest;
         database.recovered = 0;
@@ -489,7 +504,7 @@ impl World {
 
     fn lead(&mut self, node: u8, group: usize, disconnect: &[String], is_switchover_pending: bool) {
         // Before a switchover the primary must flush data to disk, which takes a while.
-        let prepared_at = self.now + self.services_rng.below(10 * nanos(self.plan.timing.keepalive));
+        let prepared_at = self.now + self.noise.databases.below(10 * nanos(self.plan.timing.keepalive));
         let database = self.database(node, group);
         database.prepared_at = is_switchover_pending.then(|| database.prepared_at.unwrap_or(prepared_at));
         let closed: BTreeSet<String> =
@@ -531,7 +546,7 @@ impl World {
     fn begin_resync(&mut self, node: u8, group: usize, from: &str, is_clone: bool) {
         let from = from.parse().unwrap_or(node);
         self.check_resync(node, group, from);
-        let ends_at = self.now + self.services_rng.below(20 * nanos(self.plan.timing.keepalive));
+        let ends_at = self.now + self.noise.databases.below(20 * nanos(self.plan.timing.keepalive));
         self.log(|| format!("node {node} gets the data of group {group} from {from}, clone: {is_clone}"));
         let database = self.database(node, group);
         database.stop();

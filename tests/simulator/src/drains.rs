@@ -3,7 +3,7 @@
 
 use agent_common::{GroupId, NodeSet};
 use agent_core::drain::{DrainId, DrainReport, DrainState};
-use agent_core::{Action, Change, Instant, LeaseReason, OperatorCommand, Transition};
+use agent_core::{Action, Change, Instant, LeaseReason, Transition};
 
 use super::event_queue::SimEvent;
 use super::machine::Message;
@@ -12,16 +12,6 @@ use super::report::Invariant;
 use super::world::World;
 
 impl World {
-    /// Runs `xbeat takeover` on `node`. The ordinary faults alone would begin too few drains.
-    pub(super) fn request_switchover(&mut self, node: u8) {
-        let machine = &mut self.machines[usize::from(node)];
-        if machine.agent.is_some() {
-            machine.command(OperatorCommand::Takeover(None));
-            self.log(|| format!("node {node}: takeover"));
-            self.wake(node);
-        }
-    }
-
     /// Checks the core's actions in the order of its decisions: the reason of a drain, and that it attracts nothing.
     pub(super) fn check_drain_decision(&mut self, node: u8, action: Action) {
         use LeaseReason::{Failback, Leaving, Standby, Takeover};
@@ -44,7 +34,7 @@ impl World {
     /// Writes a drain to the kernel, and checks its deadline.
     pub(super) fn write_drain(&mut self, node: u8, group: GroupId, state: DrainState) {
         self.log(|| format!("node {node} drain {}: {state:?}", group.raw()));
-        let duration = self.plan.drain.unwrap_or_default();
+        let duration = self.plan.drain;
         let machine = &mut self.machines[usize::from(node)];
         let local = machine.clock.at(self.now);
         let gate = &mut machine.kernel.gates[group.index()];
@@ -66,19 +56,19 @@ impl World {
 
     fn schedule_drain_reports(&mut self, node: u8, group: GroupId, id: DrainId, has_begun: bool) {
         let process = self.machines[usize::from(node)].process;
-        let within = if has_begun { self.plan.drain.unwrap_or_default() } else { self.plan.timing.keepalive };
+        let within = if has_begun { self.plan.drain } else { self.plan.timing.keepalive };
         for _ in 0..2 {
-            let at = self.now + 1 + self.rng.below(2 * nanos(within));
+            let at = self.now + 1 + self.noise.drains.below(2 * nanos(within));
             self.queue.schedule(at, SimEvent::DrainReport { node, process, group: group.raw(), id: id.0 });
         }
     }
 
     pub(super) fn report_drain(&mut self, node: u8, group: u8, id: u64) {
         let Some(group) = GroupId::new(group) else { return };
-        let [is_empty, is_quiet] = [self.rng.chance(500), self.rng.chance(500)];
+        let [is_empty, is_quiet] = [self.noise.drains.chance(500), self.noise.drains.chance(500)];
         let mut report = DrainReport { id: DrainId(id), is_empty, is_quiet, ..DrainReport::default() };
         for peer in NodeSet::first(self.plan.total()).iter() {
-            match self.rng.below(20) {
+            match self.noise.drains.below(20) {
                 0 => report.refused.insert(peer),
                 1 => report.blocked.insert(peer),
                 _ => report.armed.insert(peer),

@@ -48,18 +48,13 @@ impl World {
     }
 
     fn etcd_latency(&mut self) -> u64 {
-        let max = if !self.faults_ended && self.services_rng.chance(50) { 6000 * MS } else { 20 * MS };
-        1 + self.services_rng.below(max)
+        let max = if self.is_flaky() && self.noise.etcd.chance(50) { 6000 * MS } else { 20 * MS };
+        1 + self.noise.etcd.below(max)
     }
 
     /// Handles a request that arrives at etcd.
     pub(super) fn on_etcd_request(&mut self, node: u8, boot: u32, number: u64, revision: Option<u64>) {
-        if !self.faults_ended && self.services_rng.chance(5) {
-            let span = 1 + self.services_rng.below(30_000 * MS);
-            self.etcd.down_until = self.now + span;
-            self.log(|| format!("etcd is down for {} ms", span / MS));
-        }
-        if self.now < self.etcd.down_until && !self.faults_ended {
+        if self.now < self.windows.etcd_down {
             return;
         }
         let is_written = revision == Some(self.etcd.revision);
@@ -69,8 +64,8 @@ impl World {
             self.log(|| format!("etcd votes for node {node}"));
         }
         let entry = Entry { is_mine: self.etcd.holder == Some(node), revision: self.etcd.revision };
-        let is_lost = !self.faults_ended && self.services_rng.chance(30);
-        let copies = if is_lost { 0 } else { 1 + u8::from(self.services_rng.chance(50)) };
+        let is_lost = self.is_flaky() && self.noise.etcd.chance(30);
+        let copies = if is_lost { 0 } else { 1 + u8::from(self.noise.etcd.chance(50)) };
         for _ in 0..copies {
             let wait = self.etcd_latency();
             let Entry { is_mine, revision } = entry;

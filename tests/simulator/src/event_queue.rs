@@ -151,21 +151,11 @@ pub(super) enum SimEvent {
     PingReachable {
         node: u8,
     },
-    ConnectivityChange,
-    RollingRestart {
-        node: u8,
-    },
-    /// A voter restarts, and forgets its promise to the holder.
-    VoterRestart {
-        voter: u8,
-        holder: u8,
-    },
-    Fault,
+    /// Each node probes the gateway, if that is due.
+    ProbeGateway,
     Heal,
     /// The attacker replays heartbeats.
     Replay,
-    /// The next stage of the scenario begins.
-    Stage,
 }
 
 impl SimEvent {

@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use agent_core::Config;
 use agent_core::config::{Policy, TieBreak};
-use agent_core::{Config, OperatorCommand};
 
 use super::directed::{quiet_plan, serving};
 use super::health_tests::{SECOND, fail_checks};
-use super::plan::Plan;
+use super::machine::Restart;
+use super::plan::{MS, Plan};
 use super::world::World;
 
 fn configure(config: &mut Config) {
@@ -18,8 +19,7 @@ fn configure(config: &mut Config) {
 /// Returns clusters whose preferred node has been back for 10 s, after a downtime longer than the delay.
 fn returned() -> [World; 2] {
     [(2, Policy::TwoNode(TieBreak::Always)), (3, Policy::Majority)].map(|(nodes, policy)| {
-        let mut world =
-            serving(Plan { auto_failback: true, ..quiet_plan(nodes, policy) }, 1, configure, None);
+        let mut world = serving(Plan { auto_failback: true, ..quiet_plan(nodes, policy) }, 1, configure);
         world.lose_power(0);
         world.advance(17 * SECOND);
         world.start(0);
@@ -41,9 +41,7 @@ fn assert_failback_in(world: &mut World, seconds: u64) {
 fn the_delay_counts_from_the_return_and_survives_restarts() {
     for mut world in returned() {
         for node in [0, 1] {
-            world.command_and_wait(node, OperatorCommand::Pause);
-            let agent = world.machines[usize::from(node)].agent.as_ref().unwrap();
-            world.replace_agent(node, agent.node.handover_state().unwrap());
+            world.request_restart(node, Restart { down: 10 * MS, ..Restart::QUICK });
             world.advance(SECOND);
         }
         assert_failback_in(&mut world, 3);

@@ -20,7 +20,7 @@ impl World {
     }
 
     fn schedule_fencing(&mut self, event: SimEvent) {
-        let wait = 1 + self.services_rng.below(3 * nanos(self.plan.timing.deadtime));
+        let wait = 1 + self.noise.fencing.below(3 * nanos(self.plan.timing.deadtime));
         self.queue.schedule(self.now + wait, event);
     }
 
@@ -32,24 +32,13 @@ impl World {
                 .queue
                 .schedule(self.now + 1, SimEvent::Fenced { node, process, peer, is_off: false });
         }
-        let roll = if self.machines[usize::from(peer)].fencing_fails {
-            0
-        } else if self.faults_ended {
-            9
-        } else {
-            self.services_rng.below(10)
-        };
-        if roll > 0 {
+        let (fails_until, powers_off) = self.windows.fencing_fails[usize::from(peer)];
+        let is_off = self.now >= fails_until;
+        if is_off || powers_off {
             self.oracle.coverage.fenced += 1;
-            if self.faults_ended {
-                self.lose_power(peer);
-                let process = self.machines[usize::from(peer)].process;
-                self.queue.schedule(self.now + 1, SimEvent::Start { node: peer, process });
-            } else {
-                self.reboot(peer);
-            }
+            self.reboot(peer);
         }
-        self.schedule_fencing(SimEvent::Fenced { node, process, peer, is_off: roll > 1 });
+        self.schedule_fencing(SimEvent::Fenced { node, process, peer, is_off });
     }
 
     /// Reports the result of fencing to the agent.

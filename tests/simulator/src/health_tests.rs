@@ -16,7 +16,7 @@ const MINOR: u16 = 5;
 const MAJOR: u16 = 20;
 
 fn pair(auto_failback: bool) -> World {
-    serving(Plan { auto_failback, ..quiet_plan(2, Policy::TwoNode(TieBreak::Always)) }, 1, |_| {}, None)
+    serving(Plan { auto_failback, ..quiet_plan(2, Policy::TwoNode(TieBreak::Always)) }, 1, |_| {})
 }
 
 /// Reports the total weight of the checks that fail on `node`.
@@ -120,7 +120,7 @@ fn once_checks_are_stable_a_healthiest_node_holds_the_group() {
     for seed in 0..20 {
         let mut rng = Rng::new(seed);
         let plan = Plan { auto_failback: seed % 2 == 0, ..quiet_plan(3 + seed as u8 % 3, Policy::Majority) };
-        let mut world = serving(plan, seed, |_| {}, None);
+        let mut world = serving(plan, seed, |_| {});
         let mut weights = vec![0; usize::from(world.plan.nodes)];
         for _ in 0..12 {
             let node = rng.below(weights.len() as u64) as u8;

@@ -9,7 +9,7 @@ use agent_common::maps::OUTDATED_FRAMES_MAX;
 use agent_common::window::INDIRECT;
 use agent_common::{Beat, Claim, GroupId, GroupSet, LinkId};
 use agent_core::handover::PeerRecord;
-use agent_core::{Instant, LATER_INCARNATION, LinkSample, PeerSample, RESTARTED_HOLDER, is_broken};
+use agent_core::{Instant, LATER_INCARNATION, LinkSample, PeerSample, Position, RESTARTED_HOLDER, is_broken};
 
 use super::packet::{GROUPS, LINKS, NODES, Packet};
 
@@ -115,6 +115,8 @@ pub struct Kernel {
     pub(super) gates: [Gate; GROUPS],
     /// The first frames that a replay window has rejected since the agent last took them.
     pub(super) outdated: Vec<Packet>,
+    /// The latest frames with this node's ID, of its own incarnation and of another, since the agent last took them.
+    pub(super) own_id: [Option<Position>; 2],
     order_per_link: bool,
     /// By link: the interval that the peer's frames advertise, or 0 for the node's keepalive.
     pub(super) intervals_us: [u32; LINKS],
@@ -138,6 +140,7 @@ impl Kernel {
             peers: Vec::new(),
             gates: [Gate::default(); GROUPS],
             outdated: Vec::new(),
+            own_id: [None; 2],
             order_per_link,
             intervals_us: [0; LINKS],
         };
@@ -192,6 +195,15 @@ impl Kernel {
         stamp: Instant,
         arrival: Arrival,
     ) -> Reception {
+        if packet.node == self.me {
+            let position = Some(Position { incarnation: packet.incarnation, seq: packet.seq });
+            let [own, other] = &mut self.own_id;
+            if packet.incarnation == self.own_incarnation {
+                *own = position.max(*own);
+            } else {
+                *other = position;
+            }
+        }
         let is_known = self.nodes >> packet.node & 1 == 1 && packet.node != self.me;
         let is_bounded = packet.deadtime_us != 0 && packet.deadtime_us <= self.deadtime_max_us;
         let (own_incarnation, me, per_link) = (self.own_incarnation, self.me, self.order_per_link);

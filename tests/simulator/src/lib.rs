@@ -1,27 +1,29 @@
-//! Deterministic cluster simulator: runs the real core under random faults, and checks the safety invariants.
+//! Deterministic cluster simulator: runs the real core under scripted faults, and checks the safety invariants.
 //!
-//! A seed determines the whole run. Every node's clock drifts against *true time*, the simulator's reference
+//! A script determines the whole run. Every node's clock drifts against *true time*, the simulator's reference
 //! clock. The network loses, delays and duplicates frames, and partitions the cluster. An attacker replays
 //! heartbeats. Gates stay in the kernel when their agent dies.
 //!
 //! | module | contents |
 //! |---|---|
-//! | `plan` | the parameters that a seed determines |
+//! | `script`, `plan`, `noise` | the input of a run: its steps and their text form, its parameters, and what it leaves to chance |
+//! | `search` | random scripts from seeds, and shrinking |
+//! | `catalog` | the stored scripts of the mutations and regressions in `tests/broken` |
 //! | `world` | the event loop, frame delivery and the attacker |
 //! | `agent_loop`, `lifecycle` | an agent's main loop; its start and exit |
-//! | `faults`, `clock_faults`, `connectivity`, `rolling_restart`, `stalls` | fault injection |
-//! | `scenario` | the stages of a run, and the liveness checks after the faults end |
+//! | `run`, `scenario` | the course of a run, and the liveness checks after the faults end |
+//! | `faults`, `clock_faults`, `connectivity`, `lan`, `rolling_restart`, `stalls`, `switch`, `windows` | fault injection |
 //! | `clones`, `snapshots` | a second host with a node's ID; a host that is reverted to a memory snapshot |
-//! | `drains` | drains; some seeds with only virtual IPs run a second time with them |
-//! | `third_node` | adding a third node to a two-node cluster |
+//! | `drains` | drains |
+//! | `voters`, `third_node` | changing the voters, and adding a third node to a two-node cluster |
 //! | `services`, `fencing`, `watchdogs`, `etcd` | exclusive services, fence devices, watchdogs, and the etcd tie-break |
-//! | `database_engine`, `database_server`, `replication`, `write_history` | replicated databases and their clients; the seed chooses PostgreSQL, MariaDB or Redis |
+//! | `database_engine`, `database_server`, `replication`, `write_history` | replicated databases and their clients: PostgreSQL, MariaDB or Redis |
 //! | `data_faults`, `volatile_server` | watermarks, reverted volumes, restores and the operator; Redis's snapshots |
-//! | `reports` | the exchange of reports and facts, and the history, in a quarter of the seeds with random faults |
+//! | `reports` | the exchange of reports and facts, and the history |
 //! | `kernel`, `machine`, `clock`, `net`, `packet`, `event_queue`, `ping_scores` | models of the components |
 //! | `oracle`, `records` | the invariants, checked in true time at each gate update and each heartbeat |
-//! | `batch`, `report` | parallel runs of many seeds, mutation testing (`tests/broken`), and results |
-//! | `directed`, `carrier_tests`, `defense_tests`, `gateway_tests`, `health_tests`, `loss_tests`, `path_tests`, `reboot_lock_tests`, `report_tests` | tests with scripted faults, under the same invariants |
+//! | `timers`, `expectations`, `report` | the check for missing timers, a script's own checks, and the results |
+//! | `directed`, and the files `*_tests` | tests in Rust that measure more than a script can |
 //!
 //! Other tests must cover what the simulator does not:
 //!
@@ -39,9 +41,11 @@
 #![allow(clippy::cast_possible_truncation, reason = "ids of a simulated cluster are below 8")]
 
 mod agent_loop;
-pub mod batch;
 #[cfg(test)]
 mod carrier_tests;
+pub mod catalog;
+#[cfg(test)]
+mod catalog_tests;
 mod clock;
 mod clock_faults;
 mod clones;
@@ -56,6 +60,7 @@ mod directed;
 mod drains;
 mod etcd;
 mod event_queue;
+mod expectations;
 #[cfg(test)]
 mod failback_tests;
 mod faults;
@@ -65,11 +70,13 @@ mod gateway_tests;
 #[cfg(test)]
 mod health_tests;
 mod kernel;
+mod lan;
 mod lifecycle;
 #[cfg(test)]
 mod loss_tests;
 mod machine;
 mod net;
+mod noise;
 mod oracle;
 mod packet;
 #[cfg(test)]
@@ -88,15 +95,21 @@ mod reports;
 mod rolling_restart;
 mod run;
 mod scenario;
+mod script;
+pub mod search;
 #[cfg(test)]
-mod seed_tests;
+mod search_tests;
 mod services;
 mod snapshots;
 mod stalls;
+mod switch;
 mod third_node;
+mod timers;
 mod trace;
 mod volatile_server;
+mod voters;
 mod watchdogs;
+mod windows;
 mod world;
 mod write_history;
 
@@ -104,4 +117,5 @@ pub use kernel::{Kernel, Reception};
 pub use plan::{Plan, ScenarioKind};
 pub use report::{Coverage, Invariant, Violation};
 pub use run::{Outcome, run};
+pub use script::{LineError, Script, ScriptError};
 pub use world::RunOptions;

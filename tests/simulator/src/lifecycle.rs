@@ -3,7 +3,7 @@
 use agent_common::GroupId;
 use agent_core::config::Start;
 use agent_core::{
-    Config, GATE_INHERITED, GATE_LEFT_OPEN, Instant, Node, SAME_INCARNATION, Snapshot, is_broken,
+    Config, GATE_INHERITED, GATE_LEFT_OPEN, IdConflict, Instant, Node, SAME_INCARNATION, Snapshot, is_broken,
 };
 
 use super::event_queue::SimEvent;
@@ -12,17 +12,44 @@ use super::packet::GROUPS;
 use super::plan::{Generation, MS};
 use super::world::World;
 
+/// `RestartSec` of the agent's unit.
+const RESTART_DELAY: u64 = 1000 * MS;
+
 impl World {
     /// Starts the agent of `node`. Without handover state from a restart, it closes all gates before it sends
     /// anything.
     pub(super) fn start(&mut self, node: u8) {
+        self.start_core(node, None);
+    }
+
+    /// Does what the daemon and systemd do when the core gives up its incarnation.
+    pub(super) fn resolve_id_conflict(&mut self, node: u8, conflict: IdConflict) {
+        let index = usize::from(node);
+        let core = self.machines[index].agent.as_ref().map(|agent| agent.node.clone());
+        self.kill(node);
+        match conflict {
+            IdConflict::Rejoin(incarnation) => {
+                self.oracle.coverage.incarnation_bumps += 1;
+                self.machines[index].next_start = NextStart::Incarnation(incarnation);
+                self.start_core(node, core.as_ref());
+            }
+            IdConflict::Exit => {
+                self.check_exit(node);
+                self.start_after(node, RESTART_DELAY);
+            }
+        }
+    }
+
+    /// Starts an agent, or the next incarnation of the process whose core was `previous`.
+    fn start_core(&mut self, node: u8, previous: Option<&Node>) {
         let index = usize::from(node);
         let node_id = self.machines[index].node_id;
-        if !self.machines[index].list.contains(node_id) && !self.plan.is_joined(node) {
+        let list = self.machines[index].new_list.unwrap_or(self.machines[index].list);
+        if !list.contains(node_id) && !self.plan.is_joined(node) {
             return;
         }
         self.load_pair_config(node);
-        let learns = self.plan.is_joined(node) || (self.plan.joined != 0 && self.rng.chance(400));
+        let learns = self.plan.is_joined(node) || (self.plan.joined != 0 && self.noise.hosts.chance(400));
         self.machines[index].knows_joined |= learns;
         let left_open = self.machines[index].kernel.left_open();
         let next = std::mem::replace(&mut self.machines[index].next_start, NextStart::Fresh);
@@ -30,7 +57,7 @@ impl World {
         if !is_handover && !is_broken(GATE_INHERITED) {
             self.close_inherited_gates(node);
         }
-        let resets_maps = self.rng.chance(700);
+        let resets_maps = self.noise.hosts.chance(700);
         let (now, generation) = (self.now, self.plan.generation);
         let machine = &mut self.machines[index];
         machine.is_up = true;
@@ -43,22 +70,18 @@ impl World {
         config.left_open = left_open;
         config.wall_ms_at_zero = machine.wall_ms_at_zero;
         config.timing.deadtime = std::time::Duration::from_micros(machine.deadtime_us);
-        config.seed = self.rng.next();
+        config.seed = self.noise.hosts.next();
         (self.configure)(&mut config);
-        let wall_ms = machine.wall_ms_at_zero + local.0 / MS;
-        match next {
-            NextStart::Fresh => {
-                machine.incarnation = match generation {
-                    Generation::File => machine.incarnation + 1,
-                    Generation::Time => wall_ms,
-                };
-            }
-            NextStart::Incarnation(incarnation) => machine.incarnation = incarnation,
+        machine.incarnation = match next {
+            NextStart::Fresh if generation == Generation::File => machine.incarnation + 1,
+            NextStart::Fresh => machine.wall_ms_at_zero + local.0 / MS,
+            NextStart::Incarnation(incarnation) => incarnation,
             NextStart::Handover(state) => {
-                machine.incarnation = state.incarnation;
+                let incarnation = state.incarnation;
                 config.start = Start::Resumed(state);
+                incarnation
             }
-        }
+        };
         config.incarnation = machine.incarnation;
         let is_reused = machine.incarnation <= machine.max_incarnation && !is_broken(SAME_INCARNATION);
         machine.max_incarnation = machine.max_incarnation.max(machine.incarnation);
@@ -70,17 +93,21 @@ impl World {
             self.oracle.record_start(node, is_reused);
             machine.clear_agent_state(self.plan.has_databases);
         }
+        // An agent ignores what a pinned map holds at its start.
+        machine.kernel.own_id = [None; 2];
         machine.kernel.own_incarnation = machine.incarnation;
         machine.kernel.nodes = (1 << config.nodes.len()) - 1;
         if self.plan.kind.changes_voters() {
             machine.kernel.nodes = machine.list.nodes.0 | machine.membership.voter_config.voters.0;
         }
         let score = (self.plan.pings != 0).then(|| self.ping_scores.score(node));
-        machine.agent = Some(new_agent(machine, &config, score, (local, resets_maps)));
+        let core = previous.map_or_else(|| Node::new(&config, local), |core| core.rejoin(&config, local));
+        machine.agent = Some(new_agent(machine, core, &config, score, (local, resets_maps)));
         let disk = machine.incarnation;
         self.oracle.coverage.state_handovers += u64::from(is_handover);
         self.log(|| format!("node {node} starts as incarnation {disk}, with handover state: {is_handover}"));
         self.start_reports(node, is_handover, local);
+        self.start_lan(node);
         self.wake(node);
         self.ping(node);
         self.poll_etcd(node);
@@ -139,11 +166,12 @@ impl World {
 /// state was reset.
 fn new_agent(
     machine: &Machine,
+    core: Node,
     config: &Config,
     score: Option<u8>,
     (local, resets_maps): (Instant, bool),
 ) -> Agent {
-    let mut agent = Agent::new(Node::new(config, local), config.timing.initdead);
+    let mut agent = Agent::new(core, config.timing.initdead);
     if let Start::Resumed(state) = &config.start {
         agent.restore(state, config.nodes.len(), local, resets_maps);
     }
@@ -152,7 +180,7 @@ fn new_agent(
     }
     agent.inbox.push(Message::EtcdVote { until: machine.etcd_vote.until });
     if machine.slew_ppm != 0 {
-        agent.inbox.push(Message::Slew { ppm: machine.slew_ppm });
+        agent.inbox.push(Message::Slew { ppm: machine.slew_ppm, span: 0 });
     }
     let has_run = |(_, services): &(GroupId, &Services)| services.report.number != 0 || services.runs();
     for (group, services) in GroupId::all().zip(&machine.services).filter(has_run) {

@@ -32,23 +32,23 @@ fn plan(nodes: u8, deadtime_ms: u64) -> Plan {
     let policy = if nodes == 2 { Policy::TwoNode(TieBreak::Always) } else { Policy::Majority };
     let mut plan = Plan { links: 1, ..quiet_plan(nodes, policy) };
     plan.timing.deadtime = Duration::from_millis(deadtime_ms);
-    plan.timing.warntime = plan.timing.deadtime / 2;
     plan
 }
 
 fn start(plan: Plan) -> World {
-    serving(plan, 1, |_| {}, None)
+    serving(plan, 1, |_| {})
 }
 
 fn without_witness(deadtime_ms: u64, broken: Option<&'static str>) -> World {
-    let mut world = serving(plan(3, deadtime_ms), 1, |_| {}, broken);
+    let mut world = start(plan(3, deadtime_ms));
+    agent_core::break_rule(broken);
     world.lose_power(2);
     world.advance(SECOND);
     world
 }
 
 fn measure(world: &mut World, loss: f64, seconds: u64) -> Counts {
-    world.net.paths().for_each(|path| path.loss = (loss * 1024.0) as u64);
+    world.net.paths().for_each(|path| path.loss = (loss * 1000.0) as u64);
     let before = world.oracle.coverage;
     let first = world.packets.len();
     for _ in 0..seconds {
@@ -100,7 +100,7 @@ fn heavy_loss_at_most_doubles_the_traffic_and_less_in_a_large_cluster() {
 #[test]
 fn loss_statistics_stay_right_and_a_serial_line_carries_nothing_extra() {
     let with_serial_line = |config: &mut Config| config.serial_links = LinkSet(0b10);
-    let mut world = serving(Plan { links: 2, ..plan(2, 200) }, 1, with_serial_line, None);
+    let mut world = serving(Plan { links: 2, ..plan(2, 200) }, 1, with_serial_line);
     let before = world.snapshot(1).nodes[0].links[1].frames;
     assert!(measure(&mut world, 0.6, 20).traffic > 1.3);
     let [network, serial, ..] = world.snapshot(1).nodes[0].links;

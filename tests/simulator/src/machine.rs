@@ -8,8 +8,8 @@ use agent_core::config::{Membership, PersistentNodeState};
 use agent_core::drain::DrainReport;
 use agent_core::etcd_vote::EtcdVote;
 use agent_core::{
-    Action, AddressRef, Event, Failure, HandoverState, Instant, Node, OperatorCommand, PeerSample, PeerState,
-    ServicesCommand, ServicesReport, ServicesState,
+    Action, AddressRef, Event, Failure, HandoverState, Instant, NO_RESTART_GRACE, Node, OperatorCommand,
+    PeerSample, PeerState, ServicesCommand, ServicesReport, ServicesState, is_broken,
 };
 
 use super::clock::Clock;
@@ -17,6 +17,7 @@ use super::database_server::Database;
 use super::kernel::{GroundTruth, Kernel};
 use super::packet::{GROUPS, NODES};
 use super::plan::{NodeList, nanos};
+use super::script::fault::Handover;
 
 /// An input in the agent's inbox. Heartbeats arrive through the slots instead.
 #[derive(Clone, Copy, Debug)]
@@ -43,7 +44,11 @@ pub(super) enum Message {
     /// The clock is slewed from now on. 0 ends the slewing.
     Slew {
         ppm: i64,
+        /// For how long, in true nanoseconds.
+        span: u64,
     },
+    /// Another host claims the first virtual IP.
+    Conflict,
     /// The executor has reported.
     Services {
         group: GroupId,
@@ -69,12 +74,10 @@ pub(super) enum Message {
         number: u32,
     },
     /// These groups have an interface without a carrier.
-    #[cfg(test)]
     NoCarrier {
         groups: agent_common::GroupSet,
     },
     /// The result of the first group's gateway probe has changed.
-    #[cfg(test)]
     Gateway(agent_core::gateway::GatewayStatus),
     /// The ping group has replied to the request that was sent at this time.
     Ping {
@@ -97,9 +100,7 @@ impl Message {
                 Event::MinEpoch { group: GroupId::new(group)?, epoch }
             }
             Self::Operator { ticket, command } => Event::Operator { ticket, command },
-            #[cfg(test)]
             Self::NoCarrier { groups } => Event::NoCarrier { groups },
-            #[cfg(test)]
             Self::Gateway(status) => Event::Gateway { group: GroupId::FIRST, status },
             Self::Persisted { number } => Event::Persisted { version: number },
             Self::Drain { group, report } => Event::Drain { group, report },
@@ -109,7 +110,8 @@ impl Message {
             Self::Fenced { peer, is_off } => Event::Fenced { peer, done: is_off },
             Self::Connectivity { score } => Event::Connectivity { score },
             Self::Ping { sent } => Event::Ping { reached: Some(sent) },
-            Self::Slew { ppm } => Event::Slew { ppm: u32::try_from(ppm.unsigned_abs()).ok()? },
+            Self::Conflict => Event::Conflict { address: AddressRef { group: GroupId::FIRST, index: 0 } },
+            Self::Slew { ppm, .. } => Event::Slew { ppm: u32::try_from(ppm.unsigned_abs()).ok()? },
         })
     }
 }
@@ -161,6 +163,9 @@ pub(super) struct Agent {
     last_incarnations: [u64; NODES],
     /// The ticket of a pending restart request.
     pub(super) restart_ticket: Option<u32>,
+    pub(super) restart: Restart,
+    /// Number of iterations so far.
+    pub(super) iterations: u64,
     /// By peer: until when it must not be declared dead, because it was alive at the agent's restart and its
     /// slot may be new.
     pub(super) grace_until: [Instant; NODES],
@@ -185,6 +190,8 @@ impl Agent {
             alive_bounds: [AliveBounds::default(); NODES],
             last_incarnations: [0; NODES],
             restart_ticket: None,
+            restart: Restart::QUICK,
+            iterations: 0,
             grace_until: [Instant::ZERO; NODES],
             alive_at_restart: [None; NODES],
             initdead: nanos(initdead),
@@ -238,12 +245,49 @@ impl Agent {
             let latest = (Instant(received.stamp.0.saturating_sub(received.excess)), received.deadtime);
             bounds.min = bounds.min.map(|min| std::cmp::min_by_key(min, counts, end));
             let first = (latest.0, latest.1.max(initdead));
-            // A late heartbeat may be a replay into a new slot, so the deadtime may count from the restart (I2).
-            let restart = self.alive_at_restart[peer].filter(|_| !received.is_in_time);
+            // A heartbeat that is late, or acknowledges nothing recent, may be a replay into a new slot. So the
+            // deadtime may count from the restart (I2).
+            let restart = self.alive_at_restart[peer].filter(|_| !is_broken(NO_RESTART_GRACE));
             let first = restart.map_or(first, |restart| std::cmp::max_by_key(first, restart, end));
             bounds.max = Some(bounds.max.map_or(first, |max| std::cmp::max_by_key(max, latest, end)));
         }
     }
+}
+
+/// The course of a requested restart. Times are true nanoseconds.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Restart {
+    pub(super) down: u64,
+    pub(super) handover: Handover,
+    /// The increase of the deadtime.
+    pub(super) longer: u64,
+    /// The time for which the new agent's heartbeats are dropped.
+    pub(super) mute: u64,
+}
+
+impl Restart {
+    pub(super) const QUICK: Self = Self { down: 0, handover: Handover::Kept, longer: 0, mute: 0 };
+}
+
+/// The harm that a power loss does, as the step `power-off` describes it.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct PowerLoss {
+    pub(super) clock_back: u64,
+    pub(super) lost_writes: u8,
+    pub(super) is_damaged: bool,
+    pub(super) is_reverted: bool,
+    pub(super) forgets_log: bool,
+}
+
+/// Counts for a script's `expect`. They outlast a power loss.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Counts {
+    pub(super) lease_ends: u64,
+    /// Announcements in response to a conflict.
+    pub(super) defenses: u64,
+    pub(super) kills: u64,
+    pub(super) resets: u64,
+    pub(super) exits: u64,
 }
 
 /// The way in which the next agent of a machine starts.
@@ -326,18 +370,15 @@ pub(super) struct Machine {
     pub(super) never_saves: bool,
     /// Bitmask of the nodes whose fencing the agent has cancelled.
     pub(super) cancelled_fencing: u8,
-    /// By group: whether the machine's services never stop.
-    pub(super) never_stops: [bool; GROUPS],
-    /// Whether fencing this machine always fails.
-    pub(super) fencing_fails: bool,
+    /// The number of points that the executor still passes before it is killed.
+    pub(super) executor_dies_after: Option<u8>,
     /// When the watchdog resets the machine, if it is armed.
     pub(super) resets_at: Option<u64>,
     /// The agent process that opened the watchdog.
     pub(super) watchdog_opened_by: u32,
     /// The result of every attempt to add a virtual IP.
     pub(super) add_vip_result: Result<(), Failure>,
-    /// Number of announcements in response to a conflict.
-    pub(super) defenses: u32,
+    pub(super) counts: Counts,
     tickets: u32,
 }
 
@@ -385,12 +426,11 @@ impl Machine {
             etcd_poll_at: 0,
             never_saves: false,
             cancelled_fencing: 0,
-            never_stops: [false; GROUPS],
-            fencing_fails: false,
+            executor_dies_after: None,
             resets_at: None,
             watchdog_opened_by: 0,
             add_vip_result: Ok(()),
-            defenses: 0,
+            counts: Counts::default(),
             tickets: 0,
         }
     }

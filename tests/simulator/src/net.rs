@@ -5,34 +5,47 @@ use test_support::rng::Rng;
 
 use super::packet::{LINKS, NODES};
 
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Path {
     pub(super) cut: bool,
-    /// Number of frames lost per 1024.
+    /// Number of frames lost per 1000.
     pub(super) loss: u64,
-    /// Probabilities, per 1024 frames, that a burst of total loss begins and that it ends.
+    /// Probabilities, per 1000 frames, that a burst of total loss begins and that it ends.
     pub(super) burst: (u64, u64),
     pub(super) in_burst: bool,
     pub(super) delay: u64,
     /// Increase of the delay with each frame.
     pub(super) delay_growth: u64,
     pub(super) jitter: u64,
-    /// Number of frames duplicated per 1024.
+    /// Number of frames duplicated per 1000.
     pub(super) duplicated: u64,
-    /// Number of frames held back per 1024, and their maximum extra delay.
+    /// Number of frames held back per 1000, and their maximum extra delay.
     pub(super) held_back: (u64, u64),
 }
 
 impl Path {
+    /// A switched network without faults.
+    pub(super) const QUIET: Self = Self {
+        cut: false,
+        loss: 0,
+        burst: (0, 1000),
+        in_burst: false,
+        delay: 20_000,
+        delay_growth: 0,
+        jitter: 180_000,
+        duplicated: 0,
+        held_back: (0, 0),
+    };
+
     /// Transmits a frame. Returns the delays of the copies that arrive.
     fn transmit(&mut self, rng: &mut Rng) -> [Option<u64>; 2] {
         if self.cut {
             return [None, None];
         }
-        self.delay += self.delay_growth;
+        self.delay = self.delay.saturating_add(self.delay_growth).min(u64::MAX / 4);
         let bits = rng.next();
-        let (burst, loss, duplicated, held) =
-            (bits & 1023, bits >> 10 & 1023, bits >> 20 & 1023, bits >> 30 & 1023);
+        let [burst, loss, duplicated, held] =
+            [0, 16, 32, 48].map(|shift| ((bits >> shift & 0xffff) * 1000) >> 16);
         let (begins, ends) = self.burst;
         self.in_burst = if self.in_burst { burst >= ends } else { burst < begins };
         if self.in_burst || loss < self.loss {
@@ -54,6 +67,8 @@ pub(super) struct Twins {
     pub(super) clone: u8,
     /// If the hosts share a unicast address: a bitmask of the peers whose ARP entry points to the clone.
     pub(super) diverted: Option<u8>,
+    /// Whether the hosts receive each other's heartbeats.
+    pub(super) is_multicast: bool,
     /// Whether the clone's agent keeps crashing.
     pub(super) restarts: bool,
 }
@@ -61,8 +76,13 @@ pub(super) struct Twins {
 impl Twins {
     /// Returns whether the heartbeats of one machine are addressed to another.
     pub(super) fn delivers(self, from: u8, to: u8) -> bool {
-        let is_twin = to == self.original || to == self.clone;
-        self.diverted.is_none_or(|diverted| !is_twin || (diverted >> from & 1 == 1) == (to == self.clone))
+        let twins = [self.original, self.clone];
+        match self.diverted {
+            _ if !twins.contains(&to) => true,
+            _ if twins.contains(&from) => self.is_multicast,
+            Some(diverted) => (diverted >> from & 1 == 1) == (to == self.clone),
+            None => true,
+        }
     }
 }
 
@@ -100,7 +120,7 @@ impl Network {
         for path in self.paths() {
             path.cut = false;
             path.loss = 0;
-            path.burst = (0, 1024);
+            path.burst = (0, 1000);
             path.in_burst = false;
             path.delay_growth = 0;
         }

@@ -44,7 +44,7 @@ pub(super) struct Oracle {
     pub(super) served: [u64; GROUPS],
     /// By node: whether it has reused an incarnation. No guarantee holds for such a node until it detects
     /// that.
-    reused_incarnation: [bool; NODES],
+    pub(super) reused_incarnation: [bool; NODES],
     /// By node: the true time until which its gate may overlap with another, because its clock was paused.
     exempt_until: [u64; NODES],
     /// Whether a machine was cloned or reverted. The records assume one history for each node, and so are void.
@@ -249,7 +249,11 @@ impl Oracle {
         now: u64,
     ) -> Result<(), Violation> {
         for other in (0..machines.len()).filter(|other| *other != me) {
-            if !machines[other].is_open(group, now) || !self.one_server {
+            if !machines[other].is_open(group, now) {
+                continue;
+            }
+            if !self.one_server {
+                self.coverage.tie_break_overlaps += 1;
                 continue;
             }
             if now <= self.exempt_until[me].max(self.exempt_until[other]) {

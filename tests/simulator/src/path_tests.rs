@@ -14,22 +14,21 @@ use super::world::World;
 
 const WEB: Option<GroupId> = Some(GroupId::FIRST);
 const WITNESS: u8 = 2;
-/// 30 % and 5 %, per 1024 frames.
-pub(super) const HEAVY_LOSS: u64 = 307;
-const LIGHT_LOSS: u64 = 51;
+/// 30 % and 5 %, per 1000 frames.
+pub(super) const HEAVY_LOSS: u64 = 300;
+const LIGHT_LOSS: u64 = 50;
 
 /// Returns a plan with a keepalive of 50 ms and a deadtime of 500 ms, as `xbeat init` writes on virtual machines.
 pub(super) fn plan(nodes: u8) -> Plan {
     let mut plan = Plan { witnesses: 1 << (nodes - 1), ..quiet_plan(nodes, Policy::Majority) };
     plan.timing.keepalive *= 5;
     plan.timing.deadtime *= 10;
-    plan.timing.warntime *= 10;
     plan.timing.initdead *= 4;
     plan
 }
 
 fn start(plan: Plan, seed: u64, configure: fn(&mut Config)) -> World {
-    let mut world = serving(plan, seed, configure, None);
+    let mut world = serving(plan, seed, configure);
     world.advance(6 * SECOND + seed * 7 * MS);
     world
 }
@@ -137,8 +136,7 @@ fn a_failing_holder_still_hands_over_to_a_lossy_node() {
 #[test]
 fn an_exclusive_group_waits_longer_and_stays_with_loss() {
     let plan = Plan { has_services: true, ..plan(3) };
-    let mut world = World::from_plan(plan, Rng::new(1), super::RunOptions::default(), true);
-    world.faults_ended = true;
+    let mut world = World::new(plan, super::RunOptions::default());
     (0..3).for_each(|node| world.start(node));
     world.advance(10 * SECOND);
     assert_eq!(world.served_by(), [0]);

@@ -1,9 +1,10 @@
 //! Tracks how many ping groups each node reaches, and since when one node has had a better score than
 //! another.
 
-use std::ops::Range;
+use agent_core::{LEAD_ENDS_AT_ONCE, is_broken};
 
 use super::packet::{GROUPS, NODES};
+use super::script::field::{Set, members};
 
 /// Start and end of the interval in which one node has a better score than another, in true nanoseconds. The
 /// end is `u64::MAX` while it lasts.
@@ -32,8 +33,9 @@ impl PingScores {
 
     /// Sets the score of `nodes` from now on. A lead continues after a break of less than `keepalive`, which the
     /// other nodes may never see.
-    pub(super) fn set(&mut self, nodes: Range<u8>, score: u8, now: u64, keepalive: u64) {
-        self.scores[usize::from(nodes.start)..usize::from(nodes.end)].fill(score);
+    pub(super) fn set(&mut self, nodes: Set, score: u8, now: u64, keepalive: u64) {
+        members(nodes).for_each(|node| self.scores[usize::from(node)] = score);
+        let keepalive = if is_broken(LEAD_ENDS_AT_ONCE) { 0 } else { keepalive };
         for one in 0..NODES {
             for other in 0..NODES {
                 let leads = self.scores[one] > self.scores[other];

@@ -1,26 +1,24 @@
-//! Derives the parameters of a run from its seed: the cluster, its timing, its network, and its faults.
+//! Defines the parameters of a run: the cluster, its timing, its groups and its network.
 
 use std::time::Duration;
 
-use agent_common::{GroupSet, Name, NodeId, NodeSet};
+use agent_common::{GroupSet, LinkSet, Name, NodeId, NodeSet};
 use agent_core::Config;
 use agent_core::config::{
-    Fencing, GateKind, GroupConfig, Membership, NodeConfig, PersistentNodeState, Policy, Quorum,
-    ServicesKind, Start, TieBreak, Timing,
+    self, Fencing, GateKind, GroupConfig, Membership, NodeConfig, PersistentNodeState, Policy, Quorum,
+    ServicesKind, Start, TieBreak,
 };
 use agent_core::replication::Capabilities;
-use test_support::rng::Rng;
 
 use super::net::Path;
+use super::packet::NODES;
 
 pub(super) const US: u64 = 1000;
 pub(super) const MS: u64 = 1_000_000;
-/// The longest permanent delay of a path.
-const DELAY_MAX: u64 = 300 * MS;
-/// Approximate number of frames per run.
+/// Approximate number of frames in the fault period of a random script.
 const FRAMES: u64 = 14_000;
 
-/// The faults that a run injects.
+/// The kind of faults in a run, which determines what must hold besides safety.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum ScenarioKind {
     /// All kinds of faults, at random.
@@ -50,18 +48,6 @@ pub enum ScenarioKind {
 }
 
 impl ScenarioKind {
-    fn random(rng: &mut Rng) -> Self {
-        match rng.below(100) {
-            0..=64 => Self::Storm,
-            65..=74 => Self::Standstill,
-            75..=84 => Self::Voters,
-            85..=88 => Self::OneWay,
-            89..=92 => Self::Lossy,
-            93..=96 => Self::Reach,
-            _ => Self::Restarts,
-        }
-    }
-
     /// Returns whether the configurations, and with them the voters, change.
     pub(super) const fn changes_voters(self) -> bool {
         matches!(self, Self::Voters | Self::Growth)
@@ -91,165 +77,167 @@ pub(super) enum Generation {
     Time,
 }
 
-/// The parameters of a run.
-#[derive(Clone, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Timing {
+    pub(super) keepalive: Duration,
+    pub(super) deadtime: Duration,
+    pub(super) initdead: Duration,
+}
+
+impl From<Timing> for config::Timing {
+    fn from(Timing { keepalive, deadtime, initdead }: Timing) -> Self {
+        Self { keepalive, deadtime, initdead, warntime: Duration::from_micros(nanos(deadtime) * 6 / 10 / US) }
+    }
+}
+
+/// The parameters of one machine.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Host {
+    /// The true time at which its first agent starts.
+    pub(super) starts_at: u64,
+    /// Its clock drift, in parts per million.
+    pub(super) ppm: i64,
+    /// The offset of its wall clock, in nanoseconds.
+    pub(super) wall_ahead: u64,
+}
+
+/// The parameters of a run. The default is a quiet cluster of three nodes, with one virtual IP and two links.
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Plan {
     pub kind: ScenarioKind,
+    /// The seed of everything that the script leaves open.
+    pub(super) noise: u64,
+    /// Whether the nodes exchange their reports and history.
+    pub(super) has_reports: bool,
+
     pub nodes: u8,
     /// Bitmask of the nodes that never serve.
-    pub witnesses: u32,
-    pub links: u8,
-    pub groups: u8,
-    pub policy: Policy,
-    pub timing: Timing,
-    pub auto_failback: bool,
-    /// Whether every node ranks itself first.
-    pub equal_ranks: bool,
+    pub(super) witnesses: u32,
+    /// Number of nodes that join without a vote. Their ids come last.
+    pub(super) joined: u8,
+    pub(super) policy: Policy,
+    /// With a ping tie-break: whether only one node at a time reaches the ping group.
+    pub(super) one_side: bool,
+    /// Whether the three-node configuration keeps the two-node tie-break.
+    pub(super) keeps_tie_break: bool,
+    /// Whether the nodes have already agreed on their first voters.
+    pub(super) knows_voters: bool,
     pub(super) generation: Generation,
-    /// By node: its clock drift, in parts per million.
-    pub(super) ppm: [i64; 8],
-    /// By node: the offset of its wall clock, in milliseconds.
-    pub(super) wall_ahead_ms: [u64; 8],
-    /// Whether disks and wall clocks are rolled back, so that incarnations are reused.
+    /// Whether disks and wall clocks may be rolled back, so that incarnations are reused.
     pub(super) has_rollbacks: bool,
-    /// Duration of the fault period, in true nanoseconds.
-    pub(super) fault_period: u64,
-    /// Mean true nanoseconds between two faults.
-    pub(super) fault_every: u64,
-    /// Mean true nanoseconds between two replays, 0 for no attacker.
-    pub(super) replay_every: u64,
+    pub(super) links: u8,
+    /// Heartbeat interval of the last link, as a multiple of the keepalive.
+    pub(super) slow_link_factor: u8,
+    /// Whether the nodes know that link 0 is the clients' network.
+    pub(super) has_client_link: bool,
+    /// Whether they probe a gateway on that network.
+    pub(super) has_gateway: bool,
+    /// Number of ping groups that count for the connectivity score.
+    pub(super) pings: u8,
     pub(super) path: Path,
-    /// Number of iterations per 1000 that are interrupted.
-    pub(super) interrupted: u64,
+    pub(super) hosts: [Host; NODES],
+
+    pub(super) timing: Timing,
     /// Number of timers per 1000 that fire late.
     pub(super) late: u64,
-    /// Number of ping groups that count for the connectivity score.
-    pub pings: u8,
-    /// With a ping tie-break: whether only one node at a time reaches the ping group.
-    pub one_side: bool,
-    /// Number of nodes that join without a vote. Their ids come last.
-    pub joined: u8,
-    /// Heartbeat interval of the last link, as a multiple of the keepalive.
-    pub slow_link_factor: u32,
-    pub(super) drain: Option<Duration>,
+    /// Number of iterations per 1000 that are interrupted.
+    pub(super) interrupted: u64,
+    /// Mean true nanoseconds between two replays, 0 for no attacker.
+    pub(super) replay_every: u64,
+
+    pub(super) groups: u8,
+    pub(super) auto_failback: bool,
+    /// Whether every node ranks itself first.
+    pub(super) equal_ranks: bool,
+    /// Zero for none.
+    pub(super) drain: Duration,
     /// Whether the groups have exclusive services.
     pub(super) has_services: bool,
-    /// Whether the groups have replicated databases.
-    pub(super) has_databases: bool,
-    /// Whether the agents keep watermarks.
-    pub(super) has_watermarks: bool,
-    /// The kind of those databases.
-    pub(super) engine: Capabilities,
-    /// Whether the databases replicate over a dedicated network, which faults do not affect.
-    pub(super) has_data_network: bool,
     /// Whether there is a fence device for each machine.
     pub(super) has_fences: bool,
     /// Whether each machine has a watchdog.
     pub(super) has_watchdogs: bool,
-    /// Whether the last node is down during the rolling restart.
-    pub(super) has_node_down: bool,
+    /// The stop timeout of services, and the timeout of the watchdogs.
+    pub(super) stop_deadtimes: u8,
+    pub(super) watchdog_deadtimes: u8,
     /// Bitmask of the nodes that run an earlier release. They take over exclusive groups as soon as the
     /// holder is dead, without a grace period.
-    pub(super) without_grace: u8,
-    /// Whether the three-node configuration keeps the two-node tie-break.
-    pub(super) keeps_tie_break: bool,
+    pub(super) without_grace: u32,
+    /// Whether the groups have replicated databases.
+    pub(super) has_databases: bool,
+    /// The kind of those databases.
+    pub(super) engine: Capabilities,
+    /// Whether the agents keep watermarks.
+    pub(super) has_watermarks: bool,
+    /// Whether the databases replicate over a dedicated network, which faults do not affect.
+    pub(super) has_data_network: bool,
+    /// Whether databases and etcd now and then answer late, or not at all.
+    pub(super) has_flaky_servers: bool,
+}
+
+impl Default for Plan {
+    fn default() -> Self {
+        let [keepalive, deadtime, initdead] = [10, 50, 500].map(Duration::from_millis);
+        Self {
+            kind: ScenarioKind::Storm,
+            noise: 1,
+            has_reports: false,
+            nodes: 3,
+            witnesses: 0,
+            joined: 0,
+            policy: Policy::Majority,
+            one_side: false,
+            keeps_tie_break: false,
+            knows_voters: true,
+            generation: Generation::File,
+            has_rollbacks: false,
+            links: 2,
+            slow_link_factor: 1,
+            has_client_link: true,
+            has_gateway: false,
+            pings: 0,
+            path: Path::QUIET,
+            hosts: [Host::default(); NODES],
+            timing: Timing { keepalive, deadtime, initdead },
+            late: 0,
+            interrupted: 0,
+            replay_every: 0,
+            groups: 1,
+            auto_failback: false,
+            equal_ranks: false,
+            drain: Duration::ZERO,
+            has_services: false,
+            has_fences: false,
+            has_watchdogs: false,
+            stop_deadtimes: 4,
+            watchdog_deadtimes: 3,
+            without_grace: 0,
+            has_databases: false,
+            engine: Capabilities::POSTGRESQL,
+            has_watermarks: true,
+            has_data_network: false,
+            has_flaky_servers: false,
+        }
+    }
 }
 
 impl Plan {
-    pub fn random(rng: &mut Rng) -> Self {
-        let kind = ScenarioKind::random(rng);
-        let is_single_fault = kind.is_single_fault();
-        let needs_three = is_single_fault || kind == ScenarioKind::Voters;
-        let nodes = random_node_count(rng, needs_three);
-        let links = if is_single_fault { 2 } else { [2, 2, 3, 1][rng.below(4) as usize] };
-        let groups = [1, 1, 1, 2, 3, 8][rng.below(6) as usize];
-        let mut timing = random_timing(rng, is_single_fault);
-        if kind == ScenarioKind::Restarts {
-            timing.initdead = 8 * timing.deadtime;
-        }
-        let policy = match rng.below(4) {
-            0 if nodes == 2 && !is_single_fault => Policy::TwoNode(TieBreak::Always),
-            1 | 2 if nodes == 2 && !is_single_fault => Policy::TwoNode(TieBreak::Ping),
-            _ => Policy::Majority,
-        };
-        let mut witnesses = 0;
-        if rng.chance(300) && policy == Policy::Majority {
-            (1..nodes).filter(|_| rng.chance(350)).for_each(|node| witnesses |= 1 << node);
-        }
-        let deadtime = nanos(timing.deadtime);
-        let (keepalive, initdead) = (nanos(timing.keepalive), nanos(timing.initdead));
-        // An agent that is late by more than the rest of its lease loses it, with or without a restart. So
-        // restart scenarios have no scheduling delays.
-        let jitter_factor = u64::from(kind != ScenarioKind::Restarts);
-        let beats = FRAMES / (u64::from(nodes) * u64::from(nodes.max(2) - 1) * u64::from(links));
-        Self {
-            kind,
-            nodes,
-            witnesses,
-            links,
-            groups,
-            policy,
-            timing,
-            auto_failback: rng.chance(350) && kind != ScenarioKind::Restarts,
-            equal_ranks: rng.chance(200) && kind != ScenarioKind::Reach,
-            generation: if rng.chance(700) { Generation::File } else { Generation::Time },
-            ppm: std::array::from_fn(|_| random_drift(rng)),
-            wall_ahead_ms: std::array::from_fn(|_| rng.below(20_000)),
-            has_rollbacks: rng.chance(200),
-            fault_period: (beats.clamp(200, 1500) * keepalive).max(4 * initdead),
-            fault_every: deadtime * [1, 2, 4, 12][rng.below(4) as usize],
-            replay_every: if rng.chance(500) && !is_single_fault {
-                keepalive * (1 + rng.below(20)) / 4
-            } else {
-                0
-            },
-            path: random_path(rng, keepalive, is_single_fault),
-            interrupted: [0, 5, 50, 300][rng.below(4) as usize] * jitter_factor,
-            late: [0, 10, 100][rng.below(3) as usize] * jitter_factor,
-            pings: if kind == ScenarioKind::Reach || (rng.chance(400) && kind != ScenarioKind::Restarts) {
-                2
-            } else {
-                0
-            },
-            one_side: rng.chance(600),
-            joined: if !is_single_fault && kind != ScenarioKind::Voters && rng.chance(250) { 1 } else { 0 },
-            slow_link_factor: if links > 1 && rng.chance(250) { 3 + rng.below(15) as u32 } else { 1 },
-            drain: None,
-            has_services: false,
-            has_databases: false,
-            has_watermarks: true,
-            engine: Capabilities::POSTGRESQL,
-            has_data_network: false,
-            has_fences: false,
-            has_watchdogs: false,
-            has_node_down: kind == ScenarioKind::Restarts && rng.chance(500),
-            without_grace: 0,
-            keeps_tie_break: false,
-        }
+    /// Returns the true nanoseconds for which random or permanent faults last.
+    pub(super) fn fault_period(&self) -> u64 {
+        let paths = u64::from(self.nodes) * u64::from(self.nodes.max(2) - 1) * u64::from(self.links);
+        ((FRAMES / paths).clamp(200, 1500) * nanos(self.timing.keepalive))
+            .max(4 * nanos(self.timing.initdead))
     }
 
-    /// Turns the plan into one in which a two-node cluster gets a third node.
-    pub(super) fn add_third_node(&mut self, roll: u64) {
-        self.kind = ScenarioKind::Growth;
-        self.nodes = 3;
-        self.witnesses = u32::from(roll.is_multiple_of(2)) << 2;
-        let tie_breaks = [TieBreak::Always, TieBreak::Ping, TieBreak::Fence, TieBreak::Etcd];
-        self.policy = Policy::TwoNode(tie_breaks[roll as usize / 2 % 4]);
-        self.keeps_tie_break = !(roll / 8).is_multiple_of(3);
+    /// Returns the true nanoseconds after which a cluster without faults serves.
+    pub(super) fn convergence_time(&self) -> u64 {
+        2 * nanos(self.timing.initdead) + 60 * nanos(self.timing.keepalive)
     }
 
-    /// Turns the plan into one in which a machine is cloned or reverted.
-    pub(super) fn add_images(&mut self, roll: u64) {
-        self.kind = if roll.is_multiple_of(3) { ScenarioKind::Snapshots } else { ScenarioKind::Clones };
-        self.pings = 0;
-        self.has_rollbacks = false;
-        // A late agent may lose its lease, which would count as a disturbance.
-        self.late = 0;
-        self.interrupted = 0;
-        self.replay_every = nanos(self.timing.keepalive) * (roll / 3 % 3);
-        if self.kind == ScenarioKind::Snapshots {
-            self.witnesses &= !0b11;
-        }
+    /// Returns bounds for the time that an agent is down, from a quick restart to a slow boot.
+    pub(super) fn downtime_bounds(&self) -> [u64; 4] {
+        let deadtime = nanos(self.timing.deadtime);
+        [MS, deadtime, 3 * deadtime, 2 * nanos(self.timing.initdead)]
     }
 
     /// Returns the node list of the initial configuration.
@@ -291,25 +279,6 @@ impl Plan {
         Quorum { policy, until_third, membership: Membership::default() }
     }
 
-    /// Gives the groups databases, on the first nodes. The other nodes only vote.
-    pub(super) fn add_databases(&mut self, roll: u64) {
-        self.has_databases = true;
-        self.has_data_network = roll.is_multiple_of(2);
-        self.engine = [
-            Capabilities::POSTGRESQL,
-            Capabilities::MARIADB,
-            Capabilities::REDIS,
-            Capabilities::POSTGRESQL,
-            Capabilities::POSTGRESQL,
-        ][roll as usize % 5];
-        let is_pair = self.engine == Capabilities::MARIADB;
-        let replicas = if is_pair { 2 } else { [2, 2, 3, self.nodes][roll as usize / 2 % 4] };
-        self.witnesses = (1 << self.nodes) - (1 << replicas);
-        // No guarantee holds for a node that reuses an incarnation.
-        self.has_rollbacks = false;
-        self.joined = 0;
-    }
-
     /// Returns the number of machines, including those that join or become voters later.
     pub(super) fn total(&self) -> u8 {
         self.nodes + u8::from(self.kind == ScenarioKind::Voters) + self.joined
@@ -335,8 +304,14 @@ impl Plan {
         6 * self.timing.deadtime
     }
 
+    /// Returns the longest stall, in true nanoseconds, that stays within the grace period. Late timers and slow paths
+    /// widen the gap between two heartbeats.
+    pub(super) fn stall_max(&self) -> u64 {
+        nanos(self.grace().saturating_sub(8 * self.timing.keepalive))
+    }
+
     pub(super) fn link_interval(&self, link: u8) -> Duration {
-        self.timing.keepalive * if link + 1 == self.links { self.slow_link_factor } else { 1 }
+        self.timing.keepalive * if link + 1 == self.links { self.slow_link_factor.into() } else { 1 }
     }
 
     /// Returns the number of votes in a majority, or 0 if the voters change or another policy applies.
@@ -357,9 +332,8 @@ impl Plan {
         }
     }
 
-    /// Returns the watchdog timeout. In the stall scenario it is longer than any stall.
     pub(super) fn watchdog_timeout(&self) -> Duration {
-        if self.kind == ScenarioKind::Stalls { 8 * self.timing.deadtime } else { 3 * self.timing.deadtime }
+        self.timing.deadtime * self.watchdog_deadtimes.into()
     }
 
     const fn services(&self) -> ServicesKind {
@@ -373,9 +347,7 @@ impl Plan {
     fn fencing(&self) -> Fencing {
         let nodes = if self.has_fences { NodeSet::first(self.total()) } else { NodeSet::EMPTY };
         let deadtime = self.timing.deadtime;
-        // In the stall scenario the stop time is twice the grace period, because with a watchdog the grace
-        // period gets only half of it.
-        let stop_time = if self.kind == ScenarioKind::Stalls { 12 * deadtime } else { 4 * deadtime };
+        let stop_time = deadtime * self.stop_deadtimes.into();
         let watchdog = self.has_watchdogs.then_some((stop_time + 3 * self.watchdog_timeout()).mul_f64(1.004));
         Fencing { nodes, stop_timeout: stop_time, fence_timeout: 8 * deadtime, watchdog }
     }
@@ -401,8 +373,8 @@ impl Plan {
                 services: self.services(),
                 has_required_check: false,
                 has_single_path: true,
-                drain: self.drain,
-                client_links: agent_common::LinkSet(1),
+                drain: Some(self.drain).filter(|drain| !drain.is_zero()),
+                client_links: LinkSet(self.has_client_link.into()),
             }
         });
         Config {
@@ -412,7 +384,7 @@ impl Plan {
             incarnation: 0,
             wall_ms_at_zero: 0,
             seed: u64::from(node),
-            timing: self.timing,
+            timing: self.timing.into(),
             nodes: (0..total)
                 .map(|node| NodeConfig { witness: !is_eligible(&node), vote: list.contains(node), grace })
                 .collect(),
@@ -424,7 +396,7 @@ impl Plan {
             fencing: self.fencing(),
             persistent: PersistentNodeState::default(),
             left_open: GroupSet::EMPTY,
-            serial_links: agent_common::LinkSet::EMPTY,
+            serial_links: LinkSet::EMPTY,
             start: Start::Fresh,
             gate: GateKind::Kernel,
         }
@@ -443,72 +415,6 @@ impl NodeList {
     pub(super) const fn contains(self, node: u8) -> bool {
         self.nodes.0 >> node & 1 == 1
     }
-}
-
-fn random_node_count(rng: &mut Rng, needs_three: bool) -> u8 {
-    match rng.below(100) {
-        roll if needs_three => [3, 3, 3, 4, 5][roll as usize % 5],
-        0..=3 => 1,
-        4..=23 => 2,
-        24..=58 => 3,
-        59..=75 => 4,
-        76..=89 => 5,
-        90..=94 => 6,
-        _ => 7,
-    }
-}
-
-/// Returns a random timing: a keepalive from 10 ms to 1 s, a deadtime of 3 to 12 keepalives, and an initdead
-/// of 1 to 8 deadtimes.
-fn random_timing(rng: &mut Rng, is_single_fault: bool) -> Timing {
-    let keepalive = [10, 20, 50, 100, 250, 1000][rng.below(6) as usize] * MS;
-    let factor = if is_single_fault { 5 + rng.below(4) } else { 3 + rng.below(10) };
-    let deadtime = keepalive * factor - rng.below(keepalive / 3);
-    let initdead = deadtime * [1, 2, 3, 8][rng.below(4) as usize];
-    let duration = |ns: u64| Duration::from_micros(ns / US);
-    Timing {
-        keepalive: duration(keepalive),
-        deadtime: duration(deadtime),
-        warntime: duration(deadtime * 6 / 10),
-        initdead: duration(initdead),
-    }
-}
-
-/// Returns a random clock drift in parts per million. The extremes are frequent, since they matter most.
-pub(super) fn random_drift(rng: &mut Rng) -> i64 {
-    match rng.below(5) {
-        0 | 1 => 1000,
-        2 | 3 => -1000,
-        _ => rng.below(2001).cast_signed() - 1000,
-    }
-}
-
-/// Returns a random path, anywhere between a perfect cable and a bad line.
-pub(super) fn random_path(rng: &mut Rng, keepalive: u64, is_single_fault: bool) -> Path {
-    let max = if is_single_fault { keepalive / 4 } else { DELAY_MAX.min(keepalive * 4) };
-    // The delay is distributed log-uniformly.
-    let mut delay = 5 * US;
-    while delay < max && rng.chance(750) {
-        delay = delay * 3 / 2 + rng.below(delay);
-    }
-    let delay = delay.min(max);
-    let mut path = Path { delay, jitter: delay / 2 + US, burst: (0, 1024), ..Path::default() };
-    if is_single_fault {
-        return path;
-    }
-    if rng.chance(300) {
-        path.loss = rng.below(500);
-    }
-    if rng.chance(200) {
-        path.burst = (rng.below(60), 30 + rng.below(500));
-    }
-    if rng.chance(300) {
-        path.duplicated = rng.below(400);
-    }
-    if rng.chance(300) {
-        path.held_back = (1 + rng.below(100), keepalive * [2, 10, 100][rng.below(3) as usize]);
-    }
-    path
 }
 
 pub(super) fn nanos(span: Duration) -> u64 {

@@ -26,7 +26,7 @@ impl World {
 #[test]
 fn nodes_that_request_a_reboot_at_once_reboot_one_at_a_time() {
     for seed in 1..9 {
-        let mut world = serving(quiet_plan(3, Policy::Majority), seed, |_| {}, None);
+        let mut world = serving(quiet_plan(3, Policy::Majority), seed, |_| {});
         let mut remaining = ALL.to_vec();
         while !remaining.is_empty() {
             let [node] = world.take_reboot_lock(&remaining)[..] else {
@@ -54,7 +54,7 @@ fn nodes_that_request_a_reboot_at_once_reboot_one_at_a_time() {
 
 #[test]
 fn a_dead_node_keeps_the_reboot_lock_until_the_operator_releases_it() {
-    let mut world = serving(quiet_plan(3, Policy::Majority), 1, |_| {}, None);
+    let mut world = serving(quiet_plan(3, Policy::Majority), 1, |_| {});
     assert_eq!(world.take_reboot_lock(&[2]), [2]);
     world.lose_power(2);
     for _ in 0..20 {
@@ -77,7 +77,7 @@ fn a_dead_node_keeps_the_reboot_lock_until_the_operator_releases_it() {
 
 #[test]
 fn a_cancelled_reboot_does_not_block_other_nodes() {
-    let mut world = serving(quiet_plan(3, Policy::Majority), 1, |_| {}, None);
+    let mut world = serving(quiet_plan(3, Policy::Majority), 1, |_| {});
     assert_eq!(world.take_reboot_lock(&[0]), [0]);
     assert!(world.take_reboot_lock(&[1]).is_empty());
     world.command_and_wait(0, OperatorCommand::ReleaseRebootLock);
@@ -94,7 +94,7 @@ fn a_cancelled_reboot_does_not_block_other_nodes() {
 #[test]
 fn two_nodes_reboot_one_after_the_other_too() {
     let pair = Policy::TwoNode(agent_core::config::TieBreak::Always);
-    let mut world = serving(quiet_plan(2, pair), 1, |_| {}, None);
+    let mut world = serving(quiet_plan(2, pair), 1, |_| {});
     let [node] = world.take_reboot_lock(&[0, 1])[..] else {
         panic!("expected one lock holder: {}", world.take_trace())
     };

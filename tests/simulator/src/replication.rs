@@ -10,6 +10,7 @@ use agent_core::replication::SyncSet;
 
 use super::database_server::{Database, Link, Role, name};
 use super::event_queue::SimEvent;
+use super::machine::PowerLoss;
 use super::plan::{MS, US, nanos};
 use super::report::Invariant;
 use super::world::World;
@@ -107,7 +108,7 @@ impl World {
             self.exempt_late_losses(node, group);
         }
         // A local program can write even while the gate is closed.
-        if !self.database(node, group).is_read_only && (is_served || self.services_rng.chance(100)) {
+        if !self.database(node, group).is_read_only && (is_served || self.noise.databases.chance(100)) {
             self.database(node, group).newest = self.history.add(newest);
         }
     }
@@ -121,18 +122,15 @@ impl World {
         }
     }
 
-    /// Starts or stops, at random, a WAL archiver that connects to the primary under the name of another
+    /// Starts or stops a WAL archiver that connects to the primary under the name of another
     /// node. It changes only at an observation, because one that came and went in between could not be
     /// detected.
     pub(super) fn archive(&mut self, node: u8, group: usize) {
-        let (begins, ends) = (self.services_rng.chance(5), self.faults_ended || self.services_rng.chance(50));
-        let replicas = self.replicas(node);
-        let chosen = self.services_rng.below(replicas.len() as u64) as usize;
+        let (until, name) = self.windows.archiver[group];
+        let is_replica = self.replicas(node).iter().any(|replica| replica.raw() == name);
+        let wanted = (self.now < until && is_replica).then_some(name);
         let archive = &mut self.database(node, group).archive;
-        *archive = match *archive {
-            None if begins && !ends => replicas.iter().nth(chosen).map(NodeId::raw),
-            known => known.filter(|_| !ends),
-        };
+        *archive = wanted.filter(|name| archive.is_none_or(|known| known == *name));
         // The archiver's first confirmations arrive before it can be detected.
         if let Some(replica) = *archive {
             self.database(replica, group).has_lost_writes = true;
@@ -142,7 +140,7 @@ impl World {
 
     pub(super) fn schedule_replication(&mut self, event: SimEvent) {
         let longest = nanos(self.plan.timing.keepalive).min(DELAY_MAX);
-        let delay = 10 * US + self.services_rng.below(longest);
+        let delay = 10 * US + self.noise.databases.below(longest);
         self.queue.schedule(self.now + delay, event);
     }
 
@@ -265,27 +263,25 @@ impl World {
 
     /// Simulates the effect of a power loss on the replicas of `node`: they may lose confirmed writes, or
     /// their data may be damaged.
-    pub(super) fn lose_writes(&mut self, node: u8) {
+    pub(super) fn lose_writes(&mut self, node: u8, loss: PowerLoss) {
         for group in 0..usize::from(self.plan.groups) {
             // Damage only streaming replicas, because the only copy could not be restored.
             let follows = self
                 .reachable_primary(node, group)
                 .is_some_and(|primary| self.is_streaming(node, primary, group));
-            if self.faults_ended || self.plan.engine.is_volatile || !follows || !self.services_rng.chance(300)
-            {
+            if self.plan.engine.is_volatile || !follows || loss.lost_writes == 0 && !loss.is_damaged {
                 continue;
             }
             let (confirmed, acknowledged_write) =
                 (self.database(node, group).newest, self.history.acknowledged[group]);
-            let depth = self.history.depth(confirmed).saturating_sub(1 + self.services_rng.below(5) as u32);
+            let depth = self.history.depth(confirmed).saturating_sub(loss.lost_writes.into());
             let newest = self.history.ancestor(confirmed, depth);
             let has_lost = !self.history.contains(newest, acknowledged_write);
-            let is_damaged = self.services_rng.chance(200);
             let database = self.database(node, group);
             database.newest = newest;
             database.confirmed = confirmed;
             database.has_lost_writes |= has_lost;
-            database.is_damaged |= is_damaged;
+            database.is_damaged |= loss.is_damaged;
             self.history.has_lost_data[group] = true;
             self.oracle.coverage.lost_writes += u64::from(has_lost);
         }

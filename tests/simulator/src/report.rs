@@ -29,6 +29,10 @@ pub enum Invariant {
     Duplicate,
     /// The nodes do not agree on their problems or the history, or a downtime is too short.
     Reports,
+    /// A full evaluation would have changed something, so the core lacks a timer.
+    Timers,
+    /// An `expect` of the script did not hold.
+    Expectation,
     /// The run exceeded the event limit, so it would never end.
     Runaway,
 }
@@ -52,6 +56,8 @@ impl Invariant {
             Self::DataLoss => "acknowledged write lost",
             Self::Duplicate => "two hosts with one ID",
             Self::Reports => "reports",
+            Self::Timers => "missing timer",
+            Self::Expectation => "expectation",
             Self::Runaway => "runaway",
         }
     }
@@ -91,6 +97,8 @@ counters! {
         contested_wins,
         /// Gate overlaps after a clock pause, within the permitted time.
         pause_overlaps,
+        /// Updates of an open gate while another was open, as the tie-break allows.
+        tie_break_overlaps,
         epochs,
         drains,
         /// Minimum epochs raised above that of an open gate.
@@ -99,6 +107,8 @@ counters! {
         state_handovers,
         /// Agents that restarted because a peer knew a higher incarnation.
         incarnation_bumps,
+        /// Agents that exited because another host had their ID.
+        exits,
         deaths,
         /// Operator commands that completed, and that were refused.
         done,

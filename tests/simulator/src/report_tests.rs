@@ -6,14 +6,11 @@ use std::time::Duration;
 
 use agent_common::Cause;
 use agent_core::OperatorCommand;
-use agent_core::config::Policy;
 use agent_core::reports::Accuracy;
-use test_support::rng::Rng;
 
-use super::directed::{CONVERGENCE_TIME, quiet_plan};
+use super::directed::CONVERGENCE_TIME;
 use super::path_tests::{HEAVY_LOSS, set_loss};
-use super::plan::{MS, nanos};
-use super::reporting::Reporting;
+use super::plan::{MS, Plan};
 use super::world::{RunOptions, World};
 
 /// Covers the transit of a heartbeat, wake-up latencies and clock drift.
@@ -23,10 +20,9 @@ const SEEDS: u64 = 20;
 type Act = fn(&mut World);
 
 /// Returns three nodes that report, of which node 0 serves.
-fn cluster(seed: u64, broken: Option<&'static str>) -> World {
-    let options = RunOptions { broken, traced: true, ..RunOptions::default() };
-    let mut world = World::from_plan(quiet_plan(3, Policy::Majority), Rng::new(seed), options, true);
-    world.reporting = Some(Reporting::new(seed));
+fn cluster(seed: u64) -> World {
+    let plan = Plan { noise: seed, has_reports: true, ..Plan::default() };
+    let mut world = World::new(plan, RunOptions { traced: true, ..RunOptions::default() });
     (0..3).for_each(|node| world.start(node));
     world.advance(CONVERGENCE_TIME + seed * MS / 2);
     world
@@ -42,10 +38,7 @@ fn start_holder(world: &mut World) {
 }
 
 fn isolate(world: &mut World) {
-    for (peer, link) in [(1, 0), (1, 1), (2, 0), (2, 1)] {
-        world.net.path(0, peer, link).cut = true;
-        world.net.path(peer, 0, link).cut = true;
-    }
+    world.partition(0b001, 0b110);
 }
 
 /// The fault of node 0, its repair, and the cause and accuracy that all nodes then report.
@@ -62,12 +55,12 @@ const FAULTS: [(Act, Act, Cause, Accuracy); 6] = [
 fn a_downtime_is_exact_or_an_upper_bound_on_every_node() {
     for (index, (inject, repair, cause, accuracy)) in FAULTS.into_iter().enumerate() {
         for seed in 0..SEEDS {
-            let mut world = cluster(seed, None);
+            let mut world = cluster(seed);
             inject(&mut world);
             world.advance(CONVERGENCE_TIME);
             repair(&mut world);
             // Each link loses a quarter of the heartbeats, while a node that has all facts forgets them.
-            world.net.paths().for_each(|path| path.loss = 256);
+            world.net.paths().for_each(|path| path.loss = 250);
             world.advance(3 * CONVERGENCE_TIME);
             restart(&mut world, 2);
             world.advance(3 * CONVERGENCE_TIME);
@@ -90,7 +83,7 @@ fn a_downtime_is_exact_or_an_upper_bound_on_every_node() {
 #[test]
 fn a_lossy_holder_with_default_timers_hands_over_and_reports_the_whole_loss() {
     for seed in 0..SEEDS {
-        let mut world = cluster(seed, None);
+        let mut world = cluster(seed);
         // Fills the windows in which gaps are counted.
         world.advance(1000 * MS);
         set_loss(&mut world, 0, HEAVY_LOSS);
@@ -104,33 +97,5 @@ fn a_lossy_holder_with_default_timers_hands_over_and_reports_the_whole_loss() {
         let reported = history.iter().find_map(|entry| entry.downtime).unwrap().duration;
         let bounds = truth..truth + world.plan.timing.keepalive * 20;
         assert!(bounds.contains(&reported), "seed {seed}, truly {truth:?}: {history:#?}");
-    }
-}
-
-/// Restarts each node in turn, and returns whether all then have the same reports and history.
-fn converges_after_restarts(broken: Option<&'static str>) -> bool {
-    let mut world = cluster(1, broken);
-    world.command(0, OperatorCommand::Standby(None));
-    for node in [2, 0] {
-        world.advance(CONVERGENCE_TIME);
-        world.lose_power(node);
-        world.forget_event_log(node);
-        world.advance(2 * nanos(world.plan.timing.deadtime));
-        world.start(node);
-    }
-    world.advance(3 * CONVERGENCE_TIME);
-    isolate(&mut world);
-    world.advance(CONVERGENCE_TIME);
-    world.net.heal();
-    world.advance(3 * CONVERGENCE_TIME);
-    world.check_reports();
-    world.violation.is_none()
-}
-
-#[test]
-fn a_node_without_any_state_learns_all_problems_and_the_history() {
-    assert!(converges_after_restarts(None));
-    for rule in [agent_core::SESSION_IGNORED, agent_core::LACK_IGNORED] {
-        assert!(!converges_after_restarts(Some(rule)), "{rule}");
     }
 }

@@ -8,7 +8,6 @@ use agent_common::NodeId;
 use agent_core::reports::{
     Entry, EntryKind, Fact, FactKind, NodeReport, Recorder, Reports, WallTime, Why, entries,
 };
-use test_support::rng::Rng;
 
 use super::packet::{GROUPS, NODES};
 
@@ -19,8 +18,6 @@ pub(super) struct Reporting {
     pub(super) remains: Vec<Remains>,
     /// By group: the periods in which clients were truly served, in the order of their starts.
     pub(super) services: Vec<Vec<Service>>,
-    /// A separate generator, so that reports do not change the random sequence of the rest of the run.
-    pub(super) rng: Rng,
     pub(super) last_datagram_at: u64,
     /// The longest time from sending a heartbeat until an agent first read it.
     pub(super) longest_transit: Duration,
@@ -49,18 +46,18 @@ pub(super) struct Remains {
 pub(super) struct Service {
     pub(super) node: u8,
     pub(super) epoch: u64,
+    pub(super) boots: u32,
     pub(super) period: Range<u64>,
     /// The node's wall clock at the first event after the period.
     pub(super) closed_at: Option<WallTime>,
 }
 
 impl Reporting {
-    pub(super) fn new(seed: u64) -> Self {
+    pub(super) fn new() -> Self {
         Self {
             processes: (0..NODES).map(|_| None).collect(),
             remains: vec![Remains::default(); NODES],
             services: vec![Vec::new(); GROUPS],
-            rng: Rng::new(seed),
             last_datagram_at: 0,
             longest_transit: Duration::ZERO,
         }

@@ -69,7 +69,12 @@ impl World {
     fn environment(&self, node: u8, in_maintenance: bool) -> CoreOnly {
         let machine = &self.machines[usize::from(node)];
         let me = NodeId::new(machine.node_id).unwrap_or(NodeId::FIRST);
-        CoreOnly { me, timing: self.plan.timing, wall_ms_at_zero: machine.wall_ms_at_zero, in_maintenance }
+        CoreOnly {
+            me,
+            timing: self.plan.timing.into(),
+            wall_ms_at_zero: machine.wall_ms_at_zero,
+            in_maintenance,
+        }
     }
 
     fn core_state(&self, node: u8) -> Snapshot {
@@ -84,7 +89,7 @@ impl World {
         let (boots, in_maintenance) = (machine.boots, machine.stored.maintenance.is_on());
         let me = self.environment(node, in_maintenance).me;
         let Some(reporting) = &mut self.reporting else { return };
-        let [a, b, c, ..] = reporting.rng.next().to_le_bytes();
+        let [a, b, c, ..] = self.noise.reports.next().to_le_bytes();
         let mut reports = Reports::new(me, [a, b, c], (0..self.plan.groups).map(|group| group.to_string()));
         let remains = std::mem::take(&mut reporting.remains[usize::from(node)]);
         let is_same_boot = remains.boots == boots;
@@ -127,7 +132,6 @@ impl World {
         };
     }
 
-    #[cfg(test)]
     pub(super) fn forget_event_log(&mut self, node: u8) {
         self.reporting.iter_mut().for_each(|reporting| reporting.remains[usize::from(node)].log.clear());
     }
@@ -135,8 +139,8 @@ impl World {
     /// Gives a node up to three new problems.
     pub(super) fn change_problems(&mut self, node: u8) {
         let Some(reporting) = &mut self.reporting else { return };
-        let count = reporting.rng.below(4);
-        let problems = (0..count).map(|_| format!("{:0150}", reporting.rng.next())).collect();
+        let count = self.noise.reports.below(4);
+        let problems = (0..count).map(|_| format!("{:0150}", self.noise.reports.next())).collect();
         if let Some(process) = reporting.process(node) {
             process.own = NodeReport { problems, readiness: Vec::new() };
             process.reports.publish(process.own.clone());
@@ -236,6 +240,7 @@ impl World {
                         services.push(Service {
                             node: machine.id,
                             epoch: gate.epoch,
+                            boots: machine.boots,
                             period,
                             closed_at: None,
                         });
@@ -253,8 +258,19 @@ impl World {
 
     /// Returns the true downtime between the two nodes of an entry. After the nodes have lost their state, epochs
     /// can recur or go backwards. So the entry's time also identifies a move, and the shortest that fits counts.
+    /// They do so too if a node's clock is behind after a reboot. The history then mixes its leases up (docs/failures.md).
     pub(super) fn true_downtime(&self, group: usize, entry: &Entry) -> Option<Duration> {
         let services = &self.reporting.as_ref()?.services[group];
+        let own = services.iter().filter(|service| service.node.to_string() == entry.from);
+        let is_out_of_order = own.clone().any(|later| {
+            let precedes = |earlier: &&Service| earlier.boots < later.boots && earlier.epoch >= later.epoch;
+            own.clone()
+                .filter(precedes)
+                .any(|earlier| entry.epochs.contains(&earlier.epoch) || entry.epochs.contains(&later.epoch))
+        });
+        if is_out_of_order {
+            return None;
+        }
         let fitting = services.iter().zip(services.iter().skip(1)).filter(|(last, next)| {
             let is_same_time = last.closed_at.zip(entry.at).is_some_and(|(end, at)| end.abs_diff(at) < MS);
             let is_from =

@@ -1,4 +1,4 @@
-//! Drives the stages of a run: startup, the fault period, recovery, and the final liveness checks.
+//! Frames the steps of a script: starts the cluster, ends the faults, and checks what the scenario promises.
 
 use agent_common::{GroupId, NodeId};
 use agent_core::config::{Policy, TieBreak};
@@ -11,6 +11,7 @@ use super::net::Path;
 use super::packet::GROUPS;
 use super::plan::{MS, NodeList, ScenarioKind, US, nanos};
 use super::report::Invariant;
+use super::windows::Windows;
 use super::world::World;
 
 /// Number of keepalives within which each group must have one holder and all views must agree, once the
@@ -20,84 +21,54 @@ const RECOVERY_KEEPALIVES: u64 = 20;
 const DATABASE_RECOVERY: u64 = 15_000 * MS;
 /// Minimum availability of a group under a permanent fault, in permille.
 const AVAILABILITY_MIN: u64 = 950;
+/// Number of deadtimes for which the cluster is still watched after the last check, so that its timers expire.
+const WATCHED_DEADTIMES: u64 = 120;
 
 impl World {
-    /// Schedules the first events of the run. Returns an upper bound for its end in true time, or for the
-    /// start of a scripted scenario.
-    pub(super) fn begin(&mut self) -> u64 {
-        let initdead = nanos(self.plan.timing.initdead);
-        let keepalive = nanos(self.plan.timing.keepalive);
-        let starting = self.plan.nodes - u8::from(self.plan.has_node_down);
-        for node in (0..starting).chain(self.plan.total() - self.plan.joined..self.plan.total()) {
-            let at = self.rng.below(initdead / 2);
-            self.queue.schedule(at, SimEvent::Start { node, process: 0 });
+    /// Starts the agents. With only one kind of fault, the first step waits until the cluster has settled.
+    pub(super) fn begin(&mut self) {
+        for (node, host) in (0..self.plan.total()).zip(self.plan.hosts) {
+            self.queue.schedule(host.starts_at, SimEvent::Start { node, process: 0 });
         }
-        let convergence_time = 2 * initdead + 60 * keepalive;
-        match self.plan.kind {
-            ScenarioKind::Storm | ScenarioKind::Standstill | ScenarioKind::Voters | ScenarioKind::Growth => {
-                let first = self.rng.below(convergence_time);
-                self.queue.schedule(first, SimEvent::Fault);
-                if self.plan.replay_every != 0 {
-                    self.queue.schedule(first, SimEvent::Replay);
-                }
-                self.queue.schedule(self.plan.fault_period, SimEvent::Stage);
-            }
-            ScenarioKind::OneWay
-            | ScenarioKind::Lossy
-            | ScenarioKind::Reach
-            | ScenarioKind::Restarts
-            | ScenarioKind::Stalls => {
-                self.queue.schedule(convergence_time, SimEvent::Stage);
-            }
-            ScenarioKind::Clones | ScenarioKind::Snapshots => {
-                if self.plan.replay_every != 0 {
-                    self.queue.schedule(convergence_time, SimEvent::Replay);
-                }
-                return convergence_time + self.plan.failback() + ELECTION_BACKOFF;
-            }
+        if !self.plan.kind.is_single_fault() {
+            return;
         }
-        let fencing = if self.plan.has_fences || self.plan.has_watchdogs { 1000 * keepalive } else { 0 };
-        let etcd = if self.plan.policy == Policy::TwoNode(TieBreak::Etcd) { 30_000 * MS } else { 0 };
-        self.plan.fault_period
-            + 4 * convergence_time
-            + etcd
-            + fencing
-            + 1000 * keepalive
-            + 40 * nanos(self.plan.dampening())
-            + ELECTION_BACKOFF
-            + u64::from(self.plan.has_databases) * DATABASE_RECOVERY
+        self.run_for(self.plan.convergence_time());
+        if matches!(self.plan.kind, ScenarioKind::Clones | ScenarioKind::Snapshots | ScenarioKind::Stalls) {
+            self.run_for(self.plan.failback() + ELECTION_BACKOFF + 2 * nanos(self.plan.timing.deadtime));
+        }
+        self.log(|| "the cluster has settled".to_owned());
+        self.is_settled = true;
+        self.reset_served_time();
     }
 
-    /// Begins the next stage.
-    pub(super) fn next_stage(&mut self) {
-        self.stage += 1;
-        match (self.plan.kind, self.stage) {
-            (
-                ScenarioKind::Storm | ScenarioKind::Standstill | ScenarioKind::Voters | ScenarioKind::Growth,
-                1,
-            ) => self.end_faults(),
-            (
-                ScenarioKind::Storm | ScenarioKind::Standstill | ScenarioKind::Voters | ScenarioKind::Growth,
-                2,
-            ) if self.is_in_transition() => {
-                let timing = &self.plan.timing;
-                let again = nanos(timing.initdead)
-                    + RECOVERY_KEEPALIVES * nanos(timing.keepalive)
-                    + u64::from(self.plan.has_databases) * DATABASE_RECOVERY;
-                self.queue.schedule(self.now + again, SimEvent::Stage);
+    /// Makes the checks that follow the last step.
+    pub(super) fn finish(&mut self) {
+        match self.plan.kind {
+            ScenarioKind::Storm | ScenarioKind::Standstill | ScenarioKind::Voters | ScenarioKind::Growth => {
+                self.recover();
             }
-            (
-                ScenarioKind::Storm | ScenarioKind::Standstill | ScenarioKind::Voters | ScenarioKind::Growth,
-                _,
-            ) => self.check_liveness(),
-            (ScenarioKind::OneWay | ScenarioKind::Lossy, 1) => self.inject_permanent_fault(),
-            (ScenarioKind::OneWay | ScenarioKind::Lossy, _) => self.check_availability(),
-            (ScenarioKind::Reach, stage) => self.connectivity_stage(stage),
-            (ScenarioKind::Restarts, 1) => self.schedule_rolling_restart(),
-            (ScenarioKind::Restarts, _) => self.check_no_outage(),
-            (ScenarioKind::Stalls, _) => self.next_stall(),
-            (ScenarioKind::Clones | ScenarioKind::Snapshots, _) => {}
+            ScenarioKind::OneWay | ScenarioKind::Lossy => self.check_availability(),
+            ScenarioKind::Reach => self.check_best_score(),
+            ScenarioKind::Restarts => self.check_no_outage(),
+            ScenarioKind::Stalls | ScenarioKind::Clones | ScenarioKind::Snapshots => return,
         }
+        self.run_for(WATCHED_DEADTIMES * nanos(self.plan.timing.deadtime));
+        self.check_reports();
+    }
+
+    /// Ends the faults, and checks that the cluster recovers in time.
+    fn recover(&mut self) {
+        self.end_faults();
+        let database_time = u64::from(self.plan.has_databases) * DATABASE_RECOVERY;
+        self.run_for(self.liveness_bound());
+        if self.is_in_transition() {
+            let timing = &self.plan.timing;
+            self.run_for(
+                nanos(timing.initdead) + RECOVERY_KEEPALIVES * nanos(timing.keepalive) + database_time,
+            );
+        }
+        self.check_liveness();
     }
 
     /// Returns whether a group is between two holders. A failback waits until the preferred node has the
@@ -115,13 +86,9 @@ impl World {
         self.plan.interrupted = 0;
         self.log(|| "all faults end".to_owned());
         let keepalive = nanos(self.plan.timing.keepalive);
-        let quiet = Path {
-            delay: 5 * US + keepalive / 50,
-            jitter: US + keepalive / 50,
-            burst: (0, 1024),
-            ..Path::default()
-        };
-        self.net.reset(quiet);
+        self.restore_lan();
+        self.net.reset(Path { delay: 5 * US + keepalive / 50, jitter: US + keepalive / 50, ..Path::QUIET });
+        self.windows = Windows::default();
         self.distribute_node_lists();
         self.restore_connectivity();
         for node in 0..self.plan.total() {
@@ -132,6 +99,11 @@ impl World {
             self.repair(node);
         }
         self.give_up_lost();
+    }
+
+    /// Returns the true nanoseconds within which the cluster must recover once the faults have ended.
+    fn liveness_bound(&self) -> u64 {
+        let keepalive = nanos(self.plan.timing.keepalive);
         // Up to four voter changes happen in sequence.
         let rounds = if self.plan.kind.changes_voters() { 6 } else { 1 };
         let dampening = if self.plan.pings == 0 { 0 } else { nanos(self.plan.dampening()) };
@@ -152,7 +124,7 @@ impl World {
             } else {
                 0
             };
-        self.queue.schedule(self.now + span + span / 500 + 5 * MS, SimEvent::Stage);
+        span + span / 500 + 5 * MS
     }
 
     /// Gives all nodes but one the latest node list, and makes all of them know the nodes that joined. The
@@ -171,7 +143,7 @@ impl World {
         }
         self.machines.iter_mut().for_each(|machine| machine.new_list = None);
         let newest = self.newest_list();
-        let stale_node = self.rng.below(u64::from(self.plan.nodes)) as u8;
+        let stale_node = self.noise.operator.below(u64::from(self.plan.nodes)) as u8;
         let has_lost_state = self
             .machines
             .iter()
@@ -188,6 +160,9 @@ impl World {
     /// Starts or resumes the agent of `node`. An agent on standby is restarted, which clears that.
     fn repair(&mut self, node: u8) {
         let index = usize::from(node);
+        if std::mem::take(&mut self.machines[index].never_saves) {
+            self.persist_state(node);
+        }
         let Some(agent) = self.machines[index].agent.as_mut() else {
             if self.machines[index].is_standby {
                 self.machines[index].next_start = NextStart::Fresh;
@@ -336,34 +311,6 @@ impl World {
         }
     }
 
-    /// Injects the permanent fault of the scenario.
-    fn inject_permanent_fault(&mut self) {
-        match self.plan.kind {
-            ScenarioKind::OneWay => {
-                let from = self.rng.below(u64::from(self.plan.nodes)) as u8;
-                let step = 1 + self.rng.below(u64::from(self.plan.nodes) - 1) as u8;
-                let to = (from + step) % self.plan.nodes;
-                (0..self.plan.links).for_each(|link| self.net.path(from, to, link).cut = true);
-                self.log(|| format!("node {to} no longer receives from node {from}"));
-            }
-            ScenarioKind::Storm
-            | ScenarioKind::Standstill
-            | ScenarioKind::Voters
-            | ScenarioKind::Growth
-            | ScenarioKind::Lossy
-            | ScenarioKind::Reach
-            | ScenarioKind::Restarts
-            | ScenarioKind::Clones
-            | ScenarioKind::Snapshots
-            | ScenarioKind::Stalls => {
-                self.net.paths().for_each(|path| path.loss = 307);
-                self.log(|| "30 % of all frames are lost from now on".to_owned());
-            }
-        }
-        self.reset_served_time();
-        self.queue.schedule(self.now + self.plan.fault_period, SimEvent::Stage);
-    }
-
     /// Restarts the count of the time served.
     pub(super) fn reset_served_time(&mut self) {
         self.update_served_time();
@@ -379,7 +326,10 @@ impl World {
         }
     }
 
+    /// Checks that the groups are served most of the time, while the script's faults stay.
     fn check_availability(&mut self) {
+        self.reset_served_time();
+        self.run_for(self.plan.fault_period());
         self.update_served_time();
         let span = self.now - self.counted_from;
         for group in 0..usize::from(self.plan.groups) {

@@ -6,7 +6,7 @@ use agent_core::{ServicesCommand, ServicesReport, ServicesState};
 
 use super::event_queue::SimEvent;
 use super::machine::{Machine, Message};
-use super::plan::{ScenarioKind, nanos};
+use super::plan::nanos;
 use super::report::Invariant;
 use super::world::World;
 
@@ -29,6 +29,7 @@ impl World {
         };
         services.command = command;
         services.report = ServicesReport { number, state, ..services.report };
+        self.machines[index].counts.kills += u64::from(command == ServicesCommand::Kill);
         self.log(|| format!("node {node} services of {group_index}: {command:?}"));
         self.forbid_during_stalls(|| {
             format!("node {node} requests {command:?} for the services of group {group_index}")
@@ -45,22 +46,26 @@ impl World {
         self.schedule_services(node, group, number, 1);
     }
 
+    /// Reports that the services have failed too often, so that the node must give the group up.
+    pub(super) fn fail_services(&mut self, node: u8, group: usize) {
+        let Some(id) = GroupId::all().nth(group) else { return };
+        let machine = &mut self.machines[usize::from(node)];
+        machine.services[group].report.is_last_resort = true;
+        machine.send(Message::Services { group: id, report: machine.services[group].report });
+        self.wake(node);
+    }
+
     pub(super) fn schedule_services(&mut self, node: u8, group: GroupId, number: u32, deadtimes: u64) {
-        let wait = 1 + self.services_rng.below(deadtimes * nanos(self.plan.timing.deadtime));
+        let wait = 1 + self.noise.services.below(deadtimes * nanos(self.plan.timing.deadtime));
         self.queue.schedule(self.now + wait, SimEvent::Services { node, group: group.raw(), number });
     }
 
     /// Completes a start or stop, or makes it hang or fail.
     pub(super) fn services_done(&mut self, node: u8, group: u8, number: u32) {
         let Some(id) = GroupId::new(group) else { return };
-        // A hung service waits for a disk, so it tends to stay hung.
-        let hangs_persist = self.plan.kind == ScenarioKind::Storm;
-        let is_stuck = hangs_persist
-            && self.machines[usize::from(node)].services[id.index()].report.state == ServicesState::Stuck;
-        let may_hang = !self.faults_ended && self.plan.kind != ScenarioKind::Clones;
-        let hangs = may_hang && self.services_rng.chance(if is_stuck { 800 } else { 100 });
-        let fails = hangs && self.services_rng.chance(500);
-        let never_stops = self.machines[usize::from(node)].never_stops[id.index()];
+        let (hangs_until, start_fails) = self.windows.services_hang[usize::from(node)][id.index()];
+        let hangs = self.now < hangs_until;
+        let fails = hangs && start_fails;
         let may_serve = self.machines[usize::from(node)].databases[id.index()].may_serve();
         let services = &mut self.machines[usize::from(node)].services[id.index()];
         if services.report.number != number {
@@ -71,7 +76,7 @@ impl World {
             ServicesCommand::Run if fails || !may_serve => ServicesState::Failed,
             ServicesCommand::Run if hangs => ServicesState::Starting,
             ServicesCommand::Run => ServicesState::Running,
-            ServicesCommand::Stop | ServicesCommand::Kill if hangs || never_stops => ServicesState::Stuck,
+            ServicesCommand::Stop | ServicesCommand::Kill if hangs => ServicesState::Stuck,
             ServicesCommand::Stop | ServicesCommand::Kill => {
                 services.may_write = false;
                 ServicesState::Stopped

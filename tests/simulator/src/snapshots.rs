@@ -6,6 +6,7 @@ use agent_core::OperatorCommand;
 use super::connectivity::ELECTION_BACKOFF;
 use super::machine::Machine;
 use super::plan::nanos;
+use super::script::fault::Fault;
 use super::world::World;
 
 impl World {
@@ -39,28 +40,32 @@ impl World {
             + ELECTION_BACKOFF
     }
 
-    /// Runs [`super::ScenarioKind::Snapshots`].
-    pub(super) fn revert_holder(&mut self) {
+    /// Runs a [`Fault::Revert`].
+    pub(super) fn revert_holder(&mut self, fault: Fault) {
+        let Fault::Revert { in_maintenance, has_agent, reboots, powers_off, successor_restarts } = fault
+        else {
+            return;
+        };
         let Some(node) = self.holder(0) else { return };
         let deadtime = nanos(self.plan.timing.deadtime);
-        let in_maintenance = self.rng.chance(700);
         self.operate(node, OperatorCommand::Maintenance(in_maintenance));
         let mut image = self.take_snapshot(node);
-        if self.rng.chance(600) {
+        if !has_agent {
             image.agent = None;
         }
         self.operate(node, OperatorCommand::Maintenance(false));
-        if self.rng.chance(500) {
+        if reboots {
             self.reboot(node);
             self.run_for(self.recovery_time());
         }
         self.operate(node, OperatorCommand::Standby(None));
-        if self.rng.chance(500) {
+        if powers_off {
             self.lose_power(node);
             self.run_for(self.recovery_time());
-            if let Some(successor) = self.holder(0).filter(|_| self.rng.chance(500)) {
+            if let Some(successor) = self.holder(0).filter(|_| successor_restarts) {
                 // Its new incarnation acknowledges nothing of the node that is down.
-                self.crash(successor);
+                let down = self.random_downtime();
+                self.crash(successor, down);
                 self.run_for(2 * self.recovery_time());
             }
         }

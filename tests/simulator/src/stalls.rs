@@ -6,20 +6,17 @@
 use super::event_queue::SimEvent;
 use super::plan::{ScenarioKind, nanos};
 use super::report::Invariant;
+use super::script::fault::StallKind;
+use super::script::field::ALL;
 use super::world::World;
 
-/// Number of stalls in a run.
-const STALLS: u32 = 12;
-/// Number of keepalives by which the heartbeat gap may exceed the stall itself, because of late timers and
-/// slow paths.
-const MARGIN: u64 = 8;
 /// Number of deadtimes between two stalls.
 const PAUSE: u64 = 10;
 
 impl World {
     /// Returns whether the run is in the stage that injects stalls.
     fn is_stalling(&self) -> bool {
-        self.plan.kind == ScenarioKind::Stalls && self.stage > 0
+        self.plan.kind == ScenarioKind::Stalls && self.is_settled
     }
 
     /// Reports a violation if this happens in the stall scenario.
@@ -29,43 +26,22 @@ impl World {
         }
     }
 
-    /// Begins the next stall. The first one waits until all services run.
-    pub(super) fn next_stall(&mut self) {
-        let deadtime = nanos(self.plan.timing.deadtime);
-        let all_run = (0..usize::from(self.plan.groups)).all(|group| self.is_served(group));
-        if self.stage == 1 && !all_run {
-            self.stage = 0;
-            return self.queue.schedule(self.now + deadtime, SimEvent::Stage);
-        }
-        if !all_run {
-            return self.violate(Invariant::Stall, "a group is not served after a short stall".to_owned());
-        }
-        if self.stage > STALLS {
-            return;
-        }
-        let longest = nanos(self.plan.grace()) - MARGIN * nanos(self.plan.timing.keepalive);
-        let span = 1 + self.rng.below(longest);
-        let group = self.rng.below(u64::from(self.plan.groups)) as usize;
+    /// Stalls the holder of `group` for `span`, and checks that all groups are served a while later.
+    pub(super) fn stall(&mut self, kind: StallKind, group: usize, span: u64) {
         let Some(holder) = self.holder(group) else { return };
-        match self.rng.below(5) {
-            0 => self.pause_agent_for(holder, span),
-            1 => self.freeze_for(holder, span, true),
-            2 => self.freeze_for(holder, span, false),
-            3 => {
-                self.log(|| format!("cut: node {holder} is isolated for {} us", span / 1000));
-                (0..self.plan.total())
-                    .filter(|other| *other != holder)
-                    .for_each(|other| self.partition(holder, other));
-                self.queue.schedule(self.now + span, SimEvent::Heal);
-            }
-            _ => {
-                self.log(|| format!("cut: every node is isolated for {} us", span / 1000));
-                self.net.paths().for_each(|path| path.cut = true);
-                self.queue.schedule(self.now + span, SimEvent::Heal);
-            }
+        match kind {
+            StallKind::Agent => self.pause_agent_for(holder, span),
+            StallKind::Machine => self.freeze_for(holder, span, false),
+            StallKind::MachineAndClock => self.freeze_for(holder, span, true),
+            StallKind::Port => self.partition(1 << holder, ALL),
+            StallKind::Network => self.partition(ALL, ALL),
         }
         self.oracle.coverage.stalls += 1;
-        self.queue.schedule(self.now + span + PAUSE * deadtime, SimEvent::Stage);
+        self.queue.schedule(self.now + span, SimEvent::Heal);
+        self.run_for(span + PAUSE * nanos(self.plan.timing.deadtime));
+        if !(0..usize::from(self.plan.groups)).all(|group| self.is_served(group)) {
+            self.violate(Invariant::Stall, "a group is not served after a short stall".to_owned());
+        }
     }
 
     /// Returns whether a node serves the group with running services.

@@ -6,25 +6,26 @@
 use agent_common::NodeSet;
 use agent_core::config::{Membership, PairMode};
 
+use super::machine::Restart;
 use super::plan::{NodeList, ScenarioKind};
 use super::world::World;
 
 impl World {
     /// Gives a machine the three-node configuration, or rolls it back. The agent then restarts, with or
     /// without a state handover.
-    pub(super) fn change_pair_config(&mut self, node: u8) {
+    pub(super) fn change_pair_config(&mut self, node: u8, is_rollback: bool, hands_over: bool, down: u64) {
         let grown = NodeList { version: 2, nodes: NodeSet::first(self.plan.nodes) };
         let machine = &mut self.machines[usize::from(node)];
-        let is_rollback = node < 2 && machine.list == grown && self.rng.chance(300);
+        let is_rollback = node < 2 && machine.list == grown && is_rollback;
         let list = if is_rollback { self.plan.first_list() } else { grown };
         machine.new_list = Some(list);
         let runs = machine.agent.is_some();
         self.oracle.coverage.vote_changes += 1;
         self.log(|| format!("node {node}: gets {list:?}"));
         match runs {
-            true if self.rng.chance(500) => self.request_restart(node),
-            true => self.crash(node),
-            false => self.start_later(node),
+            true if hands_over => self.request_restart(node, Restart { down, ..Restart::QUICK }),
+            true => self.crash(node, down),
+            false => self.start_after(node, down),
         }
     }
 

@@ -23,7 +23,7 @@ impl World {
 
     /// Saves a snapshot, now and then.
     pub(super) fn save_snapshot(&mut self, node: u8, group: usize) {
-        let (is_due, seconds) = (self.services_rng.chance(20), self.seconds());
+        let (is_due, seconds) = (self.noise.databases.chance(20), self.seconds());
         let database = self.database(node, group);
         if is_due && database.role != Role::Down {
             database.memory.snapshot = (database.newest, seconds);

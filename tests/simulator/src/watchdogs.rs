@@ -38,6 +38,7 @@ impl World {
                 self.log(|| format!("node {node} is reset by its watchdog"));
                 self.forbid_during_stalls(|| format!("node {node} is reset by its watchdog"));
                 self.oracle.coverage.reset += 1;
+                self.machines[usize::from(node)].counts.resets += 1;
                 self.reboot(node);
             }
             None => {}

@@ -1,50 +1,49 @@
-//! The simulator's state and event loop: runs the machines, the network and the attacker of one seed.
+//! The simulator's state and event loop: runs the machines, the network and the attacker of one run.
 
 use std::fmt::Write as _;
 
 use agent_common::{LinkId, LinkSet};
-use agent_core::config::{Policy, TieBreak};
 use agent_core::etcd_vote::{Entry, EtcdResponse};
 use agent_core::{Config, ORDER_PER_LINK, break_rule, is_broken};
-use test_support::rng::Rng;
 
 use super::clock::Clock;
 use super::event_queue::{Queue, SimEvent};
 use super::kernel::{Kernel, Reception};
 use super::machine::{Agent, Machine, Message};
 use super::net::{Network, Twins};
+use super::noise::Noise;
 use super::oracle::Oracle;
 use super::packet::{NODES, Packet};
 use super::ping_scores::PingScores;
-use super::plan::{MS, NodeList, Plan, ScenarioKind, US, nanos};
+use super::plan::{MS, NodeList, Plan, US, nanos};
 use super::report::{Invariant, Violation};
 use super::reporting::Reporting;
+use super::switch::Lan;
+use super::windows::Windows;
 use super::write_history::History;
 
 /// A run that needs more events than this is considered endless.
 const EVENTS_MAX: u64 = 4_000_000;
+/// The longest time that one step can last, even if it says `forever`.
+const RUN_MAX: u64 = 3_600_000 * MS;
 /// Number of heartbeats that the attacker keeps for replay.
 const RECORDED: usize = 256;
 /// Milliseconds since 1970 when a run begins.
 const WALL_MS: u64 = 1_700_000_000_000;
 
-/// Options for a run, independent of its seed.
+/// Options for a run, independent of its script.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RunOptions {
-    /// The rule of [`agent_core::RULES`] that is broken, if any.
+    /// The name of the [rule](agent_core::Rule) that is broken, if any.
     pub broken: Option<&'static str>,
     pub traced: bool,
     /// Whether to skip checking leases against promises, so that a broken rule is detected only by its
     /// effects.
     pub by_effect: bool,
-    /// Whether the fault period is shortened to a third, for a quick run.
-    pub short: bool,
-    /// Restricts the run to seeds with this kind of scenario.
-    pub only: Option<ScenarioKind>,
-    /// Restricts the run to seeds whose groups have replicated databases.
-    pub only_databases: bool,
-    /// Restricts the run to seeds whose groups can drain, and runs them only with `drain`.
-    pub only_drains: bool,
+    /// Whether the run ends with its last step, and so checks no liveness.
+    pub skips_recovery: bool,
+    /// Whether to save the time that the check for missing timers takes.
+    pub skips_timers: bool,
 }
 
 /// The etcd that breaks a two-node tie. It has a single key.
@@ -52,16 +51,12 @@ pub struct RunOptions {
 pub(super) struct Etcd {
     pub(super) holder: Option<u8>,
     pub(super) revision: u64,
-    /// In true nanoseconds.
-    pub(super) down_until: u64,
 }
 
 pub(super) struct World {
     pub(super) plan: Plan,
-    pub(super) rng: Rng,
-    /// A separate generator for services, so that they do not change the random sequence of the rest of the
-    /// run.
-    pub(super) services_rng: Rng,
+    pub(super) skips_timers: bool,
+    pub(super) noise: Noise,
     pub(super) queue: Queue,
     pub(super) now: u64,
     pub(super) net: Network,
@@ -72,7 +67,10 @@ pub(super) struct World {
     recorded: Vec<(u32, u8)>,
     /// Whether the faults are over.
     pub(super) faults_ended: bool,
-    pub(super) stage: u32,
+    /// Whether the cluster has started, and must now survive the one kind of fault of its scenario.
+    pub(super) is_settled: bool,
+    pub(super) windows: Windows,
+    pub(super) lan: Lan,
     /// The true time from which availability is measured.
     pub(super) counted_from: u64,
     pub(super) violation: Option<Violation>,
@@ -91,70 +89,8 @@ pub(super) struct World {
 }
 
 impl World {
-    pub(super) fn new(seed: u64, options: RunOptions) -> Self {
-        let mut rng = Rng::new(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ 0x5eed);
-        let mut plan = Plan::random(&mut rng);
-        if options.short {
-            plan.fault_period /= 3;
-        }
-        // Half of the clusters whose voters change must first agree on their initial voters.
-        let has_membership = plan.kind != ScenarioKind::Voters || seed.is_multiple_of(2);
-        if plan.kind == ScenarioKind::Voters && matches!(seed % 4, 1 | 2) {
-            plan.add_third_node(seed / 4);
-        }
-        if matches!(plan.kind, ScenarioKind::OneWay | ScenarioKind::Lossy) && seed.is_multiple_of(3) {
-            plan.kind = ScenarioKind::Stalls;
-            plan.auto_failback = false;
-        }
-        if matches!(plan.kind, ScenarioKind::OneWay | ScenarioKind::Lossy | ScenarioKind::Reach)
-            && seed % 3 == 1
-        {
-            plan.add_images(seed / 3);
-        }
-        plan.has_services = match plan.kind {
-            ScenarioKind::Storm
-            | ScenarioKind::Standstill
-            | ScenarioKind::Restarts
-            | ScenarioKind::Clones => seed % 5 < 2,
-            ScenarioKind::Stalls => true,
-            ScenarioKind::Voters
-            | ScenarioKind::Growth
-            | ScenarioKind::OneWay
-            | ScenarioKind::Lossy
-            | ScenarioKind::Snapshots
-            | ScenarioKind::Reach => false,
-        };
-        if let (Policy::TwoNode(tie_break), false) = (plan.policy, plan.kind == ScenarioKind::Growth) {
-            let others = [TieBreak::Fence, TieBreak::Etcd, tie_break, tie_break];
-            plan.policy = Policy::TwoNode(others[seed as usize % 4]);
-        }
-        if plan.kind == ScenarioKind::Storm
-            && plan.policy == Policy::Majority
-            && plan.nodes > 2
-            && seed % 5 == 4
-        {
-            plan.add_databases(seed / 5);
-        }
-        let breaks_tie = plan.policy == Policy::TwoNode(TieBreak::Fence);
-        // A fence device knows only one of two hosts with the same ID.
-        let may_fence = plan.has_services && plan.kind != ScenarioKind::Clones;
-        plan.has_fences = breaks_tie || may_fence && seed.is_multiple_of(2);
-        plan.has_watchdogs = may_fence && seed % 4 < 3 && plan.policy == Policy::Majority;
-        // Simulate a rolling upgrade, with some nodes on an earlier release.
-        if seed % 7 == 3 && !plan.kind.is_single_fault() {
-            plan.without_grace = (seed / 7) as u8;
-        }
-        // Exclusive services would wait for the node that never started.
-        plan.has_node_down &= !plan.has_services;
-        // A stopped clock voids the comparison with true time, and mutations of other rules need no reports.
-        let has_reports =
-            plan.kind == ScenarioKind::Storm && (seed / 5).is_multiple_of(4) && options.broken.is_none();
-        let reporting = has_reports.then(|| Reporting::new(seed));
-        Self { reporting, ..Self::from_plan(plan, rng, options, has_membership) }
-    }
-
-    /// Creates a world from a plan. `has_membership`: whether its nodes have already agreed on the voters.
-    pub(super) fn from_plan(plan: Plan, rng: Rng, options: RunOptions, has_membership: bool) -> Self {
+    /// Creates the machines. No agent runs yet.
+    pub(super) fn new(plan: Plan, options: RunOptions) -> Self {
         break_rule(options.broken);
         let list = plan.first_list();
         let total = plan.total();
@@ -168,7 +104,9 @@ impl World {
             oracle: Oracle::new((total, plan.nodes), plan.groups, majority, plan.one_server()),
             recorded: Vec::new(),
             faults_ended: false,
-            stage: 0,
+            is_settled: false,
+            windows: Windows::default(),
+            lan: Lan::default(),
             counted_from: 0,
             violation: None,
             trace: options.traced.then(String::new),
@@ -177,15 +115,15 @@ impl World {
             etcd: Etcd::default(),
             twins: None,
             history: History::default(),
-            reporting: None,
+            reporting: plan.has_reports.then(Reporting::new),
             configure: |_| {},
-            services_rng: Rng::new(rng.clone().next()),
-            rng,
+            skips_timers: options.skips_timers,
+            noise: Noise::new(plan.noise),
             plan,
         };
         for id in 0..total {
             let mut machine = world.boot(id, list);
-            if has_membership {
+            if world.plan.knows_voters {
                 machine.membership = world.plan.initial_membership(id);
             }
             world.machines.push(machine);
@@ -194,12 +132,18 @@ impl World {
         if world.plan.has_databases {
             (0..world.plan.nodes).for_each(|node| world.queue.schedule(0, SimEvent::Databases { node }));
         }
+        if world.plan.has_gateway {
+            world.queue.schedule(0, SimEvent::ProbeGateway);
+        }
+        if world.plan.replay_every != 0 {
+            world.queue.schedule(0, SimEvent::Replay);
+        }
         world
     }
 
     pub(super) fn boot(&mut self, id: u8, list: NodeList) -> Machine {
-        let base = MS * self.rng.below(1_000_000);
-        let clock = Clock::new(self.now, base, self.plan.ppm[usize::from(id)]);
+        let base = MS * self.noise.hosts.below(1_000_000);
+        let clock = Clock::new(self.now, base, self.plan.hosts[usize::from(id)].ppm);
         let per_link = is_broken(ORDER_PER_LINK);
         let initdead_us = u32::try_from(self.plan.timing.initdead.as_micros()).unwrap_or(u32::MAX);
         let mut machine = Machine::new(id, clock, Kernel::new(id, initdead_us, per_link), list);
@@ -209,7 +153,7 @@ impl World {
             *link = u32::try_from(self.plan.link_interval(link_index).as_micros()).unwrap_or(u32::MAX);
         }
         machine.deadtime_us = u64::try_from(self.plan.timing.deadtime.as_micros()).unwrap_or(0);
-        let ahead = self.plan.wall_ahead_ms[usize::from(id)];
+        let ahead = self.plan.hosts[usize::from(id)].wall_ahead / MS;
         machine.wall_ms_at_zero = (WALL_MS + self.now / MS + ahead).saturating_sub(base / MS);
         machine
     }
@@ -225,22 +169,30 @@ impl World {
                 self.violate(Invariant::Runaway, format!("{EVENTS_MAX} events were not enough"));
             }
         }
-        self.now = self.now.max(end);
+        if self.violation.is_none() {
+            self.now = self.now.max(end);
+        }
     }
 
     /// Runs for `span` true nanoseconds.
     pub(super) fn run_for(&mut self, span: u64) {
-        self.run(self.now + span);
+        self.run(self.now + span.min(RUN_MAX));
+    }
+
+    /// Returns whether databases and etcd may answer late, or not at all.
+    pub(super) const fn is_flaky(&self) -> bool {
+        self.plan.has_flaky_servers && !self.faults_ended
     }
 
     pub(super) fn violate(&mut self, invariant: Invariant, text: String) {
         self.record_verdict(Err(Violation { at: self.now, invariant, text }));
     }
 
+    /// Keeps the first violation.
     pub(super) fn record_verdict(&mut self, verdict: Result<(), Violation>) {
-        if let Err(violation) = verdict {
+        if let (Err(violation), None) = (verdict, &self.violation) {
             self.log(|| format!("VIOLATION {}: {}", violation.invariant.text(), violation.text));
-            self.violation.get_or_insert(violation);
+            self.violation = Some(violation);
         }
     }
 
@@ -284,7 +236,7 @@ impl World {
     /// Handles an event, or delays it until its machine thaws.
     fn dispatch_or_delay(&mut self, event: SimEvent) {
         if let Some(thaws_at) = self.frozen_until(&event) {
-            let later = thaws_at.max(self.now) + 1 + self.rng.below(MS);
+            let later = thaws_at.max(self.now) + 1 + self.noise.scheduler.below(MS);
             self.queue.schedule(later, event);
         } else {
             self.dispatch(event);
@@ -347,17 +299,13 @@ impl World {
             SimEvent::Thaw { node } => self.thaw(node),
             SimEvent::Handover { node } => self.hand_over_state(node),
             SimEvent::Unslew { node } => self.unslew(node),
-            SimEvent::VoterRestart { voter, holder } => self.restart_voter(voter, holder),
             SimEvent::Ping { node, process } if self.is_live(node, process) => self.ping(node),
             SimEvent::Pong { node, process, sent } if self.is_live(node, process) => self.pong(node, sent),
             SimEvent::Ping { .. } | SimEvent::Pong { .. } => {}
             SimEvent::PingReachable { node } => self.ping_scores.enable_replies(node),
-            SimEvent::ConnectivityChange => self.change_connectivity(),
-            SimEvent::RollingRestart { node } => self.restart_agent(node),
-            SimEvent::Fault => self.inject_fault(),
+            SimEvent::ProbeGateway => self.probe_gateway(),
             SimEvent::Heal => self.net.heal(),
             SimEvent::Replay => self.replay(),
-            SimEvent::Stage => self.next_stage(),
         }
     }
 
@@ -412,7 +360,8 @@ impl World {
         let receives = |to: &u8| *to != node && twins.is_none_or(|twins| twins.delivers(node, *to));
         for link in links.iter().map(LinkId::raw) {
             for to in (0..self.machines.len() as u8).filter(receives) {
-                for delay in self.net.transmit(node, to, link, &mut self.rng).into_iter().flatten() {
+                for delay in self.net.transmit(node, to, link, &mut self.noise.network).into_iter().flatten()
+                {
                     self.queue.schedule(
                         self.now + 1 + delay,
                         SimEvent::Frame { to, link, packet: index, is_replay: false },
@@ -420,18 +369,18 @@ impl World {
                 }
             }
         }
-        if self.plan.replay_every != 0 && self.rng.chance(150) {
+        if self.plan.replay_every != 0 && self.noise.attacker.chance(150) {
             self.record(index);
         }
     }
 
     /// Records a heartbeat for replay. If the attacker's buffer is full, it replaces a random entry.
     fn record(&mut self, index: u32) {
-        let link = self.rng.below(u64::from(self.plan.links)) as u8;
+        let link = self.noise.attacker.below(u64::from(self.plan.links)) as u8;
         if self.recorded.len() < RECORDED {
             self.recorded.push((index, link));
         } else {
-            let slot = self.rng.below(RECORDED as u64) as usize;
+            let slot = self.noise.attacker.below(RECORDED as u64) as usize;
             self.recorded[slot] = (index, link);
         }
     }
@@ -442,16 +391,16 @@ impl World {
             return;
         }
         let known = self.recorded.len() as u64;
-        let burst = if self.rng.chance(100) { 1 + self.rng.below(40) } else { 1 };
-        let first = self.rng.below(known.max(1));
-        let victim = self.rng.below(u64::from(self.plan.total())) as u8;
+        let burst = if self.noise.attacker.chance(100) { 1 + self.noise.attacker.below(40) } else { 1 };
+        let first = self.noise.attacker.below(known.max(1));
+        let victim = self.noise.attacker.below(u64::from(self.plan.total())) as u8;
         for step in 0..burst.min(known) {
             let (index, link) = self.recorded[((first + step) % known) as usize];
             self.oracle.coverage.replayed += 1;
             let event = SimEvent::Frame { to: victim, link, packet: index, is_replay: true };
             self.queue.schedule(self.now + 1 + step, event);
         }
-        let wait = 1 + self.rng.below(2 * self.plan.replay_every);
+        let wait = 1 + self.noise.attacker.below(2 * self.plan.replay_every);
         self.queue.schedule(self.now + wait, SimEvent::Replay);
     }
 }

@@ -21,6 +21,17 @@ impl Rng {
         if bound == 0 { 0 } else { self.next() % bound }
     }
 
+    /// Returns a generator whose numbers are independent of this one's further ones.
+    #[must_use]
+    pub const fn fork(&mut self) -> Self {
+        Self(self.next())
+    }
+
+    /// Returns one of `choices`, which must not be empty.
+    pub const fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
+        choices[self.below(choices.len() as u64) as usize]
+    }
+
     /// Returns true with a probability of `permille` in 1000.
     pub const fn chance(&mut self, permille: u64) -> bool {
         self.below(1000) < permille

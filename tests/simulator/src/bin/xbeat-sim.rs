@@ -1,133 +1,170 @@
-//! Runs the cluster simulator for a range of seeds, and reports invariant violations.
+//! Searches for violations with random scripts, shrinks those that fail, and replays stored ones.
 //!
-//! `cargo xtask sim` runs it in a release build. The last line of output is a summary: runs, violations,
-//! availability and transitions.
+//! `cargo xtask sim` runs it in a release build. The last line of output is a summary.
 
+use std::fs;
 use std::io::Write as _;
+use std::ops::ControlFlow;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use agent_core::{RULES, Rule};
-use clap::{ArgGroup, Parser, ValueEnum as _};
-use simulator::batch::{Detection, Summary, detect_mutation, run_all};
-use simulator::{RunOptions, ScenarioKind, run};
+use agent_core::{LOST_TIMER, Rule, all_rules};
+use anyhow::{Context as _, Result};
+use clap::{ArgGroup, Parser};
+use simulator::catalog::{self, ReplayError, TAKES};
+use simulator::search::{Search, Shrinker, Summary, in_parallel};
+use simulator::{RunOptions, ScenarioKind, Script, Violation, run};
 
-/// Simulate clusters under random faults.
+/// Where shrunk scripts are saved.
+const FAILURES: &str = "target/failures/sim";
+/// The number of failing seeds of a search that are shrunk.
+const SHRUNK_MAX: usize = 3;
+
+/// Simulate clusters under faults. Without options, search 1000 random scripts for a violation.
 #[derive(Parser)]
-#[command(name = "xbeat-sim", group(ArgGroup::new("mode").args(["seed", "mutations"])))]
+#[command(name = "cargo xtask sim")]
+#[command(group(ArgGroup::new("mode").args(["seed", "script", "mutations"])))]
+#[command(group(ArgGroup::new("one").args(["seed", "script"])))]
 struct Args {
-    /// Number of seeds to run
+    /// Number of seeds to search
     #[arg(long, default_value_t = 1000)]
     seeds: u64,
-    /// Replay only this seed, with a trace
-    #[arg(long)]
-    seed: Option<u64>,
     /// The first seed
     #[arg(long, default_value_t = 1)]
     first: u64,
-    /// Break one rule at a time, and show how many seeds it takes to detect that
+    /// Print this seed's script, and run it with a trace
+    #[arg(long)]
+    seed: Option<u64>,
+    /// Run this script with a trace
+    #[arg(long, value_name = "FILE")]
+    script: Option<PathBuf>,
+    /// Run that take of the script: the same steps with other noise
+    #[arg(long, default_value_t = 0, requires = "one")]
+    take: u64,
+    /// Run this many takes, and print only their verdicts
+    #[arg(long, requires = "one", conflicts_with = "shrink")]
+    takes: Option<u64>,
+    /// Shrink the seed or the script instead of tracing it
+    #[arg(long, requires = "one")]
+    shrink: bool,
+    /// Show in how many takes the script of each mutation and regression detects it
     #[arg(long)]
     mutations: bool,
-    /// With --mutations, search again without checking leases against promises, so that only the effects of a
-    /// broken rule count
-    #[arg(long, requires = "mutations")]
+    /// Break this rule of tests/broken/src/rules.rs. A search then ends at the first seed that detects it
+    #[arg(long, value_name = "RULE", value_parser = find_rule)]
+    broken: Option<&'static Rule>,
+    /// Do not check leases against promises, so that only the effects of a broken rule count
+    #[arg(long, requires = "broken")]
     effects: bool,
-    /// Break the rule whose description in the mutation table contains this text
-    #[arg(long, requires = "mode", value_parser = known_rule)]
-    broken: Option<String>,
-    /// Run only the seeds with this kind of scenario
+    /// Search only the seeds with this kind of scenario
     #[arg(long)]
     only: Option<ScenarioKind>,
-    /// Run only the seeds with replicated databases
+    /// Search only the seeds with at most three nodes and one group
+    #[arg(long)]
+    small: bool,
+    /// Search only the seeds with replicated databases
     #[arg(long)]
     databases: bool,
-    /// Run only the seeds that drain connections
+    /// Search only the seeds that drain connections
     #[arg(long)]
     drains: bool,
     /// Shorten each seed's fault period to a third
     #[arg(long)]
     short: bool,
-    /// Number of threads; by default one per CPU
-    #[arg(long)]
-    threads: Option<usize>,
 }
 
-fn main() -> ExitCode {
+fn main() -> Result<ExitCode> {
     let args = Args::parse();
-    let threads = args.threads.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from));
-    let ok = match (args.seed, args.mutations) {
-        (Some(seed), _) => replay(seed, &args),
-        (None, true) => mutations(&args, threads),
-        (None, false) => run_batch(&args, threads),
+    let broken = args.broken.map(|rule| rule.name);
+    // A broken rule often has no timer, which would hide its real effect.
+    let options = RunOptions {
+        broken,
+        by_effect: args.effects,
+        skips_timers: broken.is_some_and(|name| name != LOST_TIMER),
+        ..RunOptions::default()
     };
-    if ok { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    let Args { short, small: only_small, only, databases: only_databases, drains: only_drains, .. } = args;
+    let search = Search { options, short, only_small, only, only_databases, only_drains };
+    let stored = args.script.as_deref().map(catalog::read).transpose()?;
+    let has_passed = match stored.or(args.seed.map(|seed| search.script(seed))) {
+        Some(script) if args.shrink => {
+            save_shrunk(&script.take(args.take), options, broken.unwrap_or("shrunk")).map(|()| true)?
+        }
+        Some(script) if args.takes.is_some() => {
+            run_takes(&script.take(args.take), options, args.takes.unwrap_or(1))
+        }
+        Some(script) => trace(&script.take(args.take), options),
+        None if args.mutations => show_mutations(args.broken),
+        None => run_search(&search, &args)?,
+    };
+    Ok(if has_passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// Rejects a text that selects no rule, with which the run would pass without breaking anything.
-fn known_rule(part: &str) -> anyhow::Result<String> {
-    let is_known = RULES.iter().any(|rule| rule.text.contains(part));
-    anyhow::ensure!(is_known, "no description in tests/broken/src/rules.rs contains that");
-    Ok(part.to_owned())
+fn find_rule(name: &str) -> Result<&'static Rule> {
+    all_rules().find(|rule| rule.name == name).context("tests/broken/src/rules.rs has no rule of that name")
 }
 
-/// Returns the rules that `--broken` selects, or all rules.
-fn rules(args: &Args) -> impl Iterator<Item = &'static Rule> {
-    RULES.iter().filter(|rule| args.broken.as_ref().is_none_or(|part| rule.text.contains(part.as_str())))
+fn describe(violation: &Violation) -> String {
+    format!("{}: {}", violation.invariant.text(), violation.text)
 }
 
-fn replay(seed: u64, args: &Args) -> bool {
-    let broken = args.broken.as_ref().and_then(|_| rules(args).next()).map(|rule| rule.text);
-    let outcome = run(seed, RunOptions { broken, traced: true, short: args.short, ..RunOptions::default() });
+fn trace(script: &Script, options: RunOptions) -> bool {
+    let outcome = run(script, RunOptions { traced: true, ..options });
+    let verdict = outcome.violation.as_ref().map_or_else(|| "no violation".to_owned(), describe);
     // The reader may have closed the pipe.
-    let _ = std::io::stdout().write_all(outcome.trace.as_bytes());
-    let violations = u64::from(outcome.violation.is_some());
-    if let Some(violation) = &outcome.violation {
-        println!("seed {seed}: {}: {}", violation.invariant.text(), violation.text);
-    }
-    let availability = outcome.served_ns as f64 * 100.0 / (outcome.possible_ns.max(1)) as f64;
-    println!("{:?}", outcome.coverage);
-    println!(
-        "runs 1, violations {violations}, availability {availability:.1} %, transitions {}",
-        outcome.coverage.transitions
-    );
-    violations == 0
+    let _ = writeln!(std::io::stdout(), "{script}\n{}{verdict}", outcome.trace);
+    outcome.violation.is_none()
 }
 
-fn run_batch(args: &Args, threads: usize) -> bool {
+fn run_takes(script: &Script, options: RunOptions, takes: u64) -> bool {
+    let violations = (0..takes).filter_map(|take| Some((take, run(&script.take(take), options).violation?)));
+    let failed =
+        violations.inspect(|(take, violation)| println!("take {take}: {}", describe(violation))).count();
+    println!("takes {takes}, failed {failed}");
+    failed == 0
+}
+
+fn save_shrunk(script: &Script, options: RunOptions, name: &str) -> Result<()> {
+    let reason = if options.broken.is_some() {
+        "the script must fail with the rule broken, and only then"
+    } else {
+        "the script does not fail"
+    };
+    let shrinker = Shrinker::new(script, options).context(reason)?;
+    let script = shrinker.shrink();
+    let violation = (0..TAKES).find_map(|take| run(&script.take(take), options).violation);
+    let text = format!("# {}\n{script}", violation.as_ref().map(describe).unwrap_or_default());
+    let path = Path::new(FAILURES).join(name).with_extension("txt");
+    fs::create_dir_all(FAILURES)
+        .and_then(|()| fs::write(&path, &text))
+        .with_context(|| format!("cannot write {}", path.display()))?;
+    println!("{text}replay: cargo xtask sim --script {}\n", path.display());
+    Ok(())
+}
+
+fn run_search(search: &Search, args: &Args) -> Result<bool> {
+    let broken = search.options.broken;
     let completed = AtomicU64::new(0);
-    let summary = run_all(
-        args.first,
-        args.seeds,
-        RunOptions {
-            short: args.short,
-            only: args.only,
-            only_databases: args.databases,
-            only_drains: args.drains,
-            ..RunOptions::default()
-        },
-        threads,
-        |outcome| {
-            if let Some(violation) = &outcome.violation {
-                println!(
-                    "seed {} ({:?}, {} nodes): {}: {}\n  replay: cargo xtask sim --seed {}",
-                    outcome.seed,
-                    outcome.plan.kind,
-                    outcome.plan.nodes,
-                    violation.invariant.text(),
-                    violation.text,
-                    outcome.seed
-                );
-            }
-            let completed = completed.fetch_add(1, Ordering::Relaxed) + 1;
-            if completed.is_multiple_of(100) {
-                eprint!("\r{completed} of {} seeds", args.seeds);
-                let _ = std::io::stderr().flush();
-            }
-        },
-    );
+    let summary = search.run(args.first..args.first.saturating_add(args.seeds), |seed, outcome| {
+        let completed = completed.fetch_add(1, Ordering::Relaxed) + 1;
+        if completed.is_multiple_of(100) {
+            eprint!("\r{completed} of {} seeds ", args.seeds);
+        }
+        let Some(violation) = &outcome.violation else { return ControlFlow::Continue(()) };
+        println!("seed {seed}: {}", describe(violation));
+        if broken.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    });
     eprintln!();
+    for (seed, _) in summary.failed.iter().take(if broken.is_some() { 1 } else { SHRUNK_MAX }) {
+        let name = broken.map_or_else(|| format!("seed-{seed}"), str::to_owned);
+        save_shrunk(&search.script(*seed), search.options, &name)?;
+    }
+    if broken.is_none() && summary.failed.len() > SHRUNK_MAX {
+        println!("shrink the other seeds with: cargo xtask sim --seed SEED --shrink");
+    }
     report(&summary);
-    summary.failed.is_empty()
+    Ok(summary.failed.is_empty())
 }
 
 fn report(summary: &Summary) {
@@ -171,7 +208,10 @@ fn report(summary: &Summary) {
         "volumes reverted {}, backups restored {}, copies chosen by the operator {}, restarted Redis servers promoted {}",
         coverage.reverts, coverage.restores, coverage.choices, coverage.restarts_promoted
     );
-    println!("machines cloned {}, reverted to a memory snapshot {}", coverage.clones, coverage.snapshots);
+    println!(
+        "machines cloned {}, reverted to a memory snapshot {}, exits for a duplicate {}",
+        coverage.clones, coverage.snapshots, coverage.exits
+    );
     println!(
         "runs {}, violations {}, availability {:.1} %, transitions {}",
         summary.runs,
@@ -181,40 +221,32 @@ fn report(summary: &Summary) {
     );
 }
 
-fn mutations(args: &Args, threads: usize) -> bool {
-    let (mut broken, mut missed) = (0, 0);
-    let (effect_titles, effect_rule) =
-        if args.effects { (" by its effect alone | violated |", "---|---|") } else { ("", "") };
-    println!("| mutation | budget | seeds needed | violated |{effect_titles}");
-    println!("|---|---|---|---|{effect_rule}");
-    for rule @ Rule { text, budget, .. } in rules(args).filter(|rule| rule.budget > 0) {
-        let options = RunOptions {
-            broken: Some(text),
-            only: rule.scenario.and_then(|name| ScenarioKind::from_str(name, false).ok()),
-            only_databases: rule.concerns_databases(),
-            only_drains: rule.patches.iter().any(|(file, ..)| *file == "lease/drain.rs"),
-            ..RunOptions::default()
-        };
-        let detection = detect_mutation(options, *budget, args.first, threads);
-        broken += 1;
-        missed += u64::from(detection.is_none());
-        print!("| {text} | {budget} | {} |", cells(detection.as_ref()));
-        if args.effects {
-            let effect =
-                detect_mutation(RunOptions { by_effect: true, ..options }, *budget, args.first, threads);
-            print!(" {} |", cells(effect.as_ref()));
+/// Prints a row for each rule, or for one. Returns whether all were detected.
+fn show_mutations(only: Option<&Rule>) -> bool {
+    let rules: Vec<&Rule> =
+        all_rules().filter(|rule| only.is_none_or(|only| only.name == rule.name)).collect();
+    let missed = AtomicU64::new(0);
+    println!("| rule | takes of {TAKES} | violated |\n|---|---|---|");
+    in_parallel(0..rules.len() as u64, |index| {
+        let rule = rules[index as usize];
+        match detections(rule) {
+            Ok((count, first)) => println!("| {} | {count} | {} |", rule.name, first.invariant.text()),
+            Err(error) => {
+                missed.fetch_add(1, Ordering::Relaxed);
+                println!("| {} | FAILED | {error} |", rule.name);
+            }
         }
-        println!();
-    }
-    println!();
-    println!("mutations {broken}, missed {missed}");
+        ControlFlow::Continue(())
+    });
+    let missed = missed.into_inner();
+    println!("\nrules {}, failed {missed}", rules.len());
     missed == 0
 }
 
-/// Formats two table cells: the number of seeds needed, and the violated invariant.
-fn cells(detection: Option<&Detection>) -> String {
-    detection.map_or_else(
-        || "not caught | ".to_owned(),
-        |detection| format!("{} | {}", detection.seeds, detection.invariant.text()),
-    )
+/// Returns the number of takes that detect the broken rule, and the first violation.
+fn detections(rule: &Rule) -> Result<(usize, Violation), ReplayError> {
+    let script = catalog::read(&catalog::path(rule))?;
+    let takes = (0..TAKES).filter_map(|take| catalog::replay_take(rule, &script, take).transpose());
+    let violations = takes.collect::<Result<Vec<_>, _>>()?;
+    Ok((violations.len(), violations.into_iter().next().ok_or(ReplayError::Missed)?))
 }

@@ -1,0 +1,111 @@
+//! Simulates the clients' network, which is link 0: a switch with a port for each node, and one for the gateway.
+
+use agent_common::GroupSet;
+use agent_core::gateway::GatewayMonitor;
+
+use super::event_queue::SimEvent;
+use super::machine::Message;
+use super::plan::MS;
+use super::script::field::{ALL, GATEWAY, HOLDER, Set, members};
+use super::world::World;
+
+/// The resolution of the gateway probes' timers.
+const PROBE_TICK: u64 = 10 * MS;
+const CLAIM_INTERVAL: u64 = 100 * MS;
+
+impl World {
+    /// Gives a new agent the state of its port.
+    pub(super) fn start_lan(&mut self, node: u8) {
+        let port = &mut self.lan.ports[usize::from(node)];
+        port.monitor = GatewayMonitor::default();
+        // The nodes probe out of phase.
+        port.probes_from = self.now + self.noise.gateway.below(25 * PROBE_TICK);
+        if self.plan.has_gateway {
+            self.machines[usize::from(node)].send(Message::Gateway(port.monitor.status()));
+        }
+        if port.is_down {
+            self.report_carrier(node);
+        }
+    }
+
+    pub(super) fn set_carrier(&mut self, node: u8, is_up: bool) {
+        self.lan.ports[usize::from(node)].is_down = !is_up;
+        for other in (0..self.plan.total()).filter(|other| *other != node) {
+            let is_cut = !is_up || self.lan.ports[usize::from(other)].is_down;
+            self.net.path(node, other, 0).cut = is_cut;
+            self.net.path(other, node, 0).cut = is_cut;
+        }
+        self.report_carrier(node);
+    }
+
+    fn report_carrier(&mut self, node: u8) {
+        let is_down = self.lan.ports[usize::from(node)].is_down;
+        let groups = GroupSet(u64::from(is_down) * ((1 << self.plan.groups) - 1));
+        self.machines[usize::from(node)].send(Message::NoCarrier { groups });
+        self.wake(node);
+    }
+
+    pub(super) fn set_port_loss(&mut self, ports: Set, loss: u64, follows_holder: bool, only_probes: bool) {
+        if follows_holder {
+            self.lan.holder_loss = Some(loss);
+            return;
+        }
+        if ports & GATEWAY != 0 {
+            self.lan.gateway_loss = loss;
+        }
+        for node in members(self.resolve(ports)) {
+            let port = &mut self.lan.ports[usize::from(node)];
+            port.probe_loss = loss;
+            port.heartbeat_loss = if only_probes { 0 } else { loss };
+            for other in 0..self.plan.total() {
+                let [near, far] =
+                    [node, other].map(|end| 1000 - self.lan.ports[usize::from(end)].heartbeat_loss);
+                self.net.path(node, other, 0).loss = 1000 - near * far / 1000;
+                self.net.path(other, node, 0).loss = 1000 - near * far / 1000;
+            }
+        }
+    }
+
+    pub(super) fn restore_lan(&mut self) {
+        self.lan.holder_loss = None;
+        self.set_port_loss(ALL | GATEWAY, 0, false, false);
+        for node in 0..self.plan.total() {
+            if self.lan.ports[usize::from(node)].is_down {
+                self.set_carrier(node, true);
+            }
+        }
+    }
+
+    /// Sends the probes that are due.
+    pub(super) fn probe_gateway(&mut self) {
+        self.queue.schedule(self.now + PROBE_TICK, SimEvent::ProbeGateway);
+        if let Some(loss) = self.lan.holder_loss {
+            self.set_port_loss(ALL, 0, false, false);
+            self.set_port_loss(HOLDER, loss, false, false);
+        }
+        for node in 0..self.plan.total() {
+            let machine = &mut self.machines[usize::from(node)];
+            let port = &mut self.lan.ports[usize::from(node)];
+            let local = machine.clock.at(self.now);
+            if self.now < port.probes_from || local < port.monitor.due_at() {
+                continue;
+            }
+            port.monitor.probe(port.is_answered, local);
+            machine.send(Message::Gateway(port.monitor.status()));
+            let hops = [port.probe_loss, self.lan.gateway_loss, self.lan.gateway_loss, port.probe_loss];
+            port.is_answered = !port.is_down && hops.iter().all(|loss| !self.noise.gateway.chance(*loss));
+            self.wake(node);
+        }
+    }
+
+    /// Lets every node see another host's claims for the first virtual IP.
+    pub(super) fn claim_vip(&mut self, times: u8) {
+        for _ in 0..times {
+            for node in 0..self.plan.total() {
+                self.machines[usize::from(node)].send(Message::Conflict);
+                self.wake(node);
+            }
+            self.run_for(CLAIM_INTERVAL);
+        }
+    }
+}

@@ -1,0 +1,25 @@
+//! Holds the state of the clients' switch, which `lan` operates.
+
+use agent_core::gateway::GatewayMonitor;
+
+use super::packet::NODES;
+
+#[derive(Debug, Default)]
+pub(super) struct Lan {
+    pub(super) ports: [Port; NODES],
+    /// The loss at the gateway's port, and the loss that follows the holder, in permille.
+    pub(super) gateway_loss: u64,
+    pub(super) holder_loss: Option<u64>,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Port {
+    pub(super) is_down: bool,
+    /// In permille, for each direction.
+    pub(super) probe_loss: u64,
+    pub(super) heartbeat_loss: u64,
+    pub(super) monitor: GatewayMonitor,
+    pub(super) is_answered: bool,
+    /// The true time of the agent's first probe.
+    pub(super) probes_from: u64,
+}
