@@ -11,8 +11,17 @@ use pulldown_cmark::{Event, Options, Parser, Tag, TagEnd};
 
 use crate::{progress, setup::Need, shell, workspace::Workspace};
 
-const PAGES: [&str; 6] =
-    ["README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "CHANGELOG.md", "SECURITY.md", "docs"];
+const PAGES: [&str; 9] = [
+    "README.md",
+    "ARCHITECTURE.md",
+    "CONTRIBUTING.md",
+    "CHANGELOG.md",
+    "SECURITY.md",
+    "docs",
+    "bench",
+    "tests",
+    "xtask",
+];
 /// The directory outside `docs/` that its pages link to. The site has a copy at the same relative path.
 const LINKED: &str = "configs";
 

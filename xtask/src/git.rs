@@ -22,17 +22,6 @@ pub(crate) fn resolve(workspace: &Workspace, revision: &str) -> Result<String> {
     output(workspace, &["rev-parse", "--verify", &format!("{revision}^{{commit}}")])
 }
 
-/// Returns the changed paths, newest first: those of the work tree, then those of some hundred commits.
-pub(crate) fn changes(workspace: &Workspace) -> Result<Vec<Vec<String>>> {
-    const SEPARATOR: char = '\u{1e}';
-    let paths =
-        |text: &str| text.lines().filter(|line| !line.is_empty()).map(str::to_owned).collect::<Vec<_>>();
-    let mut uncommitted = paths(&output(workspace, &["diff", "--name-only", "--no-renames", "HEAD"])?);
-    uncommitted.extend(paths(&output(workspace, &["ls-files", "--others", "--exclude-standard"])?));
-    let log = output(workspace, &["log", "--max-count=300", "--name-only", "--no-renames", "--format=%x1e"])?;
-    Ok([uncommitted].into_iter().chain(log.split(SEPARATOR).skip(1).map(paths)).collect())
-}
-
 #[cfg(test)]
 pub(crate) mod testing {
     use std::fs;
@@ -75,25 +64,5 @@ pub(crate) mod testing {
             .unwrap();
             resolve(&self.workspace, "HEAD").unwrap()
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::{changes, testing::Repository};
-
-    #[test]
-    fn changes_are_listed_newest_first() {
-        let repository = Repository::new();
-        repository.write("old", "");
-        repository.commit();
-        for path in ["a", "b"] {
-            repository.write(path, "");
-            repository.commit();
-        }
-        repository.write("old", "edited");
-        repository.write("new", "");
-        let expected = [&["old", "new"][..], &["b"], &["a"], &["old"], &["tests/first"]];
-        assert_eq!(changes(&repository.workspace).unwrap(), expected);
     }
 }

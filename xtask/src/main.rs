@@ -71,8 +71,10 @@ enum Task {
     Layers,
     /// Build the documentation as a site, target/site/docs/index.html, and find dead links
     Docs,
-    /// Everything that a change must pass: format, layers, lints, documentation, dependencies, budgets, the default tier, and a share of the slower suites
-    Ci(ci::Args),
+    /// Everything that a change must pass: format, layers, lints, documentation, dependencies, budgets, and a fixed list of suites
+    Ci,
+    /// Fail if a security advisory applies to a dependency. Needs the network
+    Advisories,
     /// Build, then run a benchmark
     Bench(bench::Args),
     /// Run random faults on a database pair: `--seed S --minutes M --database D`
@@ -95,9 +97,10 @@ const DEMO_HELP: &str = "Options of the demonstration:
   --unprivileged          Run in a user namespace, without XDP, even if root is available";
 
 const SIM_HELP: &str = "Options of the simulator; `cargo xtask sim -- --help` has the rest:
-  --seeds N    How many seeds to run [default: 1000]
-  --seed S     Replay this seed alone, with a trace
-  --mutations  Break one rule at a time, and show which seed detects it";
+  --seeds N      How many random scripts to search; those that fail are shrunk and saved [default: 1000]
+  --script FILE  Replay this script, with a trace
+  --broken RULE  Break this rule of the core meanwhile
+  --mutations    Show how reliably each stored script detects its broken rule";
 
 fn main() -> ExitCode {
     let outcome = match env::var_os(dist::linker::REAL_LINKER) {
@@ -127,7 +130,8 @@ fn run(task: Task) -> Result<()> {
         Task::Release(args) => release::run(&workspace, &args),
         Task::Layers => layers::run(&workspace),
         Task::Docs => docs::run(&workspace),
-        Task::Ci(args) => ci::run(&workspace, &args),
+        Task::Ci => ci::run(&workspace),
+        Task::Advisories => ci::check_advisories(&workspace),
         Task::Chaos(args) => bench::chaos(&workspace, &args),
         Task::Bench(args) => bench::run(&workspace, &args),
     }

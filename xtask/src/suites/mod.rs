@@ -3,7 +3,7 @@
 
 mod inputs;
 mod passes;
-mod selection;
+mod shards;
 mod table;
 
 use anyhow::{Context as _, Result};
@@ -11,7 +11,7 @@ use anyhow::{Context as _, Result};
 pub(crate) use self::{
     inputs::Tree,
     passes::{Pass, Passes, require_passes},
-    selection::{Selection, select_for_ci},
+    shards::Shard,
     table::SUITES,
 };
 use crate::setup::Need;
@@ -29,11 +29,9 @@ pub(crate) const INTEGRATION_PACKAGE: &str = "agent-tests";
 pub(crate) enum Tier {
     /// `cargo xtask test`.
     Default,
-    /// Every run of `cargo xtask ci`.
-    Required,
-    /// `cargo xtask ci`, if its paths have changed or its pass is among the oldest.
+    /// `cargo xtask ci`.
     Ci,
-    /// `cargo xtask test --all`, and CI only if its paths have changed.
+    /// `cargo xtask test --all`.
     All,
     /// `cargo xtask test --long`.
     Long,
@@ -46,9 +44,6 @@ pub(crate) struct Suite {
     pub(crate) tier: Tier,
     pub(crate) work: Work,
     pub(crate) needs: &'static [Prerequisite],
-    /// Prefixes of the paths that it tests or reads, its main subject first. `DIRECTORY/*` leaves out
-    /// subdirectories. A change there, or in the files of its own integration tests, makes CI prefer it.
-    pub(crate) guards: &'static [&'static str],
     /// Estimated seconds that it adds to a run on two cores. Each run also prints the measured figure.
     pub(crate) seconds: u32,
 }
@@ -93,7 +88,6 @@ impl Tier {
     pub(crate) const fn name(self) -> &'static str {
         match self {
             Self::Default => "default",
-            Self::Required => "required",
             Self::Ci => "ci",
             Self::All => "all",
             Self::Long => "long",
@@ -104,7 +98,7 @@ impl Tier {
     pub(crate) const fn budget(self) -> Option<f64> {
         match self {
             Self::Default => Some(15.0),
-            Self::Required | Self::Ci => Some(30.0),
+            Self::Ci => Some(40.0),
             Self::All | Self::Long => None,
         }
     }
@@ -127,22 +121,6 @@ impl Suite {
     pub(crate) fn packages(&self) -> impl Iterator<Item = &'static str> {
         let roots = self.modules().iter().filter_map(|module| module.split("::").next());
         roots.map(|root| if root == INTEGRATION { INTEGRATION_PACKAGE } else { root })
-    }
-
-    /// Returns the index of the first guard that matches a path, or 0 for a file of the suite's own tests.
-    fn guard_rank(&self, path: &str) -> Option<usize> {
-        let file = path.strip_prefix("tests/tests/").and_then(|file| file.strip_suffix(".rs"));
-        let is_own = file.is_some_and(|file| {
-            self.modules().iter().any(|module| contains(&file.replace('/', "::"), module))
-        });
-        if is_own { Some(0) } else { self.guards.iter().position(|guard| guard_matches(guard, path)) }
-    }
-}
-
-fn guard_matches(guard: &str, path: &str) -> bool {
-    match guard.strip_suffix('*') {
-        Some(directory) => path.strip_prefix(directory).is_some_and(|name| !name.contains('/')),
-        None => path.starts_with(guard),
     }
 }
 
@@ -186,7 +164,6 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
-    use crate::workspace::Workspace;
 
     pub(super) const fn suite(name: &'static str, modules: &'static [&'static str]) -> Suite {
         Suite {
@@ -195,7 +172,6 @@ mod tests {
             tier: Tier::Ci,
             work: Work::Tests(Load::Compute, modules),
             needs: &[],
-            guards: &[],
             seconds: 100,
         }
     }
@@ -221,24 +197,6 @@ mod tests {
         for suite in SUITES {
             assert!(names.insert(suite.name), "{}", suite.name);
             suite.modules().iter().for_each(|module| assert!(modules.insert(module), "{module}"));
-        }
-    }
-
-    #[test]
-    fn each_suite_has_guards_and_each_guard_matches_a_file() {
-        let workspace = Workspace::locate().unwrap();
-        for suite in SUITES {
-            assert!(!suite.guards.is_empty(), "{} guards nothing", suite.name);
-            for guard in suite.guards {
-                let path = workspace.root().join(guard.trim_end_matches('*'));
-                let siblings = path.parent().unwrap().read_dir().into_iter().flatten().flatten();
-                let mut paths = siblings.map(|entry| entry.path().display().to_string());
-                assert!(
-                    path.exists() || paths.any(|file| file.starts_with(&*path.to_string_lossy())),
-                    "{}: {guard}",
-                    suite.name
-                );
-            }
         }
     }
 }

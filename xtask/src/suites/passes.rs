@@ -4,33 +4,29 @@ use std::{collections::BTreeMap, fmt::Write as _, fs, io::ErrorKind};
 
 use anyhow::{Context as _, Result, bail, ensure};
 
-use super::{
-    PASSES, Suite, Tier,
-    inputs::{Fingerprint, Tree},
-    names,
-};
+use super::{PASSES, Suite, Tier, inputs::Tree, names};
 use crate::{shell, workspace::Workspace};
 
 const HEADER: &str = "\
 # The last pass of each suite. `cargo xtask test` writes this file with --all, --long and --suite.
-# suite                time                 inputs           guarded files    seed
+# suite                time                 code             manual           seed
 ";
 
 #[derive(Default)]
 pub(crate) struct Passes(pub(super) BTreeMap<String, Pass>);
 
 pub(crate) struct Pass {
-    /// In UTC and in the format of RFC 3339, so that it sorts as text.
+    /// In UTC and in the format of RFC 3339.
     pub(super) time: String,
-    pub(super) fingerprint: Fingerprint,
+    pub(super) tree: Tree,
     pub(super) seed: String,
 }
 
 impl Pass {
     /// Returns a pass that has just ended.
-    pub(crate) fn new(fingerprint: Fingerprint, seed: u64) -> Result<Self> {
+    pub(crate) fn new(tree: Tree, seed: u64) -> Result<Self> {
         let time = shell::output(shell::command("date").args(["-u", "+%FT%TZ"]))?;
-        Ok(Self { time, fingerprint, seed: seed.to_string() })
+        Ok(Self { time, tree, seed: seed.to_string() })
     }
 }
 
@@ -46,10 +42,10 @@ impl Passes {
                 continue;
             }
             let words: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
-            let Ok([suite, time, inputs, guarded, seed]) = <[String; 5]>::try_from(words) else {
+            let Ok([suite, time, code, manual, seed]) = <[String; 5]>::try_from(words) else {
                 bail!("{PASSES}:{number} is not the record of a pass: delete that line");
             };
-            passes.insert(suite, Pass { time, fingerprint: Fingerprint { inputs, guarded }, seed });
+            passes.insert(suite, Pass { time, tree: Tree { code, manual }, seed });
         }
         Ok(Self(passes))
     }
@@ -62,8 +58,8 @@ impl Passes {
         passes.remove(suite.name);
         passes.extend(pass.map(|pass| (suite.name.to_owned(), pass)));
         let mut text = HEADER.to_owned();
-        for (name, Pass { time, fingerprint: Fingerprint { inputs, guarded }, seed }) in passes {
-            writeln!(text, "{name:<22} {time} {inputs} {guarded} {seed}")?;
+        for (name, Pass { time, tree: Tree { code, manual }, seed }) in passes {
+            writeln!(text, "{name:<22} {time} {code} {manual} {seed}")?;
         }
         let file = workspace.root().join(PASSES);
         let temporary = file.with_extension("new");
@@ -78,7 +74,7 @@ impl Passes {
 
     /// Returns whether the suite has passed with the inputs that it has in `tree`.
     pub(crate) fn is_current(&self, suite: &Suite, tree: &Tree) -> bool {
-        self.last(suite).is_some_and(|pass| pass.fingerprint.inputs == tree.fingerprint(suite).inputs)
+        self.last(suite).is_some_and(|pass| pass.tree.is_same_for(suite, tree))
     }
 }
 
@@ -103,18 +99,15 @@ mod tests {
     use super::*;
     use crate::{git::testing::Repository, suites::tests::suite};
 
-    static SUITES: [Suite; 3] = [
-        suite("one", &[]),
-        Suite { guards: &["docs/two.md"], ..suite("two", &[]) },
-        Suite { tier: Tier::Long, ..suite("long", &[]) },
-    ];
+    static SUITES: [Suite; 3] =
+        [suite("one", &[]), suite("unit", &[]), Suite { tier: Tier::Long, ..suite("long", &[]) }];
 
     /// Checks which suites a release would lack, and lets those pass.
     fn expect_missing(workspace: &Workspace, expected: &str) {
         let error = require_passes(workspace, &SUITES).unwrap_err().to_string();
         assert!(error.contains(&format!(": {expected}. ")), "{error}");
         for suite in SUITES.iter().filter(|suite| expected.contains(suite.name)) {
-            let pass = Pass::new(Tree::read(workspace).unwrap().fingerprint(suite), 1).unwrap();
+            let pass = Pass::new(Tree::read(workspace).unwrap(), 1).unwrap();
             Passes::store(workspace, suite, Some(pass)).unwrap();
         }
         require_passes(workspace, &SUITES).unwrap();
@@ -125,23 +118,22 @@ mod tests {
         let repository = Repository::new();
         let workspace = &repository.workspace;
         repository.write("agent/lib.rs", "tested, and not committed yet");
-        expect_missing(workspace, "one,two");
+        expect_missing(workspace, "one,unit");
         repository.write("CHANGELOG.md", "no suite reads it");
         repository.commit();
         require_passes(workspace, &SUITES).unwrap();
 
         for (path, expected) in
-            [("agent/lib.rs", "one,two"), ("agent/\"new\".rs", "one,two"), ("docs/two.md", "two")]
+            [("agent/lib.rs", "one,unit"), ("agent/\"new\".rs", "one,unit"), ("docs/faq.md", "unit")]
         {
             repository.write(path, "untested");
             expect_missing(workspace, expected);
         }
         let file = workspace.root().join("agent/lib.rs");
         fs::set_permissions(&file, fs::Permissions::from_mode(0o755)).unwrap();
-        expect_missing(workspace, "one,two");
+        expect_missing(workspace, "one,unit");
         fs::remove_file(file).unwrap();
-        expect_missing(workspace, "one,two");
-        assert!(require_passes(workspace, &[suite("one", &["another::module"])]).is_err());
+        expect_missing(workspace, "one,unit");
     }
 
     #[test]

@@ -15,49 +15,11 @@ use crate::setup::Need::{
     Repositories, Routers, Services, Valkey, Web,
 };
 
-const GATEWAY_GUARDS: &[&str] = &[
-    "agent/core/src/base/gateway.rs",
-    "agent/core/src/peers/",
-    "agent/daemon/src/heartbeat/gateways.rs",
-    "agent/kernel/src/net/gateway.rs",
-    "agent/cli/src/check/client_network.rs",
-];
 const AGENTS: &[Prerequisite] = &[Root, Installed(NetTools), Agent];
 const DATABASES: &[Prerequisite] = &[Root, Installed(NetTools), Installed(Databases), Agent];
 const HAPROXY: &[Prerequisite] = &[Root, Installed(NetTools), Installed(Haproxy), Agent];
 const SERVICES: &[Prerequisite] = &[Root, Installed(NetTools), Installed(Services), Agent];
 const WEB: &[Prerequisite] = &[Root, Installed(NetTools), Installed(Web), Agent];
-
-const EVERYTHING: &str = "";
-const CONTROLLER: &str = "agent/core/src/replication/";
-const ENGINES: &str = "agent/services/src/databases/";
-/// The code that all engines share.
-const RUNNER: &str = "agent/services/src/databases/*";
-const POSTGRESQL: &str = "agent/services/src/databases/postgresql/";
-const MARIADB: &str = "agent/services/src/databases/mariadb/";
-const REDIS: &str = "agent/services/src/databases/redis/";
-
-/// Expands to the guards of a part of the scenario matrix: its own subjects, and what all parts use.
-macro_rules! scenario_guards {
-    ($($subject:expr),*) => {
-        &[
-            $($subject,)*
-            "tests/tests/integration/scenarios",
-            "agent/daemon/src/control/",
-            "agent/core/src/lease/",
-            "agent/core/src/reports/",
-            "configs/",
-            "docs/guides/cloud-load-balancer.md",
-            "docs/guides/drain.md",
-            "docs/guides/cluster.md",
-            "docs/guides/load-balancer.md",
-            "docs/guides/routed.md",
-            "docs/migration.md",
-            "docs/services.md",
-            "docs/start.md",
-        ]
-    };
-}
 
 pub(crate) static SUITES: &[Suite] = &[
     Suite {
@@ -86,7 +48,6 @@ pub(crate) static SUITES: &[Suite] = &[
             ],
         ),
         needs: &[],
-        guards: &[EVERYTHING],
         seconds: 55,
     },
     Suite {
@@ -95,7 +56,6 @@ pub(crate) static SUITES: &[Suite] = &[
         tier: Tier::Default,
         work: Tests(Compute, &["simulator"]),
         needs: &[],
-        guards: &["agent/core/", "tests/simulator/"],
         seconds: 20,
     },
     Suite {
@@ -113,7 +73,6 @@ pub(crate) static SUITES: &[Suite] = &[
             ],
         ),
         needs: &[Root],
-        guards: &["agent-ebpf/", "agent-common/"],
         seconds: 10,
     },
     Suite {
@@ -136,7 +95,6 @@ pub(crate) static SUITES: &[Suite] = &[
             ],
         ),
         needs: &[],
-        guards: &["agent/"],
         seconds: 25,
     },
     Suite {
@@ -165,12 +123,6 @@ pub(crate) static SUITES: &[Suite] = &[
             ],
         ),
         needs: AGENTS,
-        guards: &[
-            "agent/daemon/src/",
-            "agent/kernel/",
-            "agent/cli/src/",
-            "tests/tests/integration/drain/fixture.rs",
-        ],
         seconds: 70,
     },
     Suite {
@@ -179,41 +131,34 @@ pub(crate) static SUITES: &[Suite] = &[
         tier: Tier::Default,
         work: Tests(Percent(70), &["integration::package", "integration::systemd::smoke"]),
         needs: &[Root, Installed(NetTools), Package],
-        guards: &["configs/", "docs/"],
         seconds: 15,
     },
     Suite {
         name: "engines",
         about: "One test each of PostgreSQL, MariaDB and Redis",
-        tier: Tier::Required,
+        tier: Tier::Ci,
         work: Tests(
             Percent(70),
             &["integration::mariadb::smoke", "integration::postgresql::smoke", "integration::redis::smoke"],
         ),
         needs: &[Root, Installed(NetTools), Installed(Databases), Package],
-        guards: &[
-            "configs/",
-            ENGINES,
-            "docs/mariadb.md",
-            "docs/mysql.md",
-            "docs/postgresql.md",
-            "docs/redis.md",
-        ],
         seconds: 55,
     },
     Suite {
         name: "upgrade",
         about: "A rolling upgrade from the last release, and back",
-        tier: Tier::Required,
+        tier: Tier::Ci,
         work: Tests(Percent(46), &["integration::release", "integration::probe_port::rollback"]),
         needs: &[Root, Installed(NetTools), Agent, Release(LAST)],
-        guards: &[
-            "agent/daemon/src/handover/",
-            "agent-common/",
-            "agent/api/",
-            "tests/tests/integration/hosts.rs",
-        ],
         seconds: 20,
+    },
+    Suite {
+        name: "mutations",
+        about: "The script of each mutation and regression detects it",
+        tier: Tier::Ci,
+        work: Tests(Compute, &["simulator::catalog_tests"]),
+        needs: &[],
+        seconds: 30,
     },
     Suite {
         name: "changes",
@@ -232,7 +177,6 @@ pub(crate) static SUITES: &[Suite] = &[
             ],
         ),
         needs: AGENTS,
-        guards: &["agent/daemon/src/", "agent/kernel/", "agent/cli/src/"],
         seconds: 105,
     },
     Suite {
@@ -244,144 +188,7 @@ pub(crate) static SUITES: &[Suite] = &[
             &["integration::diagnosis", "integration::links", "integration::probe_port"],
         ),
         needs: AGENTS,
-        guards: &["agent/daemon/src/", "agent/kernel/", "agent/cli/src/"],
         seconds: 35,
-    },
-    Suite {
-        name: "simulated-faults",
-        about: "Long simulations of flapping carriers, lossy ports and failing checks",
-        tier: Tier::Ci,
-        work: Tests(
-            Compute,
-            &["simulator::carrier_tests", "simulator::health_tests", "simulator::path_tests"],
-        ),
-        needs: &[],
-        guards: &["agent/core/", "tests/simulator/"],
-        seconds: 20,
-    },
-    Suite {
-        name: "push",
-        about: "`push` between local processes",
-        tier: Tier::Ci,
-        work: Tests(Percent(25), &["xbeat::push"]),
-        needs: &[],
-        guards: &["agent/cli/src/push/", "agent/cli/src/change/", "agent/cli/tests/"],
-        seconds: 25,
-    },
-    Suite {
-        name: "keys",
-        about: "Real agents join a cluster, and change their keys",
-        tier: Tier::Ci,
-        work: Tests(Percent(35), &["integration::join", "integration::keys"]),
-        needs: AGENTS,
-        guards: &["agent/config/src/keys", "agent/cli/src/join", "agent/daemon/src/"],
-        seconds: 10,
-    },
-    Suite {
-        name: "timing",
-        about: "Timing tests: measured outages, idle cost, short deadtimes",
-        tier: Tier::Ci,
-        work: Tests(
-            Alone,
-            &[
-                "integration::failover::timing",
-                "integration::fixtures::timing",
-                "integration::interface_changes::timing",
-                "integration::init::timing",
-                "integration::interfaces::timing",
-                "integration::loss",
-            ],
-        ),
-        needs: AGENTS,
-        guards: &[
-            "agent/daemon/src/heartbeat/",
-            "agent/core/src/groups/outage.rs",
-            "agent-ebpf/src/bin/loss.rs",
-        ],
-        seconds: 50,
-    },
-    Suite {
-        name: "stalls",
-        about: "Stalled nodes with fence devices, and `xbeat tune`",
-        tier: Tier::Ci,
-        work: Tests(Percent(25), &["integration::stall", "integration::tune"]),
-        needs: AGENTS,
-        guards: &[
-            "agent/daemon/src/control/heartbeat_gaps",
-            "agent/cli/src/client/tune.rs",
-            "agent/core/src/lease/exclusive.rs",
-        ],
-        seconds: 15,
-    },
-    Suite {
-        name: "membership",
-        about: "A pair gets its third node, in every order",
-        tier: Tier::Ci,
-        work: Tests(Percent(60), &["integration::third_node"]),
-        needs: AGENTS,
-        guards: &["agent/core/src/votes/", "agent/config/src/voters.rs"],
-        seconds: 25,
-    },
-    Suite {
-        name: "hosts",
-        about: "Unusual networks and interfaces: routed links, lone virtual IPs, bridges, thousands of interfaces",
-        tier: Tier::Ci,
-        work: Tests(Percent(35), &["integration::hosts"]),
-        needs: AGENTS,
-        guards: &[
-            "agent/kernel/src/xdp/",
-            "agent/kernel/src/net/",
-            "agent/daemon/src/addresses/",
-            "agent/daemon/src/heartbeat/",
-            "agent/cli/src/check/",
-            "agent/cli/src/doctor/",
-            "tests/tests/integration/doctor.rs",
-            "tests/tests/integration/gate.rs",
-            "tests/tests/integration/hosts/",
-        ],
-        seconds: 70,
-    },
-    Suite {
-        name: "gateways",
-        about: "The gateway probe, and faults that clients do not feel",
-        tier: Tier::Ci,
-        work: Tests(Percent(15), &["integration::gateways"]),
-        needs: AGENTS,
-        guards: GATEWAY_GUARDS,
-        seconds: 50,
-    },
-    Suite {
-        name: "packet-loss",
-        about: "Retransmission, and heartbeats while ARP is lost",
-        tier: Tier::Ci,
-        work: Tests(Percent(10), &["integration::packet_loss"]),
-        needs: AGENTS,
-        guards: &["agent/core/src/node/poller.rs", "agent/daemon/src/heartbeat/net/sockets.rs"],
-        seconds: 25,
-    },
-    Suite {
-        name: "routed",
-        about: "Routed virtual IPs across racks, with BIRD and FRR",
-        tier: Tier::Ci,
-        work: Tests(Percent(35), &["integration::routed", "integration::routed_sessions"]),
-        needs: &[Root, Installed(NetTools), Installed(Routers), Agent, Release(LAST)],
-        guards: &["agent/daemon/src/bgp/", "docs/guides/routed.md", "tests/tests/integration/probe_port.rs"],
-        seconds: 60,
-    },
-    Suite {
-        name: "routed-networks",
-        about: "Routed virtual IPs beyond the end of the bid, and with other kinds of peers",
-        tier: Tier::Ci,
-        work: Tests(Percent(35), &["integration::routed_bids", "integration::routed_peers"]),
-        needs: &[Root, Installed(NetTools), Installed(Routers), Agent, Release(V0_3)],
-        guards: &[
-            "agent/daemon/src/bgp/",
-            "docs/guides/routed.md",
-            "tests/tests/integration/probe_port.rs",
-            "tests/tests/integration/routed.rs",
-            "tests/tests/integration/routed_sessions.rs",
-        ],
-        seconds: 60,
     },
     Suite {
         name: "scenarios-vip",
@@ -398,7 +205,6 @@ pub(crate) static SUITES: &[Suite] = &[
             ],
         ),
         needs: WEB,
-        guards: scenario_guards!("agent/daemon/src/heartbeat/", "agent/daemon/src/addresses/"),
         seconds: 420,
     },
     Suite {
@@ -410,13 +216,113 @@ pub(crate) static SUITES: &[Suite] = &[
             &["integration::scenarios::cells::haproxy", "integration::scenarios::cells::imported"],
         ),
         needs: WEB,
-        guards: scenario_guards!("agent/services/src/group/checks/", "agent/config/src/import/"),
         seconds: 240,
+    },
+    Suite {
+        name: "simulated-faults",
+        about: "Long simulations of flapping carriers, lossy ports and failing checks",
+        tier: Tier::All,
+        work: Tests(
+            Compute,
+            &["simulator::carrier_tests", "simulator::health_tests", "simulator::path_tests"],
+        ),
+        needs: &[],
+        seconds: 20,
+    },
+    Suite {
+        name: "push",
+        about: "`push` between local processes",
+        tier: Tier::All,
+        work: Tests(Percent(25), &["xbeat::push"]),
+        needs: &[],
+        seconds: 25,
+    },
+    Suite {
+        name: "keys",
+        about: "Real agents join a cluster, and change their keys",
+        tier: Tier::All,
+        work: Tests(Percent(35), &["integration::join", "integration::keys"]),
+        needs: AGENTS,
+        seconds: 10,
+    },
+    Suite {
+        name: "timing",
+        about: "Timing tests: measured outages, idle cost, short deadtimes",
+        tier: Tier::All,
+        work: Tests(
+            Alone,
+            &[
+                "integration::failover::timing",
+                "integration::fixtures::timing",
+                "integration::interface_changes::timing",
+                "integration::init::timing",
+                "integration::interfaces::timing",
+                "integration::loss",
+            ],
+        ),
+        needs: AGENTS,
+        seconds: 50,
+    },
+    Suite {
+        name: "stalls",
+        about: "Stalled nodes with fence devices, and `xbeat tune`",
+        tier: Tier::All,
+        work: Tests(Percent(25), &["integration::stall", "integration::tune"]),
+        needs: AGENTS,
+        seconds: 15,
+    },
+    Suite {
+        name: "membership",
+        about: "A pair gets its third node, in every order",
+        tier: Tier::All,
+        work: Tests(Percent(60), &["integration::third_node"]),
+        needs: AGENTS,
+        seconds: 25,
+    },
+    Suite {
+        name: "hosts",
+        about: "Unusual networks and interfaces: routed links, lone virtual IPs, bridges, thousands of interfaces",
+        tier: Tier::All,
+        work: Tests(Percent(35), &["integration::hosts"]),
+        needs: AGENTS,
+        seconds: 70,
+    },
+    Suite {
+        name: "gateways",
+        about: "The gateway probe, and faults that clients do not feel",
+        tier: Tier::All,
+        work: Tests(Percent(15), &["integration::gateways"]),
+        needs: AGENTS,
+        seconds: 50,
+    },
+    Suite {
+        name: "packet-loss",
+        about: "Retransmission, and heartbeats while ARP is lost",
+        tier: Tier::All,
+        work: Tests(Percent(10), &["integration::packet_loss"]),
+        needs: AGENTS,
+        seconds: 25,
+    },
+    Suite {
+        name: "routed",
+        about: "Routed virtual IPs across racks, with BIRD and FRR",
+        tier: Tier::All,
+        work: Tests(Percent(35), &["integration::routed", "integration::routed_sessions"]),
+        needs: &[Root, Installed(NetTools), Installed(Routers), Agent, Release(LAST)],
+        seconds: 60,
+    },
+    Suite {
+        name: "routed-networks",
+        about: "Routed virtual IPs beyond the end of the bid, and with other kinds of peers",
+        tier: Tier::All,
+        work: Tests(Percent(35), &["integration::routed_bids", "integration::routed_peers"]),
+        needs: &[Root, Installed(NetTools), Installed(Routers), Agent, Release(V0_3)],
+        seconds: 60,
     },
     Suite {
         name: "scenarios-services",
         about: "The scenario matrix for a managed service, also behind a probe port",
-        tier: Tier::Ci,
+        tier: Tier::All,
         work: Tests(
             Percent(15),
             &[
@@ -426,13 +332,12 @@ pub(crate) static SUITES: &[Suite] = &[
             ],
         ),
         needs: WEB,
-        guards: scenario_guards!("agent/services/src/group/", "agent/daemon/src/probe_ports/"),
         seconds: 160,
     },
     Suite {
         name: "scenarios-routed",
         about: "The scenario matrix for a routed virtual IP",
-        tier: Tier::Ci,
+        tier: Tier::All,
         work: Tests(
             Percent(15),
             &[
@@ -442,22 +347,20 @@ pub(crate) static SUITES: &[Suite] = &[
             ],
         ),
         needs: &[Root, Installed(NetTools), Installed(Routers), Installed(Web), Agent],
-        guards: scenario_guards!("agent/daemon/src/bgp/"),
         seconds: 110,
     },
     Suite {
         name: "scenarios-postgresql",
         about: "The scenario matrix for PostgreSQL",
-        tier: Tier::Ci,
+        tier: Tier::All,
         work: Tests(Percent(45), &["integration::scenarios::cells::postgresql"]),
         needs: DATABASES,
-        guards: scenario_guards!(CONTROLLER, POSTGRESQL),
         seconds: 230,
     },
     Suite {
         name: "monitoring",
         about: "Probes, health checks, notifications, lost clients and drills",
-        tier: Tier::Ci,
+        tier: Tier::All,
         work: Tests(
             Percent(20),
             &[
@@ -471,53 +374,36 @@ pub(crate) static SUITES: &[Suite] = &[
             ],
         ),
         needs: AGENTS,
-        guards: &[
-            "agent/cli/src/notice/",
-            "agent/cli/src/drill",
-            "agent/daemon/src/control/",
-            "agent/daemon/src/connections/",
-            "agent/services/src/group/checks/",
-            "agent/services/src/sidecars/",
-            "docs/postgresql.md",
-        ],
         seconds: 45,
     },
     Suite {
         name: "outputs",
         about: "The metrics and the status of the last release and of this one, in the same cluster states",
-        tier: Tier::Ci,
+        tier: Tier::All,
         work: Tests(Percent(25), &["integration::release_outputs"]),
         needs: &[Root, Installed(NetTools), Agent, Release(LAST)],
-        guards: &["agent/daemon/src/control/status/", "agent/daemon/src/control/problems", "agent/api/"],
         seconds: 90,
     },
     Suite {
         name: "why",
         about: "Twenty faults, and the cause and outage that each node reports",
-        tier: Tier::Ci,
+        tier: Tier::All,
         work: Tests(Alone, &["integration::why"]),
         needs: AGENTS,
-        guards: &[
-            "agent/daemon/src/control/transitions",
-            "agent/api/src/transitions.rs",
-            "agent/api/src/history/",
-            "agent/core/src/reports/",
-        ],
         seconds: 60,
     },
     Suite {
         name: "web",
         about: "The web page, in Chromium",
-        tier: Tier::Ci,
+        tier: Tier::All,
         work: Tests(Percent(60), &["integration::web"]),
         needs: &[Root, Installed(NetTools), Installed(Browser), Agent],
-        guards: &["agent/cli/src/web"],
         seconds: 15,
     },
     Suite {
         name: "systemd",
         about: "The units, and services under a real systemd",
-        tier: Tier::Ci,
+        tier: Tier::All,
         work: Tests(
             Percent(35),
             &[
@@ -539,155 +425,101 @@ pub(crate) static SUITES: &[Suite] = &[
             ],
         ),
         needs: SERVICES,
-        guards: &[
-            "agent/services/src/executor/",
-            "agent/services/src/group/",
-            "agent/services/src/resources/",
-            "agent/services/src/sequence/",
-            "agent/daemon/src/executor/",
-            "configs/xbeat",
-            "docs/configuration.md",
-            "docs/services.md",
-        ],
         seconds: 90,
     },
     Suite {
         name: "hooks",
         about: "Hooks and the processes of checks, through crashes and restarts",
-        tier: Tier::Ci,
+        tier: Tier::All,
         work: Tests(Percent(25), &["integration::check_processes", "integration::hooks"]),
         needs: &[Root, Installed(NetTools), Agent, Release(LAST)],
-        guards: &[
-            "agent/services/src/sidecars/",
-            "agent/services/src/group/checks/",
-            "agent/services/src/executor/",
-            "agent/daemon/src/executor/",
-            "configs/xbeat",
-        ],
         seconds: 60,
     },
     Suite {
         name: "fencing",
         about: "One writer on a shared disk, with real fence agents and etcd",
-        tier: Tier::Ci,
+        tier: Tier::All,
         work: Tests(Percent(45), &["integration::fabric", "integration::fence"]),
         needs: SERVICES,
-        guards: &[
-            "agent/services/src/fencing/",
-            "agent/core/src/lease/exclusive.rs",
-            "agent/core/src/lease/writers.rs",
-            "agent/core/src/votes/etcd_vote.rs",
-        ],
         seconds: 50,
     },
     Suite {
         name: "haproxy",
         about: "The guide on load balancers, with HAProxy",
-        tier: Tier::Ci,
+        tier: Tier::All,
         work: Tests(Percent(35), &["integration::probe_port::haproxy"]),
         needs: HAPROXY,
-        guards: &["agent/daemon/src/probe_ports/", "docs/guides/cloud-load-balancer.md"],
         seconds: 10,
     },
     Suite {
         name: "operations",
         about: "`push`, `reboot`, and the pages on migration and firewalls",
-        tier: Tier::Ci,
+        tier: Tier::All,
         work: Tests(
             Percent(50),
             &["integration::migration", "integration::guides", "integration::push", "integration::reboot"],
         ),
         needs: SERVICES,
-        guards: &[
-            "agent/cli/src/change/",
-            "agent/cli/src/push",
-            "agent/cli/src/reboot",
-            "agent/config/src/import",
-            "docs/guides/cluster.md",
-            "docs/guides/firewall.md",
-            "docs/guides/updates.md",
-            "docs/guides/virtual-mac.md",
-            "docs/migration.md",
-        ],
         seconds: 85,
     },
     Suite {
         name: "packages",
         about: "`init` and `join` from a package, and repositories for apt and dnf",
-        tier: Tier::Ci,
+        tier: Tier::All,
         work: Tests(Percent(70), &["integration::init::machines", "integration::repository"]),
         needs: &[Root, Installed(NetTools), Installed(Repositories), Installed(Services), Package],
-        guards: &["xtask/src/dist", "configs/package/", "agent/cli/src/init", "agent/config/src/setup"],
         seconds: 30,
     },
     Suite {
         name: "postgresql-driver",
         about: "The PostgreSQL driver with real servers, without agents",
-        tier: Tier::Ci,
+        tier: Tier::All,
         work: Tests(
             Percent(45),
             &["agent-services::databases::postgresql::tests", "agent-services::databases::redis::tls"],
         ),
         needs: &[Root, Installed(Databases), Installed(Postgresql17)],
-        guards: &[
-            POSTGRESQL,
-            "agent/services/src/databases/owner/",
-            "agent/services/src/databases/redis/tls.rs",
-            RUNNER,
-            CONTROLLER,
-        ],
         seconds: 270,
     },
     Suite {
         name: "postgresql",
         about: "PostgreSQL pairs on machines",
-        tier: Tier::Ci,
+        tier: Tier::All,
         work: Tests(
             Percent(70),
             &["integration::drill::machines", "integration::postgresql", "integration::replica"],
         ),
         needs: DATABASES,
-        guards: &[POSTGRESQL, RUNNER, CONTROLLER, "docs/postgresql.md"],
         seconds: 215,
     },
     Suite {
         name: "mariadb",
         about: "MariaDB pairs on machines",
-        tier: Tier::Ci,
+        tier: Tier::All,
         work: Tests(
             Percent(50),
             &["integration::mariadb", "integration::mariadb_backlog", "integration::mariadb_operations"],
         ),
         needs: DATABASES,
-        guards: &[MARIADB, RUNNER, CONTROLLER, "docs/mariadb.md", "docs/mysql.md"],
         seconds: 160,
     },
     Suite {
         name: "redis",
         about: "Redis pairs on machines",
-        tier: Tier::Ci,
+        tier: Tier::All,
         work: Tests(Percent(35), &["integration::redis", "integration::redis_restart"]),
         needs: DATABASES,
-        guards: &[REDIS, RUNNER, CONTROLLER],
         seconds: 95,
     },
     Suite {
         name: "database-upgrade",
         about: "Database pairs are upgraded from the last release, and rolled back",
-        tier: Tier::Ci,
+        tier: Tier::All,
         work: Tests(
             Percent(70),
             &["integration::mariadb_upgrade", "integration::redis_upgrade", "integration::release_databases"],
         ),
         needs: &[Root, Installed(NetTools), Installed(Databases), Agent, Release(LAST)],
-        guards: &[
-            "agent/api/src/executor/",
-            "agent/daemon/src/handover/",
-            "agent/services/src/databases/state_file.rs",
-            "agent/services/src/databases/mariadb/option_files.rs",
-            "docs/mariadb.md",
-            "docs/postgresql.md",
-        ],
         seconds: 100,
     },
     Suite {
@@ -696,14 +528,6 @@ pub(crate) static SUITES: &[Suite] = &[
         tier: Tier::All,
         work: Tests(Percent(35), &["integration::drain", "integration::demo::drain"]),
         needs: &[Root, Installed(NetTools), Agent, Release(V0_4)],
-        guards: &[
-            "agent/daemon/src/connections/",
-            "agent-ebpf/src/drain/",
-            "agent/core/src/lease/drain.rs",
-            "tests/tests/integration/drain/",
-            "docs/guides/drain.md",
-            "docs/guides/load-balancer.md",
-        ],
         seconds: 90,
     },
     Suite {
@@ -712,11 +536,6 @@ pub(crate) static SUITES: &[Suite] = &[
         tier: Tier::All,
         work: Tests(Percent(70), &["integration::drain::recipes"]),
         needs: &[Root, Installed(NetTools), Installed(Web), Installed(HttpClients), Agent],
-        guards: &[
-            "docs/guides/drain.md",
-            "docs/guides/load-balancer.md",
-            "agent/daemon/src/connections/drain/",
-        ],
         seconds: 90,
     },
     Suite {
@@ -725,7 +544,6 @@ pub(crate) static SUITES: &[Suite] = &[
         tier: Tier::All,
         work: Tests(Percent(15), &["integration::scenarios::cells::drain"]),
         needs: WEB,
-        guards: scenario_guards!("agent/daemon/src/connections/drain/", "agent-ebpf/src/drain/"),
         seconds: 200,
     },
     Suite {
@@ -734,11 +552,6 @@ pub(crate) static SUITES: &[Suite] = &[
         tier: Tier::All,
         work: Tests(Percent(10), &["integration::scenarios::differential"]),
         needs: SERVICES,
-        guards: scenario_guards!(
-            "agent/config/src/import/",
-            "agent/cli/src/import",
-            "agent/services/src/sidecars/"
-        ),
         seconds: 360,
     },
     Suite {
@@ -747,17 +560,7 @@ pub(crate) static SUITES: &[Suite] = &[
         tier: Tier::All,
         work: Command("build-ebpf --check"),
         needs: &[Installed(EbpfRust), Installed(BpfLinker)],
-        guards: &["agent-ebpf/", "agent-common/src/", "agent/kernel/ebpf/", "tests/ebpf/"],
         seconds: 150,
-    },
-    Suite {
-        name: "mutations",
-        about: "The simulator detects each deliberately broken rule",
-        tier: Tier::All,
-        work: Command("sim --mutations"),
-        needs: &[],
-        guards: &["tests/broken/", "tests/simulator/", "agent/core/src/"],
-        seconds: 900,
     },
     Suite {
         name: "loss-rates",
@@ -765,12 +568,6 @@ pub(crate) static SUITES: &[Suite] = &[
         tier: Tier::All,
         work: Tests(Compute, &["simulator::loss_tests::rates"]),
         needs: &[],
-        guards: &[
-            "agent/core/src/node/poller.rs",
-            "agent/core/src/base/polling.rs",
-            "agent/config/src/loss.rs",
-            "tests/simulator/",
-        ],
         seconds: 60,
     },
     Suite {
@@ -779,8 +576,7 @@ pub(crate) static SUITES: &[Suite] = &[
         tier: Tier::All,
         work: Command("sim --first {seed} --seeds 1000"),
         needs: &[],
-        guards: &["agent/core/src/lease/", "agent/core/src/", "tests/simulator/"],
-        seconds: 400,
+        seconds: 150,
     },
     Suite {
         name: "ansible",
@@ -796,13 +592,6 @@ pub(crate) static SUITES: &[Suite] = &[
             Installed(Services),
             Release(V0_4),
             Package,
-        ],
-        guards: &[
-            "ansible/",
-            "agent/cli/src/change/",
-            "tests/tests/integration/ansible/lab.rs",
-            "tests/tests/integration/push.rs",
-            "tests/tests/integration/repository.rs",
         ],
         seconds: 480,
     },
@@ -823,13 +612,6 @@ pub(crate) static SUITES: &[Suite] = &[
             Release(LAST),
             Release(V0_3),
         ],
-        guards: &[
-            "docs/ansible.md",
-            "ansible/",
-            "tests/tests/integration/ansible/lab.rs",
-            "tests/tests/integration/push.rs",
-            "tests/tests/integration/repository.rs",
-        ],
         seconds: 600,
     },
     Suite {
@@ -838,7 +620,6 @@ pub(crate) static SUITES: &[Suite] = &[
         tier: Tier::All,
         work: Tests(Percent(50), &["integration::replication"]),
         needs: DATABASES,
-        guards: &[CONTROLLER, ENGINES, "docs/mariadb.md", "docs/mysql.md", "docs/postgresql.md"],
         seconds: 300,
     },
     Suite {
@@ -847,21 +628,6 @@ pub(crate) static SUITES: &[Suite] = &[
         tier: Tier::All,
         work: Tests(Percent(50), &["integration::restores"]),
         needs: DATABASES,
-        guards: &[
-            "agent/core/src/replication/controller/refusal.rs",
-            "agent/core/src/replication/overwrite.rs",
-            "agent/core/src/replication/publisher.rs",
-            "agent/core/src/replication/revert.rs",
-            "agent/core/src/replication/watermark.rs",
-            "agent/daemon/src/control/main_loop/watermarks.rs",
-            "agent/daemon/src/control/watermark_file.rs",
-            "agent/services/src/databases/mariadb/history.rs",
-            "agent/services/src/databases/postgresql/history.rs",
-            "agent/services/src/databases/postgresql/position.rs",
-            "docs/mariadb.md",
-            "docs/mysql.md",
-            "docs/postgresql.md",
-        ],
         seconds: 340,
     },
     Suite {
@@ -870,7 +636,6 @@ pub(crate) static SUITES: &[Suite] = &[
         tier: Tier::All,
         work: Tests(Percent(70), &["integration::pgbackrest"]),
         needs: &[Root, Installed(NetTools), Installed(Pgbackrest), Installed(Databases), Agent],
-        guards: &["agent/services/src/databases/postgresql/archive/", POSTGRESQL, "docs/postgresql.md"],
         seconds: 240,
     },
     Suite {
@@ -882,14 +647,6 @@ pub(crate) static SUITES: &[Suite] = &[
             &["integration::mariadb_clone", "integration::mariadb_settings", "integration::mariadb_tls"],
         ),
         needs: DATABASES,
-        guards: &[
-            "agent/services/src/databases/mariadb/clone/",
-            "agent/services/src/databases/mariadb/inspection/",
-            "agent/services/src/databases/transfer/",
-            MARIADB,
-            "docs/mariadb.md",
-            "docs/mysql.md",
-        ],
         seconds: 280,
     },
     Suite {
@@ -907,7 +664,6 @@ pub(crate) static SUITES: &[Suite] = &[
             ],
         ),
         needs: &[Root, Installed(NetTools), Installed(Mysql), Agent],
-        guards: &[MARIADB, RUNNER, CONTROLLER, "docs/mariadb.md", "docs/mysql.md", "docs/postgresql.md"],
         seconds: 250,
     },
     Suite {
@@ -916,7 +672,6 @@ pub(crate) static SUITES: &[Suite] = &[
         tier: Tier::All,
         work: Tests(Percent(35), &["integration::redis::valkey"]),
         needs: &[Root, Installed(NetTools), Installed(Databases), Installed(Valkey), Agent],
-        guards: &[REDIS, RUNNER, CONTROLLER],
         seconds: 45,
     },
     Suite {
@@ -925,12 +680,6 @@ pub(crate) static SUITES: &[Suite] = &[
         tier: Tier::All,
         work: Tests(Percent(35), &["integration::push::tie_breaks"]),
         needs: SERVICES,
-        guards: &[
-            "agent/cli/src/push",
-            "agent/cli/src/change/",
-            "agent/config/src/voters.rs",
-            "agent/core/src/votes/",
-        ],
         seconds: 20,
     },
     Suite {
@@ -939,7 +688,6 @@ pub(crate) static SUITES: &[Suite] = &[
         tier: Tier::All,
         work: Tests(Percent(35), &["integration::clones"]),
         needs: &[Root, Installed(NetTools), Agent, Release(V0_4)],
-        guards: &["agent/core/src/node/", "agent/core/src/peers/", "agent/daemon/src/heartbeat/rt/"],
         seconds: 90,
     },
     Suite {
@@ -948,12 +696,6 @@ pub(crate) static SUITES: &[Suite] = &[
         tier: Tier::All,
         work: Tests(Percent(50), &["integration::push::transitions"]),
         needs: &[Root, Installed(NetTools), Installed(Services), Agent, Release(LAST)],
-        guards: &[
-            "agent/cli/src/push",
-            "agent/cli/src/change/",
-            "agent/config/src/keys",
-            "tests/tests/integration/push.rs",
-        ],
         seconds: 110,
     },
     Suite {
@@ -962,12 +704,6 @@ pub(crate) static SUITES: &[Suite] = &[
         tier: Tier::All,
         work: Tests(Percent(15), &["integration::alerts"]),
         needs: &[Root, Installed(NetTools), Installed(Prometheus), Agent],
-        guards: &[
-            "configs/alerts.yaml",
-            "agent/api/src/verdict.rs",
-            "agent/daemon/src/control/status/metrics.rs",
-            "tests/tests/integration/probes.rs",
-        ],
         seconds: 70,
     },
     Suite {
@@ -976,7 +712,6 @@ pub(crate) static SUITES: &[Suite] = &[
         tier: Tier::All,
         work: Tests(Percent(35), &["integration::push::mixed"]),
         needs: &[Root, Installed(NetTools), Installed(Services), Agent, Release(LAST)],
-        guards: &["agent/cli/src/push", "agent/cli/src/user_directory.rs"],
         seconds: 50,
     },
     Suite {
@@ -985,11 +720,6 @@ pub(crate) static SUITES: &[Suite] = &[
         tier: Tier::All,
         work: Tests(Percent(20), &["integration::release::reports::serial"]),
         needs: &[Root, Installed(NetTools), Agent, Release(LAST)],
-        guards: &[
-            "agent/core/src/reports/",
-            "agent/core/src/node/outgoing.rs",
-            "tests/tests/integration/hosts.rs",
-        ],
         seconds: 60,
     },
     Suite {
@@ -1001,11 +731,6 @@ pub(crate) static SUITES: &[Suite] = &[
             &["integration::check_processes::v0_4", "integration::hooks::v0_4", "integration::release::v0_4"],
         ),
         needs: &[Root, Installed(NetTools), Agent, Release(V0_4)],
-        guards: &[
-            "agent/daemon/src/control/reports.rs",
-            "agent/config/src/receive_mode.rs",
-            "tests/tests/integration/hosts.rs",
-        ],
         seconds: 50,
     },
     Suite {
@@ -1022,13 +747,6 @@ pub(crate) static SUITES: &[Suite] = &[
             ],
         ),
         needs: &[Root, Installed(NetTools), Installed(Databases), Installed(Services), Agent, Release(V0_3)],
-        guards: &[
-            "ansible/roles/xbeat/files/",
-            "agent/api/src/legacy_status.rs",
-            "agent/services/src/databases/mariadb/option_files.rs",
-            "docs/mariadb.md",
-            "tests/tests/integration/hosts.rs",
-        ],
         seconds: 60,
     },
     Suite {
@@ -1045,7 +763,6 @@ pub(crate) static SUITES: &[Suite] = &[
             Agent,
             Dist,
         ],
-        guards: &["xtask/src/dist", "agent/kernel/src/cold.rs", "Cargo.toml", "Cargo.lock"],
         seconds: 600,
     },
     Suite {
@@ -1054,7 +771,6 @@ pub(crate) static SUITES: &[Suite] = &[
         tier: Tier::Long,
         work: Tests(Alone, &["integration::hosts::large"]),
         needs: AGENTS,
-        guards: &["agent/kernel/src/net/", "agent/kernel/src/xdp/"],
         seconds: 150,
     },
     Suite {
@@ -1063,19 +779,6 @@ pub(crate) static SUITES: &[Suite] = &[
         tier: Tier::Long,
         work: Command("XBEAT_TIME_SCALE=1 test --suite monitoring,why"),
         needs: &[Root],
-        guards: &[
-            "agent/daemon/src/control/",
-            "agent/cli/src/notice/",
-            "tests/tests/integration/checks.rs",
-            "tests/tests/integration/clients.rs",
-            "tests/tests/integration/state_directory.rs",
-            "tests/tests/integration/drill.rs",
-            "tests/tests/integration/notice.rs",
-            "tests/tests/integration/probes.rs",
-            "tests/tests/integration/ready.rs",
-            "tests/tests/integration/why.rs",
-            "docs/postgresql.md",
-        ],
         seconds: 400,
     },
     Suite {
@@ -1084,7 +787,6 @@ pub(crate) static SUITES: &[Suite] = &[
         tier: Tier::Long,
         work: Command("scenarios --watch 70"),
         needs: &[Root],
-        guards: scenario_guards!(),
         seconds: 2400,
     },
     Suite {
@@ -1093,7 +795,6 @@ pub(crate) static SUITES: &[Suite] = &[
         tier: Tier::Long,
         work: Command("XBEAT_POSTGRESQL_17=1 test --suite postgresql-driver"),
         needs: &[Root],
-        guards: &[POSTGRESQL],
         seconds: 150,
     },
     Suite {
@@ -1102,7 +803,6 @@ pub(crate) static SUITES: &[Suite] = &[
         tier: Tier::Long,
         work: Command("XBEAT_MARIADB_11=1 test --suite mariadb,mariadb-operations"),
         needs: &[Root, Installed(NetTools), Installed(Mariadb11)],
-        guards: &[MARIADB, "tests/tests/integration/mariadb", "docs/mariadb.md", "docs/mysql.md"],
         seconds: 600,
     },
     Suite {
@@ -1111,12 +811,6 @@ pub(crate) static SUITES: &[Suite] = &[
         tier: Tier::Long,
         work: Tests(Alone, &["integration::mariadb_clone::large"]),
         needs: DATABASES,
-        guards: &[
-            "agent/services/src/databases/mariadb/clone/",
-            "agent/services/src/databases/transfer/",
-            "docs/mariadb.md",
-            "docs/mysql.md",
-        ],
         seconds: 200,
     },
     Suite {
@@ -1125,23 +819,6 @@ pub(crate) static SUITES: &[Suite] = &[
         tier: Tier::Long,
         work: Command("XBEAT_FAULTS=10 test --suite fencing,stalls,postgresql,mysql"),
         needs: &[Root],
-        guards: &[
-            "agent/services/src/fencing/",
-            CONTROLLER,
-            ENGINES,
-            "tests/tests/integration/fabric.rs",
-            "tests/tests/integration/fence.rs",
-            "tests/tests/integration/stall.rs",
-            "tests/tests/integration/tune.rs",
-            "tests/tests/integration/drill.rs",
-            "tests/tests/integration/postgresql.rs",
-            "tests/tests/integration/replica",
-            "tests/tests/integration/restores.rs",
-            "tests/tests/integration/mariadb",
-            "docs/mariadb.md",
-            "docs/mysql.md",
-            "docs/postgresql.md",
-        ],
         seconds: 1800,
     },
     Suite {
@@ -1150,7 +827,6 @@ pub(crate) static SUITES: &[Suite] = &[
         tier: Tier::Long,
         work: Command("chaos --minutes 60 --seed {seed} --database postgresql"),
         needs: &[Root],
-        guards: &[CONTROLLER, POSTGRESQL, "bench/", "docs/postgresql.md"],
         seconds: 3900,
     },
     Suite {
@@ -1159,7 +835,6 @@ pub(crate) static SUITES: &[Suite] = &[
         tier: Tier::Long,
         work: Command("chaos --minutes 20 --seed {seed} --database postgresql --routed"),
         needs: &[Root],
-        guards: &["agent/daemon/src/bgp/", "bench/", "docs/guides/routed.md", "docs/postgresql.md"],
         seconds: 1500,
     },
     Suite {
@@ -1168,7 +843,6 @@ pub(crate) static SUITES: &[Suite] = &[
         tier: Tier::Long,
         work: Command("chaos --minutes 60 --seed {seed} --database redis"),
         needs: &[Root],
-        guards: &[CONTROLLER, REDIS, "bench/"],
         seconds: 3900,
     },
     Suite {
@@ -1177,7 +851,6 @@ pub(crate) static SUITES: &[Suite] = &[
         tier: Tier::Long,
         work: Command("chaos --minutes 60 --seed {seed} --database mariadb"),
         needs: &[Root],
-        guards: &[CONTROLLER, MARIADB, "bench/", "docs/mariadb.md"],
         seconds: 3900,
     },
     Suite {
@@ -1186,7 +859,6 @@ pub(crate) static SUITES: &[Suite] = &[
         tier: Tier::Long,
         work: Command("chaos --minutes 20 --seed {seed} --database mariadb11"),
         needs: &[Root],
-        guards: &[CONTROLLER, MARIADB, "bench/", "docs/mariadb.md"],
         seconds: 1500,
     },
     Suite {
@@ -1195,7 +867,6 @@ pub(crate) static SUITES: &[Suite] = &[
         tier: Tier::Long,
         work: Command("chaos --minutes 20 --seed {seed} --database mysql"),
         needs: &[Root],
-        guards: &[CONTROLLER, MARIADB, "bench/", "docs/mysql.md"],
         seconds: 1500,
     },
     Suite {
@@ -1204,7 +875,6 @@ pub(crate) static SUITES: &[Suite] = &[
         tier: Tier::Long,
         work: Tests(Percent(15), &["integration::gateways::long"]),
         needs: AGENTS,
-        guards: GATEWAY_GUARDS,
         seconds: 1250,
     },
     Suite {
@@ -1213,7 +883,6 @@ pub(crate) static SUITES: &[Suite] = &[
         tier: Tier::Long,
         work: Command("bench soak --minutes 60 --seed {seed}"),
         needs: &[Root],
-        guards: &["agent/daemon/src/", "agent/core/src/", "bench/"],
         seconds: 4200,
     },
     Suite {
@@ -1222,7 +891,6 @@ pub(crate) static SUITES: &[Suite] = &[
         tier: Tier::Long,
         work: Tests(Alone, &["integration::probe_port::haproxy::long"]),
         needs: HAPROXY,
-        guards: &["agent/daemon/src/probe_ports/", "docs/guides/cloud-load-balancer.md"],
         seconds: 150,
     },
     Suite {
@@ -1231,7 +899,6 @@ pub(crate) static SUITES: &[Suite] = &[
         tier: Tier::Long,
         work: Command("sim --first {seed} --seeds 50000"),
         needs: &[],
-        guards: &["agent/core/src/", "tests/simulator/"],
         seconds: 3000,
     },
     Suite {
@@ -1240,13 +907,6 @@ pub(crate) static SUITES: &[Suite] = &[
         tier: Tier::Long,
         work: Command("test --vm"),
         needs: &[],
-        guards: &[
-            "agent/kernel/",
-            "agent-ebpf/",
-            "tests/src/vm/",
-            "tests/tests/integration/gate_verdict.rs",
-            "tests/tests/integration/xdp_",
-        ],
         seconds: 3600,
     },
     Suite {
@@ -1255,7 +915,55 @@ pub(crate) static SUITES: &[Suite] = &[
         tier: Tier::Long,
         work: Tests(Percent(35), &["bench::competitors"]),
         needs: &[Root, Installed(NetTools), Installed(Peers), Agent],
-        guards: &["bench/"],
         seconds: 30,
     },
+];
+
+impl Suite {
+    pub(super) fn reads_manual(&self) -> bool {
+        MANUAL_READERS.contains(&self.name)
+    }
+}
+
+/// The suites that read the manual, or run its commands.
+pub(super) const MANUAL_READERS: &[&str] = &[
+    "unit",
+    "smoke",
+    "engines",
+    "routed",
+    "routed-networks",
+    "scenarios-vip",
+    "scenarios-checks",
+    "scenarios-services",
+    "scenarios-routed",
+    "scenarios-postgresql",
+    "monitoring",
+    "systemd",
+    "haproxy",
+    "operations",
+    "postgresql",
+    "mariadb",
+    "database-upgrade",
+    "drain",
+    "drain-recipes",
+    "scenarios-drain",
+    "imports",
+    "ansible-manual",
+    "replication",
+    "restores",
+    "pgbackrest",
+    "mariadb-operations",
+    "mysql",
+    "release-0.3",
+    "true-times",
+    "scenarios-long",
+    "mariadb-11",
+    "large-copies",
+    "repeated-faults",
+    "chaos-postgresql",
+    "chaos-routed",
+    "chaos-mariadb",
+    "chaos-mariadb11",
+    "chaos-mysql",
+    "haproxy-faults",
 ];

@@ -87,7 +87,6 @@ mod tests {
         tier: Tier::Default,
         work: Work::Tests(Load::Compute, &["agent-core", "integration::gate", "integration::keys"]),
         needs: &[],
-        guards: &[],
         seconds: 1,
     }];
 

@@ -29,7 +29,7 @@ use crate::{
     build_ebpf, dist,
     phases::Phases,
     progress, skips,
-    suites::{self, PASSES, Passes, Prerequisite, SUITES, Suite, Tier, Tree, Work},
+    suites::{self, PASSES, Passes, Prerequisite, SUITES, Shard, Suite, Tier, Tree, Work},
     vm,
     workspace::Workspace,
 };
@@ -51,6 +51,9 @@ pub(crate) struct Args {
     /// With --all or --long: also run the suites that have passed on this code
     #[arg(long, requires = "tier")]
     again: bool,
+    /// With --all or --long: run only this part of the suites, such as 2/4
+    #[arg(long, requires = "tier")]
+    shard: Option<Shard>,
     /// Run these suites, whatever their tier, and record their passes
     #[arg(long = "suite", value_name = "NAME", value_delimiter = ',', group = "choice")]
     suites: Vec<String>,
@@ -124,7 +127,7 @@ pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
         }
     }
     let prepared = prepare(workspace, plan, &[], || Ok(()), &mut phases)?;
-    let must_complete_record = args.all && tree.is_some();
+    let must_complete_record = args.all && args.shard.is_none() && tree.is_some();
     let report = prepared.run(workspace, tree, &mut phases)?;
     let strictness = if args.all { Strictness::NoUnlistedSkips } else { Strictness::SkipsAllowed };
     let verdict = report.verdict(workspace, strictness);
@@ -161,10 +164,8 @@ impl Args {
 }
 
 impl Plan {
-    /// Returns a plan for the required suites plus these.
-    pub(crate) fn for_ci(selection: &[&'static Suite]) -> Self {
-        let suites =
-            SUITES.iter().filter(|suite| suite.tier <= Tier::Required || selection.contains(suite)).collect();
+    pub(crate) fn for_ci() -> Self {
+        let suites = SUITES.iter().filter(|suite| suite.tier <= Tier::Ci).collect();
         Self {
             tier: Some(Tier::Ci),
             suites,
@@ -200,7 +201,10 @@ impl Plan {
             args.packages.is_empty()
                 || suite.packages().any(|package| args.packages.iter().any(|wanted| wanted == package))
         };
-        let suites: Vec<_> = SUITES.iter().filter(is_wanted).filter(is_in_packages).collect();
+        let mut suites: Vec<_> = SUITES.iter().filter(is_wanted).filter(is_in_packages).collect();
+        if let Some(shard) = args.shard {
+            suites = shard.select(suites);
+        }
         ensure!(
             !suites.is_empty(),
             "no such tests in {}: {} names the packages of each suite",
@@ -251,11 +255,6 @@ fn seed(is_fresh: bool) -> Result<u64> {
 }
 
 impl Prepared {
-    pub(crate) fn leave_out(&mut self, names: &[&str]) {
-        self.plan.suites.retain(|suite| !names.contains(&suite.name));
-        self.ready.retain(|suite| !names.contains(&suite.name));
-    }
-
     /// Runs the suites that are xtask commands, then all others in one nextest run. With the `tree` from
     /// before the build, records their passes.
     pub(crate) fn run(

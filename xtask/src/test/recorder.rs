@@ -63,12 +63,11 @@ impl Recorder {
         if self.pending.values().any(|other| *other == suite) {
             return Ok(());
         }
-        let fingerprint = self.tree.fingerprint(suite);
         anyhow::ensure!(
-            Tree::read(workspace)?.fingerprint(suite) == fingerprint,
+            Tree::read(workspace)?.is_same_for(suite, &self.tree),
             "its files have changed during the run"
         );
-        Passes::store(workspace, suite, Some(Pass::new(fingerprint, self.seed)?))?;
+        Passes::store(workspace, suite, Some(Pass::new(self.tree.clone(), self.seed)?))?;
         progress::found("recorded", suite.name);
         Ok(())
     }
