@@ -1,4 +1,4 @@
-# All suites but the long ones: every night, and before a release is published.
+# All suites but the long ones, and the security advisories: every night, and before a release is published.
 name: all tests
 on:
   schedule:
@@ -12,6 +12,11 @@ jobs:
   test:
     runs-on: ubuntu-24.04
     timeout-minutes: 120
+    strategy:
+      fail-fast: false
+      matrix:
+        # A test in xtask/src/suites/shards.rs checks that each part fits the limit.
+        shard: [1/4, 2/4, 3/4, 4/4]
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
@@ -21,7 +26,20 @@ jobs:
         run: |
           "$CONDA/bin/conda" create --yes --quiet --override-channels --channel conda-forge --prefix "$RUNNER_TEMP/mamba" micromamba
           sudo ln -s "$RUNNER_TEMP/mamba/bin/micromamba" /usr/local/bin/
-      - run: cargo xtask test --all --again
+      - env: { SHARD: "${{ matrix.shard }}" }
+        run: cargo xtask test --all --again --shard "$SHARD"
       - if: failure()
         uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f # v7.0.0
-        with: { name: failures, path: target/failures, if-no-files-found: ignore }
+        with: { name: "failures-${{ strategy.job-index }}", path: target/failures, if-no-files-found: ignore }
+
+  advisories:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with: { persist-credentials: false }
+      - name: Install micromamba, which brings a prebuilt cargo-deny
+        run: |
+          "$CONDA/bin/conda" create --yes --quiet --override-channels --channel conda-forge --prefix "$RUNNER_TEMP/mamba" micromamba
+          sudo ln -s "$RUNNER_TEMP/mamba/bin/micromamba" /usr/local/bin/
+      - run: cargo xtask advisories

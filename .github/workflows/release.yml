@@ -1,4 +1,4 @@
-# A tag such as v0.3.0 makes a release, and renews the site with the repositories. CONTRIBUTING.md says what to set for it.
+# A tag such as v0.3.0 makes a release, and renews the site with the repositories. xtask/src/release/README.md says what to set for it.
 # Build scripts of dependencies run in every job that compiles, so none of those has a secret or a token that can write.
 name: release
 on:
