@@ -1,4 +1,4 @@
-//! The five rules by which every cell is judged. CONTRIBUTING.md states them. This module does no IO.
+//! The five rules by which every cell is judged. README.md states them. This module does no IO.
 
 use std::fmt;
 use std::time::Duration;
