@@ -70,6 +70,10 @@ impl Health {
         (self.0 >> WEIGHT_SHIFT) as u16
     }
 
+    pub const fn with_failed_weight(self, weight: u16) -> Self {
+        Self(self.without(Fault::Checks).0 | Self::from_failed_weight(weight).0)
+    }
+
     pub const fn is_good(&self) -> bool {
         self.0 == 0
     }

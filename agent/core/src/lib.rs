@@ -56,7 +56,7 @@ pub use base::{
     GroupState, GroupView, HandoverState, Instant, LeaseReason, LinkSample, LinkState, LinkView,
     LocalServicesState, MembershipBlocker, NodeView, OperatorCommand, PeerSample, PeerState,
     PersistentGroupState, Reason, RebootLock, Refusal, ServicesCommand, ServicesKind, ServicesReport,
-    ServicesState, Snapshot, SplitBrain, Transition, VotersView,
+    ServicesState, Snapshot, SplitBrain, Transition, UnsettledChecks, VotersView,
 };
 pub use base::{config, drain, gateway, handover, polling, snapshot};
 pub use node::{IdConflict, Node, Position, Sender};

@@ -2,7 +2,7 @@
 
 use agent_common::GroupId;
 use agent_core::config::{Policy, TieBreak};
-use agent_core::{FailedChecks, OperatorCommand, ServicesReport};
+use agent_core::{FailedChecks, OperatorCommand, ServicesReport, UnsettledChecks};
 use test_support::rng::Rng;
 
 use super::directed::{quiet_plan, serving};
@@ -21,16 +21,24 @@ fn pair(auto_failback: bool) -> World {
 
 /// Reports the total weight of the checks that fail on `node`.
 pub(super) fn fail_checks(world: &mut World, node: u8, weight: u16) {
-    report_checks(world, node, weight, false);
+    report_checks(world, node, weight, UnsettledChecks::NONE);
 }
 
-fn report_checks(world: &mut World, node: u8, weight: u16, has_unsettled_check: bool) {
+const fn falling(weight: u16) -> UnsettledChecks {
+    UnsettledChecks { falling: weight, rising: 0 }
+}
+
+const fn rising(weight: u16) -> UnsettledChecks {
+    UnsettledChecks { falling: 0, rising: weight }
+}
+
+fn report_checks(world: &mut World, node: u8, weight: u16, unsettled_checks: UnsettledChecks) {
     let failed_checks = (weight != 0).then_some(FailedChecks { weight, are_minor: weight < MAJOR });
     let machine = &mut world.machines[usize::from(node)];
     let report = ServicesReport {
         is_last_resort: weight != 0,
         failed_checks,
-        has_unsettled_check,
+        unsettled_checks,
         ..machine.services[0].report
     };
     machine.send(Message::Services { group: GroupId::FIRST, report });
@@ -87,9 +95,12 @@ fn a_check_that_fails_and_recovers_everywhere_moves_nothing_whichever_node_notic
     for (auto_failback, order) in [(false, [0, 1]), (false, [1, 0]), (true, [0, 1]), (true, [1, 0])] {
         let mut world = pair(auto_failback);
         world.advance(10 * SECOND);
-        for (weight, is_unsettled) in [(0, true), (MAJOR, false), (MAJOR, true), (0, false)] {
+        let settled = UnsettledChecks::NONE;
+        for (weight, unsettled) in
+            [(0, falling(MAJOR)), (MAJOR, settled), (MAJOR, rising(MAJOR)), (0, settled)]
+        {
             for node in order {
-                report_checks(&mut world, node, weight, is_unsettled);
+                report_checks(&mut world, node, weight, unsettled);
                 assert_eq!(world.served_by(), [0], "{auto_failback}, {order:?}, {weight}");
             }
         }
@@ -99,9 +110,29 @@ fn a_check_that_fails_and_recovers_everywhere_moves_nothing_whichever_node_notic
 #[test]
 fn an_unsettled_successor_only_delays_a_failover() {
     let mut world = pair(false);
-    report_checks(&mut world, 1, 0, true);
+    report_checks(&mut world, 1, 0, falling(MAJOR));
     fail_checks(&mut world, 0, MAJOR);
     assert_eq!([9, 2].map(|seconds| world.count_transitions(seconds * SECOND)), [0, 1]);
+}
+
+#[test]
+fn only_a_check_that_could_end_the_difference_delays_a_failover() {
+    let settled = UnsettledChecks::NONE;
+    for (holder, successor, expected) in [
+        ((MAJOR, falling(MAJOR)), (0, settled), 1),
+        ((MAJOR + MINOR, rising(MINOR)), (0, settled), 1),
+        ((MAJOR, settled), (MINOR, rising(MINOR)), 1),
+        ((MAJOR, settled), (0, falling(MINOR)), 1),
+        ((MAJOR, rising(MAJOR)), (0, settled), 0),
+        ((MAJOR + MINOR, rising(MAJOR)), (MINOR, settled), 0),
+        ((MAJOR + MINOR, settled), (MINOR, falling(MAJOR)), 0),
+        ((MAJOR, settled), (0, UnsettledChecks::UNKNOWN), 0),
+    ] {
+        let mut world = pair(false);
+        report_checks(&mut world, 1, successor.0, successor.1);
+        report_checks(&mut world, 0, holder.0, holder.1);
+        assert_eq!(world.served_by(), [expected], "{holder:?}, {successor:?}");
+    }
 }
 
 #[test]

@@ -241,6 +241,9 @@ pub struct GroupReport {
     /// Set if a `prefer` check has no state yet, or its latest result contradicts its state.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_unsettled_check: bool,
+    /// The weights of those checks. Absent before 0.6.0.
+    #[serde(skip_serializing_if = "agent_core::UnsettledChecks::is_none")]
+    pub unsettled_checks: agent_core::UnsettledChecks,
 }
 
 impl GroupReport {

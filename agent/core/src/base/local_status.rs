@@ -5,7 +5,7 @@ use core::time::Duration;
 
 use agent_common::{Fault, GatewayReach, Health, NodeSet};
 
-use super::services::{FailedChecks, LocalServicesState};
+use super::services::{FailedChecks, LocalServicesState, UnsettledChecks};
 use super::time::Instant;
 
 /// The time within which all ports of a switch are expected to go down, or to come up.
@@ -118,8 +118,7 @@ pub(crate) struct LocalStatus {
     pub(crate) is_unhealthy: bool,
     /// The failing checks, if they are the only reason for `is_unhealthy`.
     pub(crate) failed_checks: Option<FailedChecks>,
-    /// True if a check with `mode = "prefer"` may be about to pass or fail.
-    pub(crate) has_unsettled_check: bool,
+    pub(crate) unsettled_checks: UnsettledChecks,
     /// True if another host may use this node's ID.
     pub(crate) is_contested: bool,
     /// The time until which the required health checks allow this node to serve.
@@ -154,7 +153,7 @@ impl LocalStatus {
 
     /// Returns whether this node's health may be about to change.
     pub(crate) const fn is_unsettled(&self) -> bool {
-        self.has_unsettled_check || self.reachability.is_unsettled
+        !self.unsettled_checks.is_none() || self.reachability.is_unsettled
     }
 
     /// Returns whether a service fails, or a check that is not minor.

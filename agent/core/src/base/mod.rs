@@ -35,6 +35,7 @@ pub use reason::{LeaseReason, Reason, Refusal};
 pub use reboot_lock::RebootLock;
 pub use services::{
     FailedChecks, LocalServicesState, ServicesCommand, ServicesKind, ServicesReport, ServicesState,
+    UnsettledChecks,
 };
 pub use snapshot::{
     Differences, GroupState, GroupView, LinkView, MembershipBlocker, NodeView, PersistentGroupState,

@@ -115,6 +115,32 @@ pub struct FailedChecks {
     pub are_minor: bool,
 }
 
+/// The total weights of the checks with `mode = "prefer"` that may be about to change their state.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+pub struct UnsettledChecks {
+    /// Those that are on their way to `fall`, or have no state yet.
+    pub falling: u16,
+    /// Those that have failed, and are on their way to `rise`.
+    pub rising: u16,
+}
+
+impl UnsettledChecks {
+    pub const NONE: Self = Self {
+        falling: 0,
+        rising: 0,
+    };
+    /// Any check may change.
+    pub const UNKNOWN: Self = Self {
+        falling: u16::MAX,
+        rising: u16::MAX,
+    };
+
+    pub const fn is_none(&self) -> bool {
+        self.falling == 0 && self.rising == 0
+    }
+}
+
 /// The executor's report on a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ServicesReport {
@@ -126,8 +152,7 @@ pub struct ServicesReport {
     pub is_last_resort: bool,
     /// The failing checks, if they are the only reason for `is_last_resort`.
     pub failed_checks: Option<FailedChecks>,
-    /// True if a `prefer` check has no state yet, or its latest result contradicts its state.
-    pub has_unsettled_check: bool,
+    pub unsettled_checks: UnsettledChecks,
     /// True if the services would be cleanly stopped, except for a process or mount that xbeat did not start.
     pub is_used_externally: bool,
     /// The time until which the required health checks allow this node to serve. [`Instant::NEVER`] if there
@@ -155,7 +180,7 @@ impl Default for ServicesReport {
             state: ServicesState::Unknown,
             is_last_resort: false,
             failed_checks: None,
-            has_unsettled_check: false,
+            unsettled_checks: UnsettledChecks::NONE,
             is_used_externally: false,
             healthy_until: Instant::NEVER,
             unresponsive_since: None,

@@ -22,7 +22,7 @@ impl Lease {
         if is_held && self.switchover.has_failed() {
             flags |= Claim::SWITCHOVER_FAILED;
         }
-        if local.is_unsettled() {
+        if self.switchover.is_unsettled(local) {
             flags |= Claim::UNSETTLED;
         }
         flags |= self.split_brain.flag(cluster);

@@ -111,12 +111,14 @@ fn deciding_fault(own: Health, context: &GroupContext<'_>) -> Option<Fault> {
 /// Returns whether the difference in health may be gone in a moment: the nodes notice a common fault, and its end,
 /// at different times, and one that has just started has noticed none. A holder that serves nobody does not wait.
 fn is_premature(own: Health, fault: Fault, context: &GroupContext<'_>) -> bool {
+    // A check that is on its way to `fall` here only confirms the fault.
+    let rising = context.local.unsettled_checks.rising;
+    let recovered = own.with_failed_weight(own.failed_weight().saturating_sub(rising));
+    let best_case = if fault == Fault::Checks { recovered } else { own };
     let mut healthier = context
         .successors()
-        .filter(|(_, health)| own.fault_beyond(*health).is_some());
-    let may_recover = fault == Fault::Checks && context.local.has_unsettled_check;
-    fault < Fault::Unreachable
-        && (may_recover || healthier.all(|(node, _)| context.claims.unsettled.contains(node)))
+        .filter(|(_, health)| best_case.fault_beyond(*health).is_some());
+    fault < Fault::Unreachable && healthier.all(|(node, _)| context.claims.unsettled.contains(node))
 }
 
 /// Returns whether a peer still receives an eligible node on the clients' network that this node cannot reach at

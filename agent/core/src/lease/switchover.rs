@@ -64,6 +64,8 @@ pub(crate) struct Switchover {
     pub(super) return_timer: ReturnTimer,
     probation: Probation,
     is_on_probation: bool,
+    /// True if this node stays healthier than the holder however its own checks settle.
+    outranks_holder: bool,
     /// The reason for which this node last stepped down, until it wins again.
     pub(crate) left_for: Option<LeaseReason>,
     /// The time from which this node may request the group without further events.
@@ -93,6 +95,7 @@ impl Switchover {
             return_timer: ReturnTimer::new(handover),
             probation: Probation::default(),
             is_on_probation: false,
+            outranks_holder: false,
             left_for: None,
             request_at: Instant::NEVER,
         }
@@ -115,6 +118,15 @@ impl Switchover {
     /// Returns whether this node serves the group only if no healthier one can.
     pub(crate) fn is_last_resort(&self, local: LocalStatus) -> bool {
         !self.health(local).is_good()
+    }
+
+    /// Returns whether the peers should wait for this node's health to settle.
+    pub(super) const fn is_unsettled(&self, local: LocalStatus) -> bool {
+        if self.outranks_holder {
+            local.reachability.is_unsettled
+        } else {
+            local.is_unsettled()
+        }
     }
 
     const fn is_on_standby(&self) -> bool {
@@ -272,6 +284,7 @@ impl Switchover {
         self.is_on_probation &= self.probation.is_active(now);
         self.request_at = Instant::NEVER;
         self.return_timer.observe(can_take(context), context);
+        self.outranks_holder = self.outranks_holder_in_any_case(context);
         let Some(holder) = context.claims.holder else {
             return self.connectivity.forget_holder();
         };
@@ -294,6 +307,14 @@ impl Switchover {
         let retry_at = self.tried_at.map_or(Instant::ZERO, |at| at.after(RETRY_DELAY));
         self.is_requesting = could_campaign && now >= retry_at;
         self.request_at = if could_campaign { retry_at } else { due_at };
+    }
+
+    fn outranks_holder_in_any_case(&self, context: &GroupContext<'_>) -> bool {
+        let own = self.health(context.local);
+        let falling = context.local.unsettled_checks.falling;
+        let worst_case = own.with_failed_weight(own.failed_weight().saturating_add(falling));
+        let holder = context.claims.holder;
+        holder.is_some_and(|holder| holder.health.fault_beyond(worst_case).is_some())
     }
 
     /// Returns the fault for which this node is less healthy than the holder.

@@ -30,7 +30,7 @@ use agent_common::GroupId;
 use crate::base::{
     Action, ActionQueue, Addable, AddressRef, Carrier, Change, Failure, GateKind, GroupConfig, GroupPhase,
     GroupState, HandoverServices, Instant, LocalStatus, Reachability, ResourceCommand, ServicesCommand,
-    ServicesKind, ServicesReport,
+    ServicesKind, ServicesReport, UnsettledChecks,
 };
 
 use address::{Address, AddressEvent, AddressState};
@@ -167,7 +167,7 @@ impl Resources {
             is_used_externally: self.services.is_used_externally(),
             is_unhealthy: self.services.report.is_last_resort,
             failed_checks: self.services.report.failed_checks,
-            has_unsettled_check: self.services.report.has_unsettled_check,
+            unsettled_checks: self.services.report.unsettled_checks,
             is_contested: false,
             healthy_until: self.services.report.healthy_until,
             sync_set_version: self.services.sync_set_version(),
@@ -177,7 +177,7 @@ impl Resources {
 
     /// Lets the checks count as unsettled until the executor has reported.
     pub(crate) const fn await_check_results(&mut self) {
-        self.services.report.has_unsettled_check = true;
+        self.services.report.unsettled_checks = UnsettledChecks::UNKNOWN;
     }
 
     /// Returns the time since which the services have not responded to clients.

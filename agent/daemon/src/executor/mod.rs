@@ -36,7 +36,7 @@ use agent_config::services::CheckMode;
 use agent_config::settings::Settings;
 use agent_core::config::Start;
 use agent_core::replication::Watermarks;
-use agent_core::{Instant, ServicesCommand, ServicesReport, ServicesState};
+use agent_core::{Instant, ServicesCommand, ServicesReport, ServicesState, UnsettledChecks};
 use agent_kernel::clock;
 use agent_kernel::waker::Waker;
 
@@ -485,12 +485,13 @@ impl ExecutorClient {
         let is_used_externally = report.external_use.is_some();
         let is_in_sync = |(_, name): &(NodeId, &String)| report.in_sync_replicas.contains(*name);
         let sync_set = NodeId::all().zip(&self.nodes).filter(is_in_sync).map(|(node, _)| node).collect();
+        let lacks_weights = report.has_unsettled_check && report.unsettled_checks.is_none();
         let summary = ServicesReport {
             number,
             state,
             is_last_resort,
             failed_checks: report.failed_checks,
-            has_unsettled_check: report.has_unsettled_check,
+            unsettled_checks: if lacks_weights { UnsettledChecks::UNKNOWN } else { report.unsettled_checks },
             is_used_externally,
             healthy_until,
             unresponsive_since: report.unresponsive_since,
@@ -628,11 +629,15 @@ impl ExecutorClient {
                     state: ServicesState::Failed,
                     is_last_resort: true,
                     failed_checks: None,
-                    has_unsettled_check: false,
+                    unsettled_checks: UnsettledChecks::NONE,
                     ..last
                 }
             } else {
-                ServicesReport { state: ServicesState::Unknown, has_unsettled_check: false, ..last }
+                ServicesReport {
+                    state: ServicesState::Unknown,
+                    unsettled_checks: UnsettledChecks::NONE,
+                    ..last
+                }
             };
             if report == last {
                 continue;
@@ -655,7 +660,11 @@ impl ExecutorClient {
             let report = ServicesReport {
                 state: ServicesState::Unknown,
                 healthy_until,
-                has_unsettled_check: group.is_ranked,
+                unsettled_checks: if group.is_ranked {
+                    UnsettledChecks::UNKNOWN
+                } else {
+                    UnsettledChecks::NONE
+                },
                 ..last
             };
             self.queues.mailbox.report(group.id, report);

@@ -130,6 +130,7 @@ fn report(phase: Phase, failure: Option<(&str, u64)>) -> GroupReport {
         healthy_until: None,
         failed_checks: None,
         has_unsettled_check: false,
+        unsettled_checks: agent_core::UnsettledChecks::NONE,
         unresponsive_since: None,
         blocker_text: None,
         external_use: None,

@@ -262,6 +262,7 @@ fn services() -> ExecutorView {
         is_last_resort: true,
         failed_checks: None,
         has_unsettled_check: false,
+        unsettled_checks: agent_core::UnsettledChecks::NONE,
         healthy_until: None,
         unresponsive_since: None,
         blocker_text: None,

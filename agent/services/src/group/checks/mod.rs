@@ -28,7 +28,7 @@ use std::time::Duration;
 
 use agent_api::sentence::{Command, Sentence};
 use agent_config::services::{CheckMode, CheckSettings};
-use agent_core::{FailedChecks, Instant};
+use agent_core::{FailedChecks, Instant, UnsettledChecks};
 use agent_kernel::cgroup::Cgroup;
 use agent_kernel::clock;
 use tokio::sync::watch;
@@ -235,9 +235,16 @@ impl Checks {
         Some(FailedChecks { weight: weights(false).sum(), are_minor })
     }
 
-    /// Returns whether a `prefer` check may be about to pass or fail.
-    pub(crate) fn has_unsettled(&self) -> bool {
-        self.with_mode(CheckMode::Prefer).any(|check| !check.health.borrow().is_settled())
+    /// Returns the `prefer` checks that may be about to pass or fail.
+    pub(crate) fn unsettled(&self) -> UnsettledChecks {
+        let weight = |has_failed: bool| {
+            let matching = self.with_mode(CheckMode::Prefer).filter(|check| {
+                let health = check.health.borrow();
+                !health.is_settled() && (health.passes == Some(false)) == has_failed
+            });
+            matching.map(|check| u16::from(check.settings.weight.0)).sum()
+        };
+        UnsettledChecks { falling: weight(false), rising: weight(true) }
     }
 
     /// Returns until when this node may serve the group, or `None` without `require` checks.
