@@ -612,7 +612,7 @@ pub const MUTATIONS: &[Rule] = &[
     rule(
         "constant-probation",
         "a repeated probation is no longer than the first",
-        &[("lease/probation.rs", "!self.duration.is_zero() &&", "!BROKEN && OLD")],
+        &[("base/probation.rs", "!self.duration.is_zero() &&", "!BROKEN && OLD")],
     ),
     rule(
         "hasty-carrier",

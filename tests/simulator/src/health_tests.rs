@@ -146,6 +146,44 @@ fn a_takeover_during_a_probation_waits_for_no_timer() {
     assert_eq!(world.served_by(), [0]);
 }
 
+/// Returns a pair whose preferred node has just failed five times, each soon after its failback, and has recovered.
+fn pair_on_long_probation() -> World {
+    let mut world = pair(true);
+    for _ in 0..5 {
+        while world.served_by() != [0] {
+            world.advance(100 * MS);
+        }
+        world.advance(2 * SECOND);
+        fail_checks(&mut world, 0, MAJOR);
+        fail_checks(&mut world, 0, 0);
+    }
+    world
+}
+
+#[test]
+fn a_probation_delays_a_rescue_by_five_seconds_at_most() {
+    let mut world = pair_on_long_probation();
+    fail_checks(&mut world, 1, MAJOR);
+    assert_eq!([4, 1].map(|seconds| world.count_transitions(seconds * SECOND)), [0, 1]);
+
+    let mut world = pair_on_long_probation();
+    assert_eq!(world.count_transitions(10 * SECOND), 0);
+    fail_checks(&mut world, 1, MAJOR);
+    assert_eq!(world.served_by(), [0]);
+}
+
+#[test]
+fn a_holder_that_serves_waits_for_the_whole_probation_even_across_a_reload() {
+    for weight in [0, MINOR] {
+        let mut world = pair_on_long_probation();
+        fail_checks(&mut world, 1, weight);
+        world.upgrade(0, 0, 0);
+        world.advance(SECOND);
+        fail_checks(&mut world, 0, 0);
+        assert_eq!([75, 10].map(|seconds| world.count_transitions(seconds * SECOND)), [0, 1], "{weight}");
+    }
+}
+
 #[test]
 fn once_checks_are_stable_a_healthiest_node_holds_the_group() {
     for seed in 0..20 {
@@ -166,8 +204,8 @@ fn once_checks_are_stable_a_healthiest_node_holds_the_group() {
 }
 
 /// Lets a fault follow the group: `set` gives it to a node once that has served for `onset`, and ends it when the
-/// group leaves. Asserts that the moves become ever rarer.
-pub(super) fn assert_backoff(world: &mut World, onset: u64, set: fn(&mut World, u8, bool)) {
+/// group leaves. Returns the seconds between the moves.
+pub(super) fn follow_group(world: &mut World, onset: u64, set: fn(&mut World, u8, bool)) -> Vec<u64> {
     let mut moves = Vec::new();
     while moves.len() < 10 {
         let holder = world.served_by()[0];
@@ -182,17 +220,17 @@ pub(super) fn assert_backoff(world: &mut World, onset: u64, set: fn(&mut World, 
             assert!(world.now < 1000 * SECOND, "the group stays after {moves:?}");
         }
         set(world, holder, false);
-        moves.push(world.now / SECOND);
+        moves.push(world.now);
     }
-    let [first, .., third_last, _, last] = moves[..] else { unreachable!() };
-    assert!(last - third_last >= 40 && last - third_last > (third_last - first) / 3, "{moves:?}");
+    moves.windows(2).map(|pair| (pair[1] - pair[0] + SECOND / 2) / SECOND).collect()
 }
 
 #[test]
-fn a_check_that_fails_under_load_moves_the_group_ever_more_rarely() {
-    for auto_failback in [false, true] {
-        assert_backoff(&mut pair(auto_failback), 10 * SECOND, |world, node, fails| {
+fn a_check_that_fails_under_load_moves_the_group_ever_more_rarely_down_to_every_30_seconds() {
+    for (auto_failback, last) in [(false, [30, 30, 30]), (true, [30, 20, 30])] {
+        let stays = follow_group(&mut pair(auto_failback), 7 * SECOND, |world, node, fails| {
             fail_checks(world, node, if fails { MAJOR } else { 0 })
         });
+        assert!(stays.ends_with(&last) && stays[..2].iter().all(|stay| *stay < 10), "{stays:?}");
     }
 }

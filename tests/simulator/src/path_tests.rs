@@ -7,7 +7,7 @@ use agent_core::{Config, OperatorCommand};
 use test_support::rng::Rng;
 
 use super::directed::{quiet_plan, serving};
-use super::health_tests::{SECOND, assert_backoff, fail_checks};
+use super::health_tests::{SECOND, fail_checks, follow_group};
 use super::net::Path;
 use super::plan::{MS, Plan, nanos};
 use super::world::World;
@@ -249,7 +249,9 @@ fn a_network_fault_that_follows_the_group_moves_it_ever_more_rarely() {
         |world, node, is_on| set_loss(world, node, if is_on { HEAVY_LOSS } else { 0 }),
         |world, node, is_on| change_port(world, node, 0, |path| path.cut = is_on),
     ];
-    for fault in faults {
-        assert_backoff(&mut start(plan(3), 1, |_| {}), SECOND, fault);
+    // A lossy holder still serves, so it waits for the whole backoff.
+    for (fault, last) in faults.into_iter().zip([[40, 40, 80], [30, 30, 30]]) {
+        let stays = follow_group(&mut start(plan(3), 1, |_| {}), SECOND, fault);
+        assert!(stays.ends_with(&last), "{stays:?}");
     }
 }

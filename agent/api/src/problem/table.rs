@@ -963,8 +963,8 @@ problems! {
         warning("{group} fails on {node}, which now serves it only as a last resort.")
         .remedy("See $(xbeat status) on {node}.").notifies().costs(Standby).explains(&[&[Code::NoRedundancy]]);
 
-    /// The node ranks lower for up to ten minutes, in case its fault returns. It still replaces a dead or
-    /// less healthy holder.
+    /// The node ranks lower for up to ten minutes, in case its fault returns. It still replaces a holder that is
+    /// dead or fails.
     GroupOnProbation = "group_on_probation" {} =>
         warning("{node} gave {group} up for a fault that has cleared, and ranks lower until its probation ends.")
         .remedy("If you have fixed the cause, run $(xbeat cleanup {group}) on {node}.")

@@ -15,6 +15,7 @@ use super::fence::Fence;
 use super::membership::Membership;
 use super::peer_state::PeerState;
 pub use super::predecessor::{Predecessor, Sighting};
+pub use super::probation::Probation;
 use super::services::{LocalServicesState, ServicesCommand};
 use super::slew::Slew;
 use super::time::Instant;
@@ -123,6 +124,9 @@ pub struct HandoverGroup {
     /// The number of ping groups that this node reached when it acquired the group, if any.
     #[cfg_attr(feature = "serde", serde(skip_serializing_if = "Option::is_none"))]
     pub initial_score: Option<u8>,
+    /// Absent if this node has never been on probation.
+    #[cfg_attr(feature = "serde", serde(skip_serializing_if = "Option::is_none"))]
+    pub probation: Option<Probation>,
     /// True if the gateways of the client interfaces have answered this incarnation.
     #[cfg_attr(feature = "serde", serde(skip_serializing_if = "core::ops::Not::not"))]
     pub has_reached_gateway: bool,

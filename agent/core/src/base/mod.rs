@@ -15,6 +15,7 @@ mod local_status;
 mod membership;
 mod peer_state;
 mod predecessor;
+mod probation;
 mod queue;
 mod reason;
 mod reboot_lock;
@@ -59,6 +60,7 @@ pub(crate) use local_status::{
 };
 pub(crate) use membership::{Membership, PairMode};
 pub(crate) use predecessor::{Predecessor, Sighting};
+pub(crate) use probation::{Backoff, Probation};
 pub(crate) use queue::{ActionQueue, PENDING_MAX};
 pub(crate) use settings::{Group, Settings};
 pub(crate) use slew::{Slew, ppm_of};

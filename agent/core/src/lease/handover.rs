@@ -121,6 +121,7 @@ impl Lease {
             switchover_failed: self.switchover.has_failed(),
             ready_since: self.switchover.return_timer.ready_since,
             initial_score: Some(self.switchover.initial_score).filter(|score| *score != 0),
+            probation: self.switchover.probation.handover_state(),
             has_reached_gateway: false,
             drain: self.drain.handover_state(),
             has_newest_data: self.reservation.commit.has_majority || self.sync_set.is_sole_member,

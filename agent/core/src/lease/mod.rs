@@ -62,7 +62,6 @@ mod holding;
 mod idle;
 mod intent;
 mod preconditions;
-mod probation;
 mod ranking;
 mod releasing;
 mod reservation;

@@ -8,10 +8,9 @@ use core::time::Duration;
 
 use agent_common::{Fault, Health, NodeId};
 
-use crate::base::{Carrier, Instant, LeaseReason};
+use crate::base::{Backoff, Carrier, Instant, LeaseReason};
 
 use super::GroupContext;
-use super::probation::Probation;
 
 /// The time for which a database or an exclusive group waits before it moves for its network, or to a successor
 /// with faults of its own: this many deadtimes, and at least [`STATEFUL_DELAY_MIN`].
@@ -25,7 +24,7 @@ pub(super) struct Ranking {
     /// The time since which a successor has been healthier than this node.
     outranked_since: Option<Instant>,
     /// The delay of the next attempt, while no successor has taken the group.
-    retry: Probation,
+    retry: Backoff,
     /// The best health of this node since `xbeat takeover`, which overrules the network faults that it had.
     pinned_with: Health,
     /// The reason why this node must release the group now.
@@ -38,7 +37,7 @@ impl Ranking {
     pub(super) fn new() -> Self {
         Self {
             outranked_since: None,
-            retry: Probation::default(),
+            retry: Backoff::default(),
             pinned_with: Health::GOOD,
             due: None,
             due_at: Instant::NEVER,
@@ -73,17 +72,21 @@ impl Ranking {
             Some((fault, _)) if is_local(fault) && !context.claims.ready().is_empty() => settles_at,
             // The successor may be unable to campaign, and then this node is better than none.
             Some(_) if !is_holding => Instant::NEVER,
-            Some((fault, _)) => since
-                .after(delay(fault, context))
-                .max(self.retry.ends_at())
-                .max(settles_at),
+            Some((fault, _)) => {
+                let retry_at = if is_outage(fault, context.local.can_serve()) {
+                    self.retry.allows_rescue_at()
+                } else {
+                    self.retry.ends_at()
+                };
+                since.after(delay(fault, context)).max(retry_at).max(settles_at)
+            }
         };
         self.due = found.filter(|_| self.due_at <= now).map(|(_, reason)| reason);
     }
 
     pub(super) fn switchover_started(&mut self, context: &GroupContext<'_>) {
         self.outranked_since = None;
-        self.retry.begin(context.local.health(), context.cluster.now);
+        self.retry.begin(context.cluster.now);
     }
 
     /// Ends the backoff, because another node holds the group.
@@ -131,6 +134,15 @@ fn has_hidden_successor(context: &GroupContext<'_>) -> bool {
             .is_some_and(|peer| !peer.is_reachable())
     };
     !context.group.awaits_stop() && context.local.reachability.connected.iter().any(is_hidden)
+}
+
+/// Returns whether clients get nothing from a holder with this fault. One with minor checks `can_serve`.
+pub(super) const fn is_outage(fault: Fault, can_serve: bool) -> bool {
+    match fault {
+        Fault::Down | Fault::Unreachable | Fault::MissingVip | Fault::PartlyUnreachable => true,
+        Fault::Checks => !can_serve,
+        Fault::Standby | Fault::Lossy => false,
+    }
 }
 
 /// Returns whether this node observes the fault itself, rather than inferring it from heartbeats.

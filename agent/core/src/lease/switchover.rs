@@ -12,7 +12,7 @@ use agent_common::{Fault, Health, NodeId};
 
 use crate::base::{
     Addable, Carrier, GroupPhase, HandoverGroup, Instant, LeaseReason, Lifecycle, LocalStatus,
-    OperatorOverride, ServicesKind,
+    OperatorOverride, Probation, ServicesKind,
 };
 
 use super::GroupContext;
@@ -22,8 +22,7 @@ use super::connectivity::Connectivity;
 use super::context::Holder;
 use super::failback::{FailbackDelay, ReturnTimer};
 use super::intent::Intent;
-use super::probation::Probation;
-use super::ranking::Ranking;
+use super::ranking::{Ranking, is_outage};
 
 /// The minimum interval between two switchover requests, if another node won the group after the first.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -62,8 +61,7 @@ pub(crate) struct Switchover {
     pub(super) ranking: Ranking,
     pub(super) failback_delay: FailbackDelay,
     pub(super) return_timer: ReturnTimer,
-    probation: Probation,
-    is_on_probation: bool,
+    pub(crate) probation: Probation,
     /// True if this node stays healthier than the holder however its own checks settle.
     outranks_holder: bool,
     /// The reason for which this node last stepped down, until it wins again.
@@ -93,8 +91,9 @@ impl Switchover {
             ranking: Ranking::new(),
             failback_delay: FailbackDelay::default(),
             return_timer: ReturnTimer::new(handover),
-            probation: Probation::default(),
-            is_on_probation: false,
+            probation: handover
+                .and_then(|handover| handover.probation)
+                .unwrap_or_default(),
             outranks_holder: false,
             left_for: None,
             request_at: Instant::NEVER,
@@ -104,12 +103,7 @@ impl Switchover {
     /// Returns the health by which all nodes rank this one.
     pub(crate) fn health(&self, local: LocalStatus) -> Health {
         let present = local.health();
-        let ranked = if self.is_on_probation {
-            present.min(self.probation.health)
-        } else {
-            present
-        };
-        ranked.with(
+        self.probation.apply(present).with(
             Fault::Standby,
             self.is_on_standby() || present.has(Fault::Standby),
         )
@@ -145,15 +139,6 @@ impl Switchover {
     /// Clears the state of the last switchover, which allows a new one after a failure.
     pub(crate) const fn reset(&mut self) {
         self.state = SwitchoverState::None;
-    }
-
-    pub(super) const fn probation_ends_at(&self) -> Instant {
-        self.probation.ends_at()
-    }
-
-    /// Ends the probation, because the operator has fixed the cause.
-    pub(crate) const fn end_probation(&mut self) {
-        self.is_on_probation = false;
     }
 
     /// Decides whether the services must prepare for a switchover now. `may_move` is false if the group
@@ -196,7 +181,6 @@ impl Switchover {
         if is_for_check || matches!(reason, LeaseReason::Unreachable | LeaseReason::Lossy) {
             self.probation
                 .begin(local.health().without(Fault::Standby), context.cluster.now);
-            self.is_on_probation = true;
         }
         if self.ranking.due == Some(reason) {
             self.ranking.switchover_started(context);
@@ -281,11 +265,14 @@ impl Switchover {
     /// Decides whether this node requests a switchover from the current holder, if there is one.
     pub(super) fn evaluate(&mut self, context: &GroupContext<'_>) {
         let now = context.cluster.now;
-        self.is_on_probation &= self.probation.is_active(now);
+        let holder = context.claims.holder;
+        self.observe_holder(holder.map(|holder| holder.node), context);
+        self.probation
+            .update(holder.map(|holder| needs_rescue(holder, context)), now);
         self.request_at = Instant::NEVER;
         self.return_timer.observe(can_take(context), context);
         self.outranks_holder = self.outranks_holder_in_any_case(context);
-        let Some(holder) = context.claims.holder else {
+        let Some(holder) = holder else {
             return self.connectivity.forget_holder();
         };
         self.ranking.holder_seen();
@@ -307,6 +294,15 @@ impl Switchover {
         let retry_at = self.tried_at.map_or(Instant::ZERO, |at| at.after(RETRY_DELAY));
         self.is_requesting = could_campaign && now >= retry_at;
         self.request_at = if could_campaign { retry_at } else { due_at };
+    }
+
+    fn observe_holder(&mut self, holder: Option<NodeId>, context: &GroupContext<'_>) {
+        let cluster = context.cluster;
+        let health_of = |node| match cluster.peer(node) {
+            Some(peer) => peer.is_reachable().then(|| peer.claim(context.group.id).health),
+            None => Some(context.local.health()),
+        };
+        self.probation.observe_holder(holder, health_of, cluster.now);
     }
 
     fn outranks_holder_in_any_case(&self, context: &GroupContext<'_>) -> bool {
@@ -331,7 +327,7 @@ impl Switchover {
             is_preferred || (context.claims.last_resort - context.claims.unsettled).contains(holder.node);
         let may_move = !holder.is_pinned() && !holder.switchover_failed;
         // On probation, this node would tie with a holder that has the same fault, and win by `prefer`.
-        if context.group.auto_failback && is_better && may_move && !self.is_on_probation {
+        if context.group.auto_failback && is_better && may_move && !self.probation.is_active() {
             let delay_ends_at = self.return_timer.ends_at(holder, context);
             self.connectivity.may_fail_back_at(context).max(delay_ends_at)
         } else {
@@ -351,7 +347,7 @@ impl Switchover {
         self.left_for = None;
         self.return_timer.ready_since = None;
         if is_new {
-            self.is_on_probation = false;
+            self.probation.end();
             self.failback_delay
                 .begin(context.cluster.settings.reachtime, context.cluster.now);
             self.initial_score = context.cluster.score;
@@ -362,6 +358,7 @@ impl Switchover {
     /// Updates the holder's reasons and delays for a switchover.
     pub(super) fn observe_as_holder(&mut self, is_holding: bool, context: &GroupContext<'_>) {
         let is_pinned = self.operator_override == OperatorOverride::Takeover;
+        self.observe_holder(is_holding.then_some(context.cluster.settings.me), context);
         self.ranking.observe(is_holding, is_pinned, context);
         self.connectivity.observe_as_holder(context);
         self.carrier_loss.observe(context);
@@ -444,6 +441,12 @@ const fn may_wait(reason: LeaseReason) -> bool {
             | LeaseReason::Failback
             | LeaseReason::Duplicate
     )
+}
+
+/// Returns whether the holder's clients get nothing, for a fault that this node does not have at present.
+fn needs_rescue(holder: Holder, context: &GroupContext<'_>) -> bool {
+    let fault = holder.health.fault_beyond(context.local.health());
+    fault.is_some_and(|fault| is_outage(fault, holder.intent != Intent::CannotServe))
 }
 
 /// Returns whether this node could serve the group, as far as is known.

@@ -27,7 +27,7 @@ impl Lease {
                 self.campaign_timer.backoff_until(),
                 self.binding_ends_at(context),
                 switchover.request_at,
-                switchover.probation_ends_at(),
+                now.earliest_later(switchover.probation.timers()),
             ]),
             LeasePhase::Campaigning | LeasePhase::Lost => {
                 self.gives_up_at(context).min(self.step_down_timer(context))

@@ -83,7 +83,7 @@ impl Node {
             .filter(|entry| entry.matches(group))
         {
             entry.lease.split_brain.last = None;
-            entry.lease.switchover.end_probation();
+            entry.lease.switchover.probation.end();
             if entry.lease.held_until().is_some() {
                 entry.lease.switchover.reset();
             }

@@ -58,6 +58,7 @@ fn state() -> HandoverState {
         switchover_failed: false,
         ready_since: None,
         initial_score: None,
+        probation: None,
         has_reached_gateway: false,
         drain: None,
         has_newest_data: false,
