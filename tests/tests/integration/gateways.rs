@@ -16,11 +16,11 @@ fn probing(spec: Spec, bridges: &[usize]) -> Spec {
     Spec { links: LinkSpec::on(bridges), group: PROBE.to_owned(), ..spec }
 }
 
-const fn front(host: usize) -> Port {
+pub(crate) const fn front(host: usize) -> Port {
     Port { host, bridge: 0 }
 }
 
-fn add_default_routes(cluster: &Cluster, is_ipv6: bool) -> Result<()> {
+pub(crate) fn add_default_routes(cluster: &Cluster, is_ipv6: bool) -> Result<()> {
     let gateway = front(cluster.spec().router());
     let route = if is_ipv6 {
         format!("route add ::/0 via {} dev eth0", gateway.link_local())
@@ -36,7 +36,7 @@ fn wait_for_answers(cluster: &Cluster) -> Result<()> {
 }
 
 /// Drops all frames of these ports, which keep their carrier.
-fn silence(cluster: &Cluster, ports: &[Port]) -> Result<()> {
+pub(crate) fn silence(cluster: &Cluster, ports: &[Port]) -> Result<()> {
     let names = Vec::from_iter(ports.iter().map(|port| port.name())).join(", ");
     let [from, to] = ["iifname", "oifname"].map(|side| format!("{side} {{ {names} }} drop"));
     cluster.network().filter(&[&from, &to])
@@ -56,6 +56,29 @@ fn a_pair_decides_by_arp_although_the_gateway_has_a_new_mac_address() -> Result<
         cluster.start_on(ALPHA)?;
         wait_for_answers(cluster)?;
         cluster.host(cluster.spec().router())?.ip("link set eth0 address 02:00:00:00:77:01")?;
+        expect_handover(cluster)
+    })
+}
+
+#[test]
+fn a_second_device_that_answers_for_the_gateway_moves_nothing() -> Result<()> {
+    scenario(probing(Spec::default(), &[0, 1]), |cluster| {
+        add_default_routes(cluster, false)?;
+        let [device, gateway] = [cluster.spec().nodes, cluster.spec().router()].map(front);
+        cluster.host(device.host)?.ip(&format!("address add {}/32 dev eth0", gateway.ipv4()))?;
+        // It answers only the holder, and only broadcasts.
+        let requests = format!("oifname {} arp daddr ip {}", device.name(), gateway.ipv4());
+        cluster.network().filter(&[
+            &format!("{requests} ether daddr != ff:ff:ff:ff:ff:ff drop"),
+            &format!("{requests} iifname {} drop", front(BETA).name()),
+        ])?;
+        cluster.start_on(ALPHA)?;
+        wait_for_answers(cluster)?;
+        let from_ns = clock::now_ns();
+        // Loss shows within 15 s.
+        clock::pause(Duration::from_secs(20))?;
+        let answers = cluster.client().answers_since(from_ns);
+        ensure!(answers.iter().all(|answer| usize::from(answer.node) == ALPHA), "the group has moved");
         expect_handover(cluster)
     })
 }

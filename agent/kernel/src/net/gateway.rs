@@ -13,8 +13,8 @@ use socket2::{Domain, Protocol, SockFilter, Socket, Type};
 
 use crate::net::address::family;
 use crate::net::address_claims::{ARP_SENDER, advertisement_filter, arp_claim, instruction, packets};
-use crate::net::neighbour_probe::{self, Mac};
-use crate::net::packet::{BROADCAST_MAC, PacketSocket};
+use crate::net::neighbour_probe;
+use crate::net::packet::PacketSocket;
 use crate::net::{interface, source_routes};
 use crate::netlink::{Netlink, request};
 
@@ -127,28 +127,26 @@ impl GatewayProbe {
     /// Sends a probe without blocking, and returns whether an answer has arrived since the previous one. A probe
     /// that cannot be sent gets no answer.
     pub fn poll(&self) -> bool {
-        let answered_by = packets(&self.socket).filter_map(|packet| self.parse_answer(&packet)).last();
-        let _ = self.send(answered_by.unwrap_or(BROADCAST_MAC));
-        answered_by.is_some()
+        let answers = packets(&self.socket).filter(|packet| self.is_answer(packet)).count();
+        let _ = self.send();
+        answers != 0
     }
 
-    fn parse_answer(&self, packet: &[u8]) -> Option<Mac> {
-        let (address, mac) = match self.gateway.address {
-            IpAddr::V4(_) => arp_claim(packet).map(|claim| (claim.address, claim.mac))?,
-            IpAddr::V6(_) => neighbour_probe::parse_solicited(packet)?,
+    fn is_answer(&self, packet: &[u8]) -> bool {
+        let address = match self.gateway.address {
+            IpAddr::V4(_) => arp_claim(packet).map(|claim| claim.address),
+            IpAddr::V6(_) => neighbour_probe::parse_solicited(packet).map(|(address, _)| address),
         };
-        (address == self.gateway.address).then_some(mac)
+        address == Some(self.gateway.address)
     }
 
-    /// ARP requests are unicast while they are answered (RFC 1122, section 2.3.2.1), to spare the other hosts.
-    fn send(&self, to: Mac) -> io::Result<()> {
+    /// Probes are never unicast. Answers are not authenticated, so any host could divert them to its MAC address.
+    fn send(&self) -> io::Result<()> {
         let Gateway { address, ref interface, index, sender } = self.gateway;
         let own = self.frames.mac(interface).ok_or(io::ErrorKind::NotFound)?;
         match address {
             IpAddr::V4(address) => {
-                let mut frame = neighbour_probe::arp_request(address, own, sender);
-                frame.splice(..to.len(), to);
-                Ok(self.frames.send(index, &frame)?)
+                Ok(self.frames.send(index, &neighbour_probe::arp_request(address, own, sender))?)
             }
             IpAddr::V6(address) => {
                 let group = SocketAddrV6::new(neighbour_probe::solicited_node(address), 0, 0, index);
