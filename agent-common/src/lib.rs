@@ -6,8 +6,8 @@
 //! - [`wire`]: encodes and decodes heartbeats (userspace only)
 //! - [`auth`]: the HMAC tag and the SipHash pre-check of a frame
 //! - [`maps`]: the value types of the BPF maps
-//! - [`format`](mod@format), [`frame`], [`beat`], [`cause`], [`health`], [`reject`], [`ids`]: the wire format and the
-//!   basic types
+//! - [`format`](mod@format), [`frame`], [`beat`], [`cause`], [`health`], [`inquiry`], [`reject`], [`ids`]: the wire
+//!   format and the basic types
 #![no_std]
 
 #[cfg(test)]
@@ -21,6 +21,7 @@ pub mod format;
 pub mod frame;
 pub mod health;
 pub mod ids;
+pub mod inquiry;
 pub mod link_report;
 pub mod maps;
 pub mod receive;
@@ -38,6 +39,7 @@ pub use cause::Cause;
 pub use datagram::Datagram;
 pub use health::{Fault, GatewayReach, Health};
 pub use ids::{GroupId, GroupSet, KeyId, LinkId, LinkSet, NodeId, NodeSet};
+pub use inquiry::{Inquiry, ProbeResult, ProbeResults};
 pub use link_report::{LinkReport, Reception};
 pub use maps::{layout, loss, slot};
 #[cfg(not(target_arch = "bpf"))]

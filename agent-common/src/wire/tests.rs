@@ -442,6 +442,27 @@ fn the_gateways_are_sent_with_the_health_and_are_no_fault() {
 }
 
 #[test]
+fn an_inquiry_is_sent_even_without_a_vote() {
+    use crate::inquiry::{Inquiry, ProbeResult, ProbeResults, Target};
+    let results = ProbeResults::NONE
+        .with(Target::Gateway, ProbeResult::Answers)
+        .with(Target::Ping(0), ProbeResult::Undecided)
+        .with(Target::Ping(14), ProbeResult::Silent);
+    let inquiry = Inquiry { is_in_doubt: true, results };
+    let mut beat = Beat { has_claims: true, ..steady() };
+    beat.claims[1] = Claim { epoch: 9, ..Claim::NONE };
+    beat.claims[3] = Claim { inquiry, ..Claim::NONE };
+    let encoded = body(&beat);
+    let expected = [&[16, 0, 13][..], &2_u64.to_be_bytes(), &[1, 0, 3, 0x80, 2]].concat();
+    assert!(encoded.windows(expected.len()).any(|part| part == expected));
+    assert_eq!(read(&encoded), Ok(beat.clone()));
+    assert_eq!(read(&body(&Beat { has_claims: false, ..beat })), Ok(steady()));
+    let mut full = largest();
+    full.claims[0].inquiry = inquiry;
+    assert_eq!(read(&body(&full)), Ok(largest()), "there is no room for it");
+}
+
+#[test]
 fn the_link_report_follows_the_health() {
     use crate::Reception::{Gaps, Silent, Unmeasured};
     let mut beat = steady();

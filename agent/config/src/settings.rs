@@ -272,9 +272,16 @@ impl Settings {
         group.client_interfaces.iter().filter_map(first_on).map(|link| link.id).collect()
     }
 
-    /// Returns the client interfaces of a group whose gateways this node probes.
-    pub fn probed_interfaces<'a>(&self, group: &'a GroupSettings) -> &'a [String] {
-        if group.gateway_probe && self.runtime.probes { &group.client_interfaces } else { &[] }
+    /// Returns whether this node probes the gateways of a group's client interfaces all the time.
+    pub fn probes_gateways(&self, group: &GroupSettings) -> bool {
+        group.gateway_probe == Some(true) && self.runtime.probes && !group.client_interfaces.is_empty()
+    }
+
+    /// Returns whether this node probes them, and the ping groups, while heartbeats put a node in doubt. That takes
+    /// three nodes.
+    pub fn joins_inquiries(&self, group: &GroupSettings) -> bool {
+        let is_allowed = group.gateway_probe != Some(false) && self.runtime.probes;
+        is_allowed && !group.client_interfaces.is_empty() && self.nodes.len() > 2
     }
 
     /// Returns whether heartbeats can show that this node is cut off on `interface`, which takes two other nodes
@@ -458,8 +465,9 @@ pub struct GroupSettings {
     pub probe_port: Option<u16>,
     /// The interfaces through which clients reach this node.
     pub client_interfaces: Vec<String>,
-    /// Set if the gateways of those interfaces are probed, unless all probes are off.
-    pub gateway_probe: bool,
+    /// Whether the gateways of those interfaces are probed always or never, unless all probes are off. Without the
+    /// key, they are probed during an inquiry.
+    pub gateway_probe: Option<bool>,
 }
 
 /// A group that was removed from the file. Until its agent stops, this node still votes for the nodes that

@@ -431,6 +431,7 @@ impl Lab {
             Action::Announce { .. }
             | Action::Defend { .. }
             | Action::Drain { .. }
+            | Action::Probe { .. }
             | Action::Services { .. }
             | Action::SelfFence { .. }
             | Action::Fence { .. }

@@ -205,6 +205,7 @@ fn config(nodes: u8) -> Option<Config> {
                 has_single_path: true,
                 drain: None,
                 client_links: agent_common::LinkSet(1),
+                may_probe: true,
             })
             .collect(),
         shared: Vec::new(),

@@ -222,6 +222,7 @@ impl World {
                 }
                 Action::Defend { .. } => self.machines[usize::from(node)].counts.defenses += 1,
                 Action::Drain { group, state } => self.write_drain(node, group, state),
+                Action::Probe { group, asked_at } => self.start_inquiry(node, group, asked_at),
                 Action::KickWatchdog => self.kick_watchdog(node),
                 Action::SelfFence { .. }
                 | Action::Announce { .. }

@@ -1,6 +1,8 @@
 //! Simulates the clients' network, which is link 0: a switch with a port for each node, and one for the gateway.
 
-use agent_common::GroupSet;
+use agent_common::inquiry::Target;
+use agent_common::{GroupId, GroupSet, ProbeResults};
+use agent_core::Instant;
 use agent_core::gateway::GatewayMonitor;
 
 use super::event_queue::SimEvent;
@@ -18,9 +20,10 @@ impl World {
     pub(super) fn start_lan(&mut self, node: u8) {
         let port = &mut self.lan.ports[usize::from(node)];
         port.monitor = GatewayMonitor::default();
+        port.asked_at.fill(None);
         // The nodes probe out of phase.
         port.probes_from = self.now + self.noise.gateway.below(25 * PROBE_TICK);
-        if self.plan.has_gateway {
+        if self.plan.has_gateway && self.plan.probes_always {
             self.machines[usize::from(node)].send(Message::Gateway(port.monitor.status()));
         }
         if port.is_down {
@@ -87,15 +90,41 @@ impl World {
             let machine = &mut self.machines[usize::from(node)];
             let port = &mut self.lan.ports[usize::from(node)];
             let local = machine.clock.at(self.now);
-            if self.now < port.probes_from || local < port.monitor.due_at() {
+            let asked_at = port.asked_at.iter().copied().max().flatten();
+            let is_early = self.now < port.probes_from && asked_at.is_none();
+            if is_early || local < port.monitor.due_at(asked_at) {
+                continue;
+            }
+            if asked_at.is_none() && !self.plan.probes_always {
+                port.monitor = GatewayMonitor::default();
                 continue;
             }
             port.monitor.probe(port.is_answered, local);
-            machine.send(Message::Gateway(port.monitor.status()));
+            if self.plan.probes_always {
+                machine.send(Message::Gateway(port.monitor.status()));
+            }
             let hops = [port.probe_loss, self.lan.gateway_loss, self.lan.gateway_loss, port.probe_loss];
             port.is_answered = !port.is_down && hops.iter().all(|loss| !self.noise.gateway.chance(*loss));
+            GroupId::all().take(self.plan.groups.into()).for_each(|group| self.report_results(node, group));
             self.wake(node);
         }
+    }
+
+    pub(super) fn start_inquiry(&mut self, node: u8, group: GroupId, asked_at: Option<Instant>) {
+        self.lan.ports[usize::from(node)].asked_at[group.index()] = asked_at;
+        self.report_results(node, group);
+        self.wake(node);
+    }
+
+    fn report_results(&mut self, node: u8, group: GroupId) {
+        let port = &self.lan.ports[usize::from(node)];
+        let Some(asked_at) = port.asked_at[group.index()] else { return };
+        let results = if self.plan.has_gateway {
+            ProbeResults::NONE.with(Target::Gateway, port.monitor.result(asked_at))
+        } else {
+            ProbeResults::NONE
+        };
+        self.machines[usize::from(node)].send(Message::Probed { group, asked_at, results });
     }
 
     /// Lets every node see another host's claims for the first virtual IP.

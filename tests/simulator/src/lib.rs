@@ -69,6 +69,8 @@ mod fencing;
 mod gateway_tests;
 #[cfg(test)]
 mod health_tests;
+#[cfg(test)]
+mod inquiry_tests;
 mod kernel;
 mod lan;
 mod lifecycle;

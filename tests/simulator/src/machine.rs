@@ -79,6 +79,11 @@ pub(super) enum Message {
     },
     /// The result of the first group's gateway probe has changed.
     Gateway(agent_core::gateway::GatewayStatus),
+    Probed {
+        group: GroupId,
+        asked_at: Instant,
+        results: agent_common::ProbeResults,
+    },
     /// The ping group has replied to the request that was sent at this time.
     Ping {
         sent: Instant,
@@ -102,6 +107,7 @@ impl Message {
             Self::Operator { ticket, command } => Event::Operator { ticket, command },
             Self::NoCarrier { groups } => Event::NoCarrier { groups },
             Self::Gateway(status) => Event::Gateway { group: GroupId::FIRST, status },
+            Self::Probed { group, asked_at, results } => Event::Probed { group, asked_at, results },
             Self::Persisted { number } => Event::Persisted { version: number },
             Self::Drain { group, report } => Event::Drain { group, report },
             Self::Services { group, report } => Event::Services { group, report },

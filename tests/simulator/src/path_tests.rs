@@ -41,7 +41,7 @@ fn change_port(world: &mut World, node: u8, link: u8, change: impl Fn(&mut Path)
     }
 }
 
-fn cut(world: &mut World, node: u8, link: u8) {
+pub(super) fn cut(world: &mut World, node: u8, link: u8) {
     change_port(world, node, link, |path| path.cut = true);
 }
 

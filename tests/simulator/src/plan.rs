@@ -130,8 +130,10 @@ pub struct Plan {
     pub(super) slow_link_factor: u8,
     /// Whether the nodes know that link 0 is the clients' network.
     pub(super) has_client_link: bool,
-    /// Whether they probe a gateway on that network.
+    /// Whether that network has a gateway.
     pub(super) has_gateway: bool,
+    /// Whether the nodes probe it all the time, and not only during an inquiry.
+    pub(super) probes_always: bool,
     /// Number of ping groups that count for the connectivity score.
     pub(super) pings: u8,
     pub(super) path: Path,
@@ -195,6 +197,7 @@ impl Default for Plan {
             slow_link_factor: 1,
             has_client_link: true,
             has_gateway: false,
+            probes_always: true,
             pings: 0,
             path: Path::QUIET,
             hosts: [Host::default(); NODES],
@@ -375,6 +378,7 @@ impl Plan {
                 has_single_path: true,
                 drain: Some(self.drain).filter(|drain| !drain.is_zero()),
                 client_links: LinkSet(self.has_client_link.into()),
+                may_probe: true,
             }
         });
         Config {

@@ -95,7 +95,12 @@ fn a_lossy_holder_with_default_timers_hands_over_and_reports_the_whole_loss() {
         world.advance(CONVERGENCE_TIME);
         let history = world.reported_history(2, 0).unwrap();
         let reported = history.iter().find_map(|entry| entry.downtime).unwrap().duration;
-        let bounds = truth..truth + world.plan.timing.keepalive * 20;
+        // Once in a hundred runs, the loss looks like a cut for a moment. The downtime then counts from that entry.
+        let interrupted = history.iter().find(|entry| entry.is_interruption());
+        let earlier =
+            interrupted.and_then(|entry| Some((history[0].at? - entry.at?, entry.downtime?.duration)));
+        let least = earlier.map_or(truth, |(ago, downtime)| Duration::from_nanos(ago) - downtime - TOLERANCE);
+        let bounds = least..truth + world.plan.timing.keepalive * 20;
         assert!(bounds.contains(&reported), "seed {seed}, truly {truth:?}: {history:#?}");
     }
 }

@@ -1,8 +1,9 @@
 //! Holds the state of the clients' switch, which `lan` operates.
 
+use agent_core::Instant;
 use agent_core::gateway::GatewayMonitor;
 
-use super::packet::NODES;
+use super::packet::{GROUPS, NODES};
 
 #[derive(Debug, Default)]
 pub(super) struct Lan {
@@ -22,4 +23,6 @@ pub(super) struct Port {
     pub(super) is_answered: bool,
     /// The true time of the agent's first probe.
     pub(super) probes_from: u64,
+    /// By group: the start of its inquiry.
+    pub(super) asked_at: [Option<Instant>; GROUPS],
 }

@@ -9,6 +9,7 @@ use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
+use agent_common::Reject;
 use agent_tests::lab::agent::{Agent, xbeat_binary};
 use agent_tests::lab::client::MEDIUM;
 use agent_tests::lab::connections::{IdleClient, Service};
@@ -18,10 +19,12 @@ use agent_tests::lab::foreign_bpf::classifiers;
 use agent_tests::lab::observer::Observer;
 use agent_tests::lab::scratch::Scratch;
 use agent_tests::lab::upgrade::{last_release, replace_binary, replace_heartbeat_maps};
-use agent_tests::lab::{Cluster, GROUP, Spec, TIMEOUT, clock, dummy_service, scenario};
+use agent_tests::lab::{Cluster, GROUP, LinkSpec, Spec, TIMEOUT, clock, dummy_service, scenario};
 use agent_tests::privileged;
 use anyhow::{Context as _, Result, ensure};
 use nix::sys::signal::{Signal, kill};
+
+use crate::gateways;
 
 /// Commands that need no agent, and commands to an agent that does not run.
 const COMMANDS: [&str; 19] = [
@@ -169,6 +172,26 @@ fn three_nodes_are_upgraded_without_downtime_and_downgraded() -> Result<()> {
         let holder = cluster.start()?;
         upgrade_and_downgrade(cluster, releases, holder, |_| Ok(()))
     })
+}
+
+/// The last release takes no part in an inquiry, so the heartbeats decide.
+#[test]
+fn a_holder_that_is_cut_off_hands_over_to_the_other_release() -> Result<()> {
+    for holder in [0, 1] {
+        released(Spec { links: LinkSpec::on(&[0, 1]), ..Spec::with_witness() }, |cluster, releases| {
+            install(cluster, 0, &releases.this)?;
+            gateways::add_default_routes(cluster, false)?;
+            cluster.start_on(holder)?;
+            gateways::silence(cluster, &[gateways::front(holder)])?;
+            cluster.wait_service_from(1 - holder, TIMEOUT)?;
+            cluster.agent(0)?.wait_logged("gateway")?;
+            cluster.network().filter(&[])?;
+            ensure!(cluster.wait_healthy()? == 1 - holder);
+            ensure!(cluster.rejected(1, Reject::Sections)? == 0, "the last release rejects an inquiry");
+            Ok(())
+        })?;
+    }
+    Ok(())
 }
 
 /// One more counter changes the layout of the heartbeat maps to one that the last release does not know.

@@ -23,7 +23,7 @@ pub(super) fn check(group: &GroupSettings, settings: &Settings) -> Vec<Diagnosti
                 "{name} has no gateway to probe, so add a [[ping]] there, or a [[link]] with three nodes; for a \
                  macvlan, name its parent in `client_interfaces`"
             )
-        } else if !group.gateway_probe {
+        } else if group.gateway_probe != Some(true) {
             "add gateway_probe = true to the group".to_owned()
         } else if !settings.runtime.probes {
             "remove probes = false from [runtime], which turns gateway_probe off".to_owned()

@@ -52,7 +52,7 @@ fn checked(
 ) -> Vec<String> {
     let names: Vec<String> = written.value.iter().map(|name| machine.resolve_interface_name(name)).collect();
     let with_links = settings.link_interfaces();
-    let needs_links = machine.is_known() && !group.gateway_probe;
+    let needs_links = machine.is_known() && group.gateway_probe != Some(true);
     for name in names.iter().filter(|name| needs_links && !with_links.contains(&name.as_str())) {
         let message = format!("no [[link]] uses {name}, so its failure goes unnoticed");
         findings.warn(

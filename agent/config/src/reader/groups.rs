@@ -172,7 +172,7 @@ fn group(
         removed: None,
         probe_port: probe_ports::probe_port(section),
         client_interfaces: Vec::new(),
-        gateway_probe: section.boolean("gateway_probe").is_some_and(|at| at.value),
+        gateway_probe: section.boolean("gateway_probe").map(|at| at.value),
         alert_missing_clients: section.boolean("alert_missing_clients").is_some_and(|at| at.value),
         end_connections: section.boolean("end_connections").is_none_or(|at| at.value),
         drain: drain::duration(section),

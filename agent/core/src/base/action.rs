@@ -61,6 +61,12 @@ pub enum Action {
     Announce { address: AddressRef },
     /// Send one gratuitous ARP or unsolicited NA for a held VIP, in response to [`crate::Event::Conflict`].
     Defend { address: AddressRef },
+    /// Probe the group's gateways and ping groups for an inquiry that began at `asked_at`, and report with
+    /// [`crate::Event::Probed`]. `None` ends that.
+    Probe {
+        group: GroupId,
+        asked_at: Option<Instant>,
+    },
     /// Kick the watchdog, opening it first if necessary.
     KickWatchdog,
     /// Report a state change to the operator.

@@ -280,4 +280,6 @@ pub struct GroupConfig {
     pub drain: Option<Duration>,
     /// One link for each interface through which clients reach this node. Its heartbeats are evidence that they do.
     pub client_links: LinkSet,
+    /// True if this node may check that evidence with [`crate::Action::Probe`].
+    pub may_probe: bool,
 }

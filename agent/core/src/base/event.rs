@@ -3,7 +3,7 @@
 use core::time::Duration;
 
 use agent_common::ids::MAX_LINKS;
-use agent_common::{Beat, Datagram, GroupId, GroupSet, LinkId, NodeId, RouteBids};
+use agent_common::{Beat, Datagram, GroupId, GroupSet, LinkId, NodeId, ProbeResults, RouteBids};
 
 use super::drain::DrainReport;
 use super::gateway::GatewayStatus;
@@ -35,6 +35,12 @@ pub enum Event<'a> {
     NoCarrier { groups: GroupSet },
     /// The result of probing the gateways of a group's client interfaces changed.
     Gateway { group: GroupId, status: GatewayStatus },
+    /// The results for the [`crate::Action::Probe`] with this time changed.
+    Probed {
+        group: GroupId,
+        asked_at: Instant,
+        results: ProbeResults,
+    },
     /// The [`crate::Action::Acquire`] with this attempt number completed.
     Acquired {
         address: AddressRef,

@@ -1,9 +1,9 @@
 //! Paces the probes of a client interface's gateway, and summarizes their results. `peers::gateways` compares the
-//! summaries of the nodes.
+//! summaries of the nodes. An inquiry (`peers::inquiry`) probes ping groups in the same way.
 
 use core::time::Duration;
 
-use agent_common::GatewayReach;
+use agent_common::{GatewayReach, ProbeResult};
 
 use super::time::Instant;
 
@@ -89,9 +89,10 @@ pub struct GatewayMonitor {
 }
 
 impl GatewayMonitor {
-    /// Returns the time of the next probe.
-    pub fn due_at(&self) -> Instant {
-        let is_retrying = self.answered_at.is_some() && (1..SILENT_MISSES).contains(&self.misses);
+    /// Returns the time of the next probe. An inquiry that began at `asked_at` hurries them until one is answered.
+    pub fn due_at(&self, asked_at: Option<Instant>) -> Instant {
+        let has_missed = self.answered_at.is_some() && self.misses != 0;
+        let is_retrying = (has_missed || self.answered_at < asked_at) && self.misses < SILENT_MISSES;
         let interval = if is_retrying {
             RETRY_INTERVAL
         } else {
@@ -145,6 +146,17 @@ impl GatewayMonitor {
         }
     }
 
+    /// Returns the result for an inquiry that began at `asked_at`.
+    pub fn result(&self, asked_at: Instant) -> ProbeResult {
+        if self.misses >= SILENT_MISSES {
+            ProbeResult::Silent
+        } else if self.answered_at >= Some(asked_at) && self.reach() >= GatewayReach::Steady {
+            ProbeResult::Answers
+        } else {
+            ProbeResult::Undecided
+        }
+    }
+
     fn reach(&self) -> GatewayReach {
         let is_answering = self.answered_at.is_some() && self.misses < UNSTEADY_MISSES;
         let lost = self.history.count_ones();
@@ -164,7 +176,7 @@ mod tests {
 
     fn after(answers: usize, misses: usize) -> GatewayMonitor {
         let mut monitor = GatewayMonitor::default();
-        (0..=answers + misses).for_each(|probe| monitor.probe(probe <= answers, monitor.due_at()));
+        (0..=answers + misses).for_each(|probe| monitor.probe(probe <= answers, monitor.due_at(None)));
         monitor
     }
 
@@ -181,10 +193,34 @@ mod tests {
     }
 
     #[test]
+    fn an_inquiry_counts_only_its_own_probes_and_takes_a_second_at_most() {
+        for mut monitor in [GatewayMonitor::default(), after(40, 0)] {
+            let asked_at = monitor.due_at(None).after(Duration::from_secs(1));
+            monitor.probe(true, asked_at);
+            assert_eq!(monitor.result(asked_at), ProbeResult::Undecided);
+            for (is_answered, result, after_ms) in [
+                (true, ProbeResult::Answers, 100),
+                (false, ProbeResult::Silent, 1000),
+            ] {
+                let (mut monitor, mut now) = (monitor, asked_at);
+                while monitor.result(asked_at) == ProbeResult::Undecided {
+                    now = monitor.due_at(Some(asked_at));
+                    monitor.probe(is_answered, now);
+                }
+                assert_eq!(
+                    (monitor.result(asked_at), now.since(asked_at).as_millis()),
+                    (result, after_ms)
+                );
+                assert_eq!(monitor.due_at(Some(asked_at)), now.after(PROBE_INTERVAL));
+            }
+        }
+    }
+
+    #[test]
     fn loss_may_have_begun_before_the_first_miss() {
         let mut monitor = after(40, 0);
-        let began_at = monitor.due_at();
-        (0..60).for_each(|probe| monitor.probe(probe < 5 || probe % 2 == 0, monitor.due_at()));
+        let began_at = monitor.due_at(None);
+        (0..60).for_each(|probe| monitor.probe(probe < 5 || probe % 2 == 0, monitor.due_at(None)));
         let since = monitor.status().lossy_since.unwrap();
         assert!((began_at.before(Duration::from_secs(1))..=began_at).contains(&since));
     }

@@ -3,7 +3,7 @@
 
 use core::time::Duration;
 
-use agent_common::{Fault, GatewayReach, Health, NodeSet};
+use agent_common::{Fault, GatewayReach, Health, Inquiry, NodeSet};
 
 use super::services::{FailedChecks, LocalServicesState, UnsettledChecks};
 use super::time::Instant;
@@ -80,6 +80,7 @@ pub(crate) struct Reachability {
     /// The eligible nodes that are still connected where this one is cut off.
     pub(crate) connected: NodeSet,
     pub(crate) gateway: GatewayReach,
+    pub(crate) inquiry: Inquiry,
     /// True if this process has just started, and does not know yet whether they work.
     pub(crate) is_unsettled: bool,
     /// True if one of them has carried nothing for a while, even if no other node is better off.

@@ -17,7 +17,7 @@ pub(crate) const PENDING_MAX: usize = 8;
 /// difference, a duplicated ID, and one change per link.
 const PER_PEER: usize = 5 + MAX_LINKS;
 /// The maximum number of actions per call for a group, such as changes of its state and holder.
-const PER_GROUP: usize = 28;
+const PER_GROUP: usize = 30;
 /// The maximum number of actions per call for a VIP: an operation, a failure, a gratuitous ARP, a defense,
 /// and the reverse operation.
 const PER_ADDRESS: usize = 5;

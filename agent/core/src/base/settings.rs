@@ -97,6 +97,7 @@ pub(crate) struct Group {
     pub(crate) has_single_path: bool,
     pub(crate) drain: Option<Duration>,
     pub(crate) client_links: LinkSet,
+    pub(crate) may_probe: bool,
 }
 
 impl Group {
@@ -116,6 +117,7 @@ impl Group {
                 has_single_path: group.has_single_path,
                 drain: group.drain,
                 client_links: group.client_links,
+                may_probe: group.may_probe,
             }
         })
     }

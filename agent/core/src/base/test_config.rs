@@ -62,6 +62,7 @@ pub(crate) fn config_with_groups(nodes: u8, groups: u8) -> Config {
                 has_single_path: true,
                 drain: None,
                 client_links: agent_common::LinkSet::EMPTY,
+                may_probe: false,
             })
             .collect(),
         shared: vec![],

@@ -1,12 +1,13 @@
 //! Connects each group's lease to its resources. The two do not know each other: this module passes the
 //! resources' status to the lease, and the lease's command to the resources.
 
+mod inquiry;
 mod outage;
 mod status;
 
 use alloc::vec::Vec;
 
-use agent_common::{Fault, GroupId, GroupSet, NodeId, Progress};
+use agent_common::{Fault, GroupId, GroupSet, NodeId, NodeSet, ProbeResults, Progress};
 
 use crate::base::drain::DrainReport;
 use crate::base::gateway::GatewayStatus;
@@ -20,6 +21,7 @@ use crate::peers::{Gateways, Peer};
 use crate::resources::{Completion, Resources};
 use crate::votes::{Cluster, Identity};
 
+use inquiry::{Inquirer, Peers};
 use outage::ServingNode;
 
 /// The maximum number of evaluation passes per group and round. One decision may complete a phase that
@@ -34,6 +36,7 @@ pub(crate) struct GroupEntry {
     /// The peers' claims at the last evaluation.
     pub(crate) claims: PeerClaims,
     gateways: Gateways,
+    inquirer: Inquirer,
     /// True if a client interface carried nothing at the last evaluation.
     was_silent: bool,
     /// True if gratuitous ARP must be repeated as soon as there is no competing holder.
@@ -101,6 +104,12 @@ impl Groups {
     pub(crate) fn set_gateway(&mut self, group: GroupId, status: GatewayStatus) {
         if let Some(entry) = self.get_mut(group) {
             entry.gateways.update(status);
+        }
+    }
+
+    pub(crate) fn set_probe_results(&mut self, group: GroupId, asked_at: Instant, results: ProbeResults) {
+        if let Some(entry) = self.get_mut(group) {
+            entry.inquirer.set_results(asked_at, results);
         }
     }
 
@@ -379,6 +388,7 @@ impl GroupEntry {
             group,
             claims: PeerClaims::default(),
             gateways: Gateways::new(handover.is_some_and(|handover| handover.has_reached_gateway)),
+            inquirer: Inquirer::new(handover.map(|handover| handover.vote)),
             was_silent: false,
             must_announce: false,
             must_answer: false,
@@ -486,34 +496,62 @@ impl GroupEntry {
         }
         if is_eligible {
             status.reachability = self.reachability(cluster);
+        } else {
+            self.inquirer.correct(&mut status.reachability);
         }
         status.is_contested = is_eligible && cluster.identity != Identity::Unique;
         status
     }
 
-    fn reachability(&self, cluster: &Cluster) -> Reachability {
+    /// Returns the evidence of the heartbeats alone.
+    fn inferred_reachability(&self, cluster: &Cluster) -> Reachability {
         let group = &self.group;
-        let mut found = cluster
+        cluster
             .paths
-            .reachability(group.client_links, group.eligible_nodes);
-        self.gateways.add_evidence(&mut found, group, &cluster.peers);
+            .reachability(group.client_links, group.eligible_nodes)
+    }
+
+    fn reachability(&self, cluster: &Cluster) -> Reachability {
+        let mut found = self.inferred_reachability(cluster);
+        self.inquirer.correct(&mut found);
+        self.gateways
+            .add_evidence(&mut found, &self.group, &cluster.peers);
         found
     }
 
-    /// Returns whether a peer could take the group that is no less healthy than this node, apart from its network.
-    pub(crate) fn has_equal_successor(&self, cluster: &Cluster) -> bool {
+    /// Returns the peers that could take the group and are no less healthy than this node, apart from their network.
+    pub(crate) fn equal_successors(&self, cluster: &Cluster) -> NodeSet {
         let context = GroupContext {
             group: &self.group,
             claims: &self.claims,
             local: self.status(cluster),
             cluster,
         };
-        !context.equals().is_empty()
+        context.equals()
+    }
+
+    fn inquire(&mut self, cluster: &Cluster, out: &mut ActionQueue) {
+        let peers = Peers {
+            group: &self.group,
+            cluster,
+        };
+        let mut inquirer = self.inquirer;
+        inquirer.evaluate(
+            self.inferred_reachability(cluster),
+            || self.equal_successors(cluster),
+            peers,
+            out,
+        );
+        self.inquirer = inquirer;
     }
 
     /// Returns the time of the next timer-driven evaluation.
     fn next_wakeup(&self) -> Instant {
-        self.lease.next_wakeup().min(self.resources.next_wakeup())
+        let waits_until = self.inquirer.waits_until.unwrap_or(Instant::NEVER);
+        self.lease
+            .next_wakeup()
+            .min(self.resources.next_wakeup())
+            .min(waits_until)
     }
 
     /// Handles a VIP that is configured here although this node does not hold it.
@@ -541,6 +579,7 @@ impl GroupEntry {
         let may_serve = |node| self.lease.may_be_served_by(node, &self.group, cluster);
         let was_holder_down = self.claims.is_holder_down();
         self.claims = PeerClaims::from_peers(&self.group, may_serve, cluster);
+        self.inquire(cluster, out);
         let is_eligible = self.group.eligible_nodes.contains(cluster.settings.me);
         self.must_answer = is_eligible && self.claims.is_holder_down() && !was_holder_down;
         let is_only_candidate = self.claims.candidates.is_empty() && self.claims.ready().is_empty();

@@ -43,6 +43,7 @@ impl Lease {
             },
             health: self.switchover.health(local),
             gateway: local.reachability.gateway,
+            inquiry: local.reachability.inquiry,
             nodes: self.node_list(me, local),
         }
     }

@@ -140,6 +140,11 @@ impl Node {
             Event::Carrier { link, up: true } => return self.pacer.link_came_up(link, now),
             Event::NoCarrier { groups } => self.set_unreachable_groups(groups, now),
             Event::Gateway { group, status } => self.groups.set_gateway(group, status),
+            Event::Probed {
+                group,
+                asked_at,
+                results,
+            } => self.groups.set_probe_results(group, asked_at, results),
             Event::Acquired {
                 address,
                 attempt,

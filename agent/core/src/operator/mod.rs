@@ -74,7 +74,7 @@ impl Commands {
         out: &mut ActionQueue,
     ) {
         let is_held = |entry: &GroupEntry| entry.lease.held_until().is_some();
-        let can_release = |entry: &GroupEntry| !is_held(entry) || entry.has_equal_successor(cluster);
+        let can_release = |entry: &GroupEntry| !is_held(entry) || !entry.equal_successors(cluster).is_empty();
         let requested = match self.target_groups(group, groups, cluster) {
             Err(refusal) => return refuse(ticket, refusal, out),
             Ok(requested) => requested,

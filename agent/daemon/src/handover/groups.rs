@@ -40,6 +40,6 @@ fn removed(group: &GroupSnapshot, me: NodeId) -> GroupSettings {
         alert_missing_clients: false,
         probe_port: None,
         client_interfaces: Vec::new(),
-        gateway_probe: false,
+        gateway_probe: None,
     }
 }

@@ -436,6 +436,7 @@ fn group_config(group: &GroupSettings, settings: &Settings) -> config::GroupConf
         has_single_path: interfaces.len() + usize::from(group.probe_port.is_some()) <= 1,
         drain: group.drain.filter(|_| group.prefer.contains(&settings.me)),
         client_links: settings.client_links(group),
+        may_probe: settings.joins_inquiries(group),
     }
 }
 

@@ -125,7 +125,7 @@ fn settings(me: u8, port: u16) -> Settings {
             alert_missing_clients: false,
             probe_port: None,
             client_interfaces: Vec::new(),
-            gateway_probe: false,
+            gateway_probe: None,
         }],
         pings: Vec::new(),
         tie_break_ping: None,
@@ -173,6 +173,7 @@ fn core_config(settings: &Settings, incarnation: u64, services: ServicesKind) ->
                 has_single_path: true,
                 drain: None,
                 client_links: agent_common::LinkSet(1),
+                may_probe: false,
             })
             .collect(),
         shared: Vec::new(),

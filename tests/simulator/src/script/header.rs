@@ -31,6 +31,7 @@ impl Plan {
             ("slow-link", Field::Count(&mut self.slow_link_factor)),
             ("client-link", Field::Flag(&mut self.has_client_link)),
             ("gateway", Field::Flag(&mut self.has_gateway)),
+            ("probes-always", Field::Flag(&mut self.probes_always)),
             ("pings", Field::Count(&mut self.pings)),
         ];
         let timing = vec![

@@ -5,20 +5,21 @@ use core::time::Duration;
 
 use agent_common::{Beat, LinkId, LinkSet, Reception};
 
-use crate::base::{ActionQueue, Change, Instant, LinkSample, PeerSample, Settings, micros};
+use crate::base::{ActionQueue, Change, Instant, LinkSample, LinkState, PeerSample, Settings, micros};
 use crate::peers::link::{Link, LinkTiming};
 
 use super::Peer;
 
 impl Peer {
-    /// Updates each link from the latest heartbeat that arrived on it.
+    /// Updates each link from the latest heartbeat that arrived on it. Returns whether one works for the first time.
     pub(super) fn update_links(
         &mut self,
         sample: &PeerSample,
         settings: &Settings,
         now: Instant,
         out: &mut ActionQueue,
-    ) {
+    ) -> bool {
+        let mut has_new_link = false;
         let deadtime = self.deadtime();
         let own_us = micros(settings.timing.keepalive);
         let peer_us = peer_interval_us(sample, settings).unwrap_or(own_us);
@@ -43,6 +44,7 @@ impl Peer {
             let (from, to) = link.update(&LinkSample { at, ..*newest }, self.read_at, timing);
             self.has_link_fault |= link.has_fault();
             if from != to {
+                has_new_link |= from == LinkState::Unknown;
                 let change = Change::Link {
                     peer: self.known.node,
                     link: id,
@@ -56,6 +58,7 @@ impl Peer {
         let working = samples.filter(|(link, _)| link.is_up());
         let fastest = working.filter_map(|(_, newest)| advertised_us(newest)).min();
         self.keepalive = fastest.map_or(Duration::MAX, |us| Duration::from_micros(u64::from(us)));
+        has_new_link
     }
 
     /// Records the delay that the peer has measured for local heartbeats, if it refers to the current

@@ -57,7 +57,7 @@ impl Peer {
             self.known.accepted = sample.accepted;
         }
         let keepalive_before = self.keepalive;
-        self.update_links(sample, settings, now, out);
+        outcome.changed |= self.update_links(sample, settings, now, out);
         outcome.changed |= keepalive_before != self.keepalive || frees_votes;
         if outcome.is_valid {
             self.record_echo(&sample.beat, settings);

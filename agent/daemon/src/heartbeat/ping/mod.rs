@@ -4,6 +4,7 @@
 
 pub mod groups;
 pub mod packet;
+pub mod probe;
 pub mod socket;
 mod thread;
 

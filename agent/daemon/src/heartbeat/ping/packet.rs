@@ -1,6 +1,7 @@
 //! Builds echo requests and parses echo replies for ICMP (RFC 792) and ICMPv6 (RFC 4443, section 4). Each
 //! request carries a random nonce, so that no other message is mistaken for a reply.
 
+use std::io;
 use std::net::IpAddr;
 
 use bytes::{Buf as _, BufMut as _};
@@ -12,6 +13,8 @@ const HEADER_LEN: usize = 8;
 /// Length of the payload: nonce, sequence number, group and target index, padding.
 const PAYLOAD_LEN: usize = 24;
 pub const PACKET_LEN: usize = HEADER_LEN + PAYLOAD_LEN;
+/// Size of a receive buffer: an IPv4 header with options, a reply, and one more byte to detect longer messages.
+pub const BUFFER_LEN: usize = 60 + PACKET_LEN + 1;
 
 /// The payload of a request, which its reply echoes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,6 +33,13 @@ pub struct Identity {
 }
 
 impl Identity {
+    pub fn random() -> io::Result<Self> {
+        let mut random = [0; 8];
+        getrandom::fill(&mut random).map_err(|error| io::Error::other(error.to_string()))?;
+        let nonce = u64::from_ne_bytes(random);
+        Ok(Self { nonce, id: nonce as u16 })
+    }
+
     /// Builds a request to `to`. For ICMPv6 the kernel fills in the checksum, which covers the addresses.
     pub fn request(&self, to: IpAddr, echo: Echo) -> [u8; PACKET_LEN] {
         let mut packet = [0; PACKET_LEN];

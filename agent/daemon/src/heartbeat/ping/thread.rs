@@ -18,16 +18,13 @@ use crate::channels::stats::Stats;
 use crate::channels::thread_events::ThreadEvent;
 use crate::heartbeat::ping::SharedResults;
 use crate::heartbeat::ping::groups::{GroupChange, PingGroups, TargetId};
-use crate::heartbeat::ping::packet::{Echo, Identity, PACKET_LEN};
+use crate::heartbeat::ping::packet::{BUFFER_LEN, Echo, Identity};
 use crate::heartbeat::ping::socket::{Family, Kind, Socket, is_from};
 
 /// Maximum number of messages read from one socket per iteration.
 const READ_MAX: usize = 256;
 /// Maximum number of requests sent per iteration.
 const SEND_MAX: usize = 256;
-/// Size of the receive buffer: an IPv4 header with options, a reply, and one more byte to detect longer
-/// messages.
-const BUFFER_LEN: usize = 60 + PACKET_LEN + 1;
 
 pub(super) struct Pinger {
     settings: Arc<Settings>,
@@ -54,10 +51,7 @@ impl Pinger {
         events: Sender<ThreadEvent>,
         mut view: triple_buffer::Input<PingView>,
     ) -> io::Result<Self> {
-        let mut random = [0; 8];
-        getrandom::fill(&mut random).map_err(|error| io::Error::other(error.to_string()))?;
-        let nonce = u64::from_ne_bytes(random);
-        let identity = Identity { nonce, id: nonce as u16 };
+        let identity = Identity::random()?;
         let families = [Family::V4, Family::V6].into_iter().filter(|family| has_targets(&settings, *family));
         let sockets: Vec<Socket> = families.filter_map(open).collect();
         let targets = settings.pings.iter().map(|ping| ping.targets.len()).sum();

@@ -50,6 +50,9 @@ impl Rt {
                     self.changed = true;
                 }
                 Action::Drain { group, state } => self.write_drain(group, state),
+                Action::Probe { group, asked_at } => {
+                    self.parts.gateways.iter_mut().for_each(|gateways| gateways.ask(group, asked_at));
+                }
                 Action::SelfFence { group } => {
                     if self.parts.watchdog.as_mut().is_none_or(Watchdog::fence) {
                         self.send_event(ThreadEvent::SelfFenced { at: now, group });
