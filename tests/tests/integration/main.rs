@@ -55,6 +55,7 @@ mod package;
 mod packet_loss;
 mod pgbackrest;
 mod ping;
+mod placement;
 mod postgresql;
 mod probe_port;
 mod probe_port_verdict;

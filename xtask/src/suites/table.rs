@@ -191,6 +191,14 @@ pub(crate) static SUITES: &[Suite] = &[
         seconds: 35,
     },
     Suite {
+        name: "placement",
+        about: "A failed trunk, a standby on probation, and two checks of one service",
+        tier: Tier::Ci,
+        work: Tests(Percent(15), &["integration::placement"]),
+        needs: AGENTS,
+        seconds: 60,
+    },
+    Suite {
         name: "scenarios-vip",
         about: "The scenario matrix for a plain virtual IP, beside keepalived",
         tier: Tier::Ci,
