@@ -50,6 +50,8 @@ pub(crate) struct GroupEntry {
     unreachable_since: Instant,
     /// True if the previous process served the group, and this one has not resumed it yet.
     is_resuming: bool,
+    /// The earliest timer outside the lease. Only a full evaluation moves it.
+    timer_at: Instant,
 }
 
 /// The group's state as last reported to the operator.
@@ -409,6 +411,7 @@ impl GroupEntry {
             serving_node: ServingNode::default(),
             unreachable_since: Instant::NEVER,
             is_resuming: was_served,
+            timer_at: Instant::NEVER,
         }
     }
 
@@ -547,11 +550,7 @@ impl GroupEntry {
 
     /// Returns the time of the next timer-driven evaluation.
     fn next_wakeup(&self) -> Instant {
-        let waits_until = self.inquirer.waits_until.unwrap_or(Instant::NEVER);
-        self.lease
-            .next_wakeup()
-            .min(self.resources.next_wakeup())
-            .min(waits_until)
+        self.lease.next_wakeup().min(self.timer_at)
     }
 
     /// Handles a VIP that is configured here although this node does not hold it.
@@ -623,6 +622,8 @@ impl GroupEntry {
         self.announce(out);
         self.self_fence_if_stuck(cluster, out);
         self.report_changes(cluster, out);
+        let waits_until = self.inquirer.waits_until.unwrap_or(Instant::NEVER);
+        self.timer_at = self.resources.next_wakeup().min(waits_until);
     }
 
     /// Returns since when clients have not reached this node. A partial fault counts only once the group leaves
