@@ -52,9 +52,13 @@ impl ProbeResults {
         Self { may_answer: self.may_answer | may_answer, may_be_silent: self.may_be_silent | may_be_silent }
     }
 
-    pub const fn without_pings(self) -> Self {
+    /// Keeps only the gateway's result, and takes the others from `other`.
+    pub const fn with_pings_of(self, other: Self) -> Self {
         let mask = Target::Gateway.mask();
-        Self { may_answer: self.may_answer & mask, may_be_silent: self.may_be_silent & mask }
+        Self {
+            may_answer: self.may_answer & mask | other.may_answer & !mask,
+            may_be_silent: self.may_be_silent & mask | other.may_be_silent & !mask,
+        }
     }
 
     /// Makes the targets that answer undecided, because the results are old.

@@ -67,9 +67,17 @@ fn a_holder_that_is_alone_with_the_gateway_stays() -> Result<()> {
 }
 
 #[test]
-fn a_holder_that_is_alone_with_a_slow_ping_group_stays() -> Result<()> {
+fn a_holder_that_is_alone_with_a_slow_ping_group_stays_even_through_a_change() -> Result<()> {
     let ping = PingSpec { bridge: 0, ipv6: false, deadtime: Duration::from_secs(60) };
-    scenario(Spec { pings: vec![ping], reachtime: 2 * ping.deadtime, ..two_links() }, expect_alpha_to_stay)
+    scenario(Spec { pings: vec![ping], reachtime: 2 * ping.deadtime, ..two_links() }, |cluster| {
+        expect_alpha_to_stay(cluster)?;
+        let change = |node| {
+            cluster
+                .edit_config(node, |text| text.replace("auto_failback = false", "auto_failback = true"))?;
+            cluster.agent(node)?.cli(&["reload"]).map(drop)
+        };
+        expect_undisturbed_service(cluster, || (0..3).rev().try_for_each(change))
+    })
 }
 
 #[test]

@@ -209,11 +209,12 @@ impl<'a> Peers<'a> {
     fn results(self, peer: &Peer) -> ProbeResults {
         let results = peer.claim(self.group.id).inquiry.results;
         if peer.is_joining() || !peer.has_current_claims() {
-            ProbeResults::UNDECIDED
-        } else if self.cluster.configs.has_same_pings(peer.id()) {
-            results
-        } else {
-            results.without_pings()
+            return ProbeResults::UNDECIDED;
+        }
+        match self.cluster.configs.has_same_pings(peer.id()) {
+            Some(true) => results,
+            Some(false) => results.with_pings_of(ProbeResults::NONE),
+            None => results.with_pings_of(ProbeResults::UNDECIDED),
         }
     }
 

@@ -257,15 +257,18 @@ impl ConfigComparison {
                 .all(|(theirs, peer)| theirs.is_complete || !peer.is_reachable())
     }
 
-    /// Returns whether `node` has the same ping groups, so that its score is comparable.
-    pub(crate) fn has_same_pings(&self, node: NodeId) -> bool {
+    /// Returns whether `node` has the same ping groups, so that its results are comparable. That is unknown for a
+    /// moment after either configuration has changed.
+    pub(crate) fn has_same_pings(&self, node: NodeId) -> Option<bool> {
         let Some(theirs) = self.peers.iter().find(|theirs| theirs.node == node) else {
-            return true;
+            return Some(true);
         };
         if self.hash.is_none() || theirs.hash == self.hash {
-            return true;
+            return Some(true);
         }
-        theirs.is_complete && !theirs.differences.has(CommonSection::Pings)
+        theirs
+            .is_complete
+            .then(|| !theirs.differences.has(CommonSection::Pings))
     }
 
     /// Returns the known differences of `node`'s configuration.

@@ -239,7 +239,7 @@ impl Cluster {
     /// configured, returns the local score.
     pub(crate) fn score(&self, node: NodeId) -> u8 {
         match self.peer(node) {
-            Some(peer) if self.configs.has_same_pings(node) => peer.known.score,
+            Some(peer) if self.configs.has_same_pings(node) == Some(true) => peer.known.score,
             Some(_) | None => self.score,
         }
     }
