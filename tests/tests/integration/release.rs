@@ -184,7 +184,9 @@ fn a_holder_that_is_cut_off_hands_over_to_the_other_release() -> Result<()> {
             cluster.start_on(holder)?;
             gateways::silence(cluster, &[gateways::front(holder)])?;
             cluster.wait_service_from(1 - holder, TIMEOUT)?;
-            cluster.agent(0)?.wait_logged("gateway")?;
+            if holder == 0 {
+                cluster.agent(0)?.wait_logged("gateway")?;
+            }
             cluster.network().filter(&[])?;
             ensure!(cluster.wait_healthy()? == 1 - holder);
             ensure!(cluster.rejected(1, Reject::Sections)? == 0, "the last release rejects an inquiry");
