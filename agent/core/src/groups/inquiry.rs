@@ -86,7 +86,7 @@ impl Inquirer {
         self.ask(is_in_doubt, peers, out);
         self.compare_with_doubted(peers);
         if is_in_doubt {
-            self.compare_with_successors(successors(), heartbeats.connected, peers);
+            self.compare_with_contenders(successors() | peers.relays_for(heartbeats.connected), peers);
         } else {
             self.is_overruled = false;
             self.waits_until = None;
@@ -136,28 +136,17 @@ impl Inquirer {
             .or(is_proven.then_some(onset));
     }
 
-    /// `connected` are the eligible nodes on the other side of the fault.
-    fn compare_with_successors(&mut self, successors: NodeSet, connected: NodeSet, peers: Peers<'_>) {
+    fn compare_with_contenders(&mut self, contenders: NodeSet, peers: Peers<'_>) {
         let own = self.advertised.results;
-        let Peers { group, cluster } = peers;
-        let has_hidden = !(connected - peers.live().map(Peer::id).collect()).is_empty();
-        let is_relay = |peer: &Peer| has_hidden && !group.eligible_nodes.contains(peer.id());
-        let contenders = || {
-            peers
-                .live()
-                .filter(|peer| successors.contains(peer.id()) || is_relay(peer))
-        };
-        let outreaches = |peer| own.outreaches(peers.results(peer));
-        let is_proven = peers.eligible().chain(contenders()).any(outreaches) && contenders().all(outreaches);
+        let outreached = peers.select(|theirs| own.outreaches(theirs));
+        let is_proven = (contenders - outreached).is_empty()
+            && !(outreached & (contenders | peers.group.eligible_nodes)).is_empty();
         let is_possible =
-            own.may_any_answer() && contenders().all(|peer| own.may_outreach(peers.results(peer)));
+            own.may_any_answer() && (contenders - peers.select(|theirs| own.may_outreach(theirs))).is_empty();
         self.is_overruled = is_proven || self.is_overruled && is_possible;
-        let until = self.asked_at.map(|at| at.after(ANSWER_TIME));
-        self.waits_until = until.filter(|until| is_possible && cluster.now < *until);
-        if self.is_overruled {
-            // Each side may reach a target of its own. Then neither takes the group from the other.
-            self.is_suspect |= peers.eligible().any(|peer| peers.results(peer).outreaches(own));
-        }
+        let until = self.asked_at.unwrap_or(Instant::ZERO).after(ANSWER_TIME);
+        self.waits_until = (is_possible && peers.cluster.now < until).then_some(until);
+        self.is_suspect |= self.is_overruled && peers.is_any_ahead_of(own);
     }
 
     /// Corrects the verdict of the heartbeats. Loss stays a fault, but a milder one than that of an outreached peer.
@@ -188,6 +177,28 @@ impl<'a> Peers<'a> {
     fn eligible(self) -> impl Iterator<Item = &'a Peer> {
         self.live()
             .filter(|peer| self.group.eligible_nodes.contains(peer.id()))
+    }
+
+    /// Returns the live peers whose results match `predicate`.
+    fn select(self, predicate: impl Fn(ProbeResults) -> bool) -> NodeSet {
+        let matching = self.live().filter(|peer| predicate(self.results(peer)));
+        matching.map(Peer::id).collect()
+    }
+
+    /// Returns whether an eligible one outreaches `own`. Each side may reach a target of its own, and then neither
+    /// takes the group from the other.
+    fn is_any_ahead_of(self, own: ProbeResults) -> bool {
+        self.eligible().any(|peer| self.results(peer).outreaches(own))
+    }
+
+    /// Returns the peers that stand in for those of `nodes` that this node does not receive at all.
+    fn relays_for(self, nodes: NodeSet) -> NodeSet {
+        let live: NodeSet = self.live().map(Peer::id).collect();
+        if (nodes - live).is_empty() {
+            NodeSet::EMPTY
+        } else {
+            live - self.group.eligible_nodes
+        }
     }
 
     /// Returns whether none is received on one of the client interfaces.
