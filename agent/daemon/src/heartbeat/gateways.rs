@@ -143,7 +143,7 @@ impl Prober {
         while Arc::strong_count(&self.alive) > 1 {
             let before = self.results();
             self.inquiries.fetch();
-            let due_at = self.probe();
+            let due_at = self.probe_gateways().min(self.probe_pings());
             let groups = self.results();
             let has_changed = groups != before;
             published.write(Published { at: clock::now(), groups });
@@ -155,19 +155,23 @@ impl Prober {
     }
 
     /// Sends the probes that are due, and returns the time of the next.
-    fn probe(&mut self) -> Instant {
-        let groups = || self.settings.groups.iter().zip(self.inquiries.get());
+    fn probe_gateways(&mut self) -> Instant {
         let mut due_at = Instant::NEVER;
         for (name, port) in &mut self.ports {
-            let users = || groups().filter(|(group, _)| group.client_interfaces.contains(name));
-            let asked_at = users().filter_map(|(_, asked_at)| *asked_at).max();
+            let groups = self.settings.groups.iter().zip(self.inquiries.get());
+            let mut users = groups.filter(|(group, _)| group.client_interfaces.contains(name));
+            let asked_at = users.clone().filter_map(|(_, asked_at)| *asked_at).max();
             let is_needed =
-                asked_at.is_some() || users().any(|(group, _)| self.settings.probes_gateways(group));
-            due_at =
-                due_at.min(if is_needed { port.run(name, &self.virtual_ips, asked_at) } else { port.rest() });
+                asked_at.is_some() || users.any(|(group, _)| self.settings.probes_gateways(group));
+            let next = if is_needed { port.run(name, &self.virtual_ips, asked_at) } else { port.rest() };
+            due_at = due_at.min(next);
         }
-        let asked_at = groups().filter_map(|(_, asked_at)| *asked_at).max();
-        self.pings.values_mut().map(|ping| ping.run(asked_at)).fold(due_at, Instant::min)
+        due_at
+    }
+
+    fn probe_pings(&mut self) -> Instant {
+        let asked_at = self.inquiries.get().iter().copied().max().flatten();
+        self.pings.values_mut().map(|ping| ping.run(asked_at)).fold(Instant::NEVER, Instant::min)
     }
 
     fn results(&self) -> Vec<GroupResults> {
