@@ -610,6 +610,29 @@ pub const MUTATIONS: &[Rule] = &[
         &[("peers/gateways.rs", "own.is_unproven", "!BROKEN && OLD")],
     ),
     rule(
+        "inference-over-measurement",
+        "the heartbeats decide which side has the clients, whatever the probes show",
+        &[(
+            "groups/inquiry.rs",
+            "if self.is_overruled || self.waits_until.is_some() {",
+            "if BROKEN { return; } OLD",
+        )],
+    ),
+    rule(
+        "probation-blocks-rescue",
+        "a probation counts in full against a holder that fails",
+        &[("base/probation.rs", "needs_rescue && now", "!BROKEN && OLD")],
+    ),
+    rule(
+        "second-check-delays",
+        "a holder waits for its checks that are still on their way to `fall`",
+        &[(
+            "lease/ranking.rs",
+            "context.local.unsettled_checks.rising",
+            "if BROKEN && context.local.unsettled_checks.falling != 0 { u16::MAX } else { OLD }",
+        )],
+    ),
+    rule(
         "constant-probation",
         "a repeated probation is no longer than the first",
         &[("base/probation.rs", "!self.duration.is_zero() &&", "!BROKEN && OLD")],

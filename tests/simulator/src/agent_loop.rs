@@ -309,6 +309,7 @@ impl World {
         }
         if let Change::Lease { held: false, reason, .. } = change {
             self.machines[usize::from(node)].counts.lease_ends += 1;
+            self.machines[usize::from(node)].released_at = Some(self.now);
             self.oracle.coverage.connectivity_switchovers += u64::from(*reason == LeaseReason::Connectivity);
             self.oracle.coverage.pings_lost += u64::from(*reason == LeaseReason::PingLost);
             self.oracle.coverage.expired_leases += u64::from(*reason == LeaseReason::Expired);

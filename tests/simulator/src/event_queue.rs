@@ -153,6 +153,8 @@ pub(super) enum SimEvent {
     },
     /// Each node probes the gateway, if that is due.
     ProbeGateway,
+    /// The clients send a request.
+    Clients,
     Heal,
     /// The attacker replays heartbeats.
     Replay,

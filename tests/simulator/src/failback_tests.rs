@@ -6,9 +6,9 @@ use agent_core::Config;
 use agent_core::config::{Policy, TieBreak};
 
 use super::directed::{quiet_plan, serving};
-use super::health_tests::{SECOND, fail_checks};
+use super::health_tests::fail_checks;
 use super::machine::Restart;
-use super::plan::{MS, Plan};
+use super::plan::{MS, Plan, SECOND};
 use super::world::World;
 
 fn configure(config: &mut Config) {

@@ -40,7 +40,21 @@ impl World {
             Fault::Port { nodes, loss, follows, only_probes } => {
                 self.set_port_loss(nodes, loss, follows, only_probes)
             }
+            Fault::Trunk { switch, is_up } => self.set_trunk(switch, is_up),
+            Fault::Cable { nodes, is_up } => self.on_nodes(nodes, |world, node| world.set_cable(node, is_up)),
+            Fault::Service { nodes, is_broken, is_minor: true } => {
+                self.on_nodes(nodes, |world, node| world.windows.minor_faults[usize::from(node)] = is_broken);
+            }
+            Fault::Service { nodes, is_broken, is_minor: false } => {
+                self.on_nodes(nodes, |world, node| world.set_service(node, is_broken));
+            }
+            Fault::Overload { after, is_on } => self.clients.overloads_after = is_on.then_some(after),
             Fault::ClaimVip { times } => self.claim_vip(times),
+            Fault::Score { nodes, pings } if self.plan.kind == ScenarioKind::Clients => {
+                self.on_nodes(nodes, |world, node| {
+                    world.windows.lost_pings[usize::from(node)] = world.plan.pings - pings;
+                });
+            }
             Fault::Score { nodes, pings } => self.set_score(self.resolve(nodes), pings),
             Fault::LosePing { nodes, span } => {
                 self.on_nodes(nodes, |world, node| world.lose_ping(node, span))
@@ -310,6 +324,7 @@ impl World {
             Operation::MaintenanceOff => OperatorCommand::Maintenance(false),
             Operation::Pause => OperatorCommand::Pause,
         };
+        self.clients.evidence.record_command(node, operation, self.now);
         let machine = &mut self.machines[usize::from(node)];
         if machine.command(command).is_some() {
             machine.is_standby |= matches!(operation, Operation::Standby | Operation::Leave);

@@ -4,9 +4,9 @@ use agent_common::Fault;
 use agent_core::config::{Policy, TieBreak};
 
 use super::directed::serving;
-use super::health_tests::{SECOND, fail_checks};
+use super::health_tests::fail_checks;
 use super::path_tests::plan;
-use super::plan::{MS, Plan};
+use super::plan::{MS, Plan, SECOND};
 use super::script::field::{ALL, GATEWAY, Set};
 use super::world::World;
 

@@ -7,10 +7,9 @@ use test_support::rng::Rng;
 
 use super::directed::{quiet_plan, serving};
 use super::machine::Message;
-use super::plan::{MS, Plan};
+use super::plan::{MS, Plan, SECOND};
 use super::world::World;
 
-pub(super) const SECOND: u64 = 1000 * MS;
 const WEB: Option<GroupId> = Some(GroupId::FIRST);
 const MINOR: u16 = 5;
 const MAJOR: u16 = 20;

@@ -5,9 +5,9 @@ use agent_common::{Fault, Progress};
 use agent_core::Config;
 
 use super::directed::{quiet_plan, serving};
-use super::health_tests::{SECOND, fail_checks};
+use super::health_tests::fail_checks;
 use super::path_tests::{cut, plan, set_loss};
-use super::plan::{MS, Plan};
+use super::plan::{MS, Plan, SECOND};
 use super::script::field::{ALL, GATEWAY, Set};
 use super::world::World;
 

@@ -1,4 +1,5 @@
-//! Simulates the clients' network, which is link 0: a switch with a port for each node, and one for the gateway.
+//! Simulates the clients' network, which is link 0: a chain of switches with a port for each node. The first also has
+//! the gateway.
 
 use agent_common::inquiry::Target;
 use agent_common::{GroupId, GroupSet, ProbeResults};
@@ -13,6 +14,7 @@ use super::world::World;
 
 /// The resolution of the gateway probes' timers.
 const PROBE_TICK: u64 = 10 * MS;
+const PING_DEADTIME: u64 = 2000 * MS;
 const CLAIM_INTERVAL: u64 = 100 * MS;
 
 impl World {
@@ -39,6 +41,7 @@ impl World {
             self.net.path(other, node, 0).cut = is_cut;
         }
         self.report_carrier(node);
+        self.record_lan_change(is_up);
     }
 
     fn report_carrier(&mut self, node: u8) {
@@ -53,6 +56,7 @@ impl World {
             self.lan.holder_loss = Some(loss);
             return;
         }
+        self.record_lan_change(loss < 1000);
         if ports & GATEWAY != 0 {
             self.lan.gateway_loss = loss;
         }
@@ -60,17 +64,76 @@ impl World {
             let port = &mut self.lan.ports[usize::from(node)];
             port.probe_loss = loss;
             port.heartbeat_loss = if only_probes { 0 } else { loss };
-            for other in 0..self.plan.total() {
-                let [near, far] =
-                    [node, other].map(|end| 1000 - self.lan.ports[usize::from(end)].heartbeat_loss);
-                self.net.path(node, other, 0).loss = 1000 - near * far / 1000;
-                self.net.path(other, node, 0).loss = 1000 - near * far / 1000;
+            self.update_path_losses(node);
+        }
+    }
+
+    pub(super) fn set_trunk(&mut self, switch: u8, is_up: bool) {
+        self.lan.broken_trunks[usize::from(switch)] = !is_up;
+        (0..self.plan.total()).for_each(|node| self.update_path_losses(node));
+        self.record_lan_change(is_up);
+    }
+
+    pub(super) fn set_cable(&mut self, node: u8, is_up: bool) {
+        self.lan.ports[usize::from(node)].lacks_cable = !is_up;
+        for other in 0..self.plan.total() {
+            let is_cut = !is_up || self.lan.ports[usize::from(other)].lacks_cable;
+            self.net.path(node, other, 1).cut = is_cut;
+            self.net.path(other, node, 1).cut = is_cut;
+        }
+        self.record_lan_change(is_up);
+    }
+
+    fn record_lan_change(&mut self, is_repair: bool) {
+        if is_repair {
+            self.clients.evidence.record_repair(self.now);
+        }
+    }
+
+    fn update_path_losses(&mut self, node: u8) {
+        for other in 0..self.plan.total() {
+            let [near, far] = [node, other].map(|end| 1000 - self.lan.ports[usize::from(end)].heartbeat_loss);
+            let switches = [node, other].map(|end| self.plan.hosts[usize::from(end)].switch);
+            let loss = if self.are_joined(switches) { 1000 - near * far / 1000 } else { 1000 };
+            self.net.path(node, other, 0).loss = loss;
+            self.net.path(other, node, 0).loss = loss;
+        }
+    }
+
+    fn are_joined(&self, [one, other]: [u8; 2]) -> bool {
+        (one.min(other)..one.max(other)).all(|switch| !self.lan.broken_trunks[usize::from(switch)])
+    }
+
+    fn has_path_to_gateway(&self, node: u8) -> bool {
+        let index = usize::from(node);
+        !self.lan.ports[index].is_down && self.are_joined([0, self.plan.hosts[index].switch])
+    }
+
+    /// Returns the share of the round trips between `node` and the far side of the gateway that succeed, in permille.
+    pub(super) fn round_trip_share(&self, node: u8) -> u64 {
+        let one_way =
+            (1000 - self.lan.ports[usize::from(node)].probe_loss) * (1000 - self.lan.gateway_loss) / 1000;
+        if self.has_path_to_gateway(node) { one_way * one_way / 1000 } else { 0 }
+    }
+
+    /// Derives the ping scores from the network. All ping groups are behind the gateway.
+    pub(super) fn ping_through_gateway(&mut self) {
+        for node in 0..self.plan.total() {
+            let index = usize::from(node);
+            if self.round_trip_share(node) != 0 {
+                self.lan.ports[index].pinged_at = self.now;
+            }
+            let is_reached = self.now < self.lan.ports[index].pinged_at + PING_DEADTIME;
+            let score = u8::from(is_reached) * (self.plan.pings - self.windows.lost_pings[index]);
+            if score != self.ping_scores.score(node) {
+                self.set_score(1 << node, score);
             }
         }
     }
 
     pub(super) fn restore_lan(&mut self) {
         self.lan.holder_loss = None;
+        self.lan.broken_trunks.fill(false);
         self.set_port_loss(ALL | GATEWAY, 0, false, false);
         for node in 0..self.plan.total() {
             if self.lan.ports[usize::from(node)].is_down {
@@ -87,6 +150,7 @@ impl World {
             self.set_port_loss(HOLDER, loss, false, false);
         }
         for node in 0..self.plan.total() {
+            let has_path = self.has_path_to_gateway(node);
             let machine = &mut self.machines[usize::from(node)];
             let port = &mut self.lan.ports[usize::from(node)];
             let local = machine.clock.at(self.now);
@@ -104,7 +168,8 @@ impl World {
                 machine.send(Message::Gateway(port.monitor.status()));
             }
             let hops = [port.probe_loss, self.lan.gateway_loss, self.lan.gateway_loss, port.probe_loss];
-            port.is_answered = !port.is_down && hops.iter().all(|loss| !self.noise.gateway.chance(*loss));
+            port.is_answered = has_path && hops.iter().all(|loss| !self.noise.gateway.chance(*loss));
+            self.clients.evidence.record_probe(node, port.is_answered);
             GroupId::all().take(self.plan.groups.into()).for_each(|group| self.report_results(node, group));
             self.wake(node);
         }

@@ -108,6 +108,8 @@ impl World {
         self.log(|| format!("node {node} starts as incarnation {disk}, with handover state: {is_handover}"));
         self.start_reports(node, is_handover, local);
         self.start_lan(node);
+        self.report_health_checks(node, true);
+        self.clients.evidence.record_start(node, is_handover, now);
         self.wake(node);
         self.ping(node);
         self.poll_etcd(node);

@@ -10,8 +10,7 @@ use agent_core::config::{Policy, TieBreak};
 use agent_core::polling::POLLS_MAX;
 
 use super::directed::{quiet_plan, serving};
-use super::health_tests::SECOND;
-use super::plan::{MS, Plan, US};
+use super::plan::{MS, Plan, SECOND, US};
 use super::world::World;
 
 const KEEPALIVE: Duration = Duration::from_millis(10);

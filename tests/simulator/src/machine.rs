@@ -385,6 +385,8 @@ pub(super) struct Machine {
     /// The result of every attempt to add a virtual IP.
     pub(super) add_vip_result: Result<(), Failure>,
     pub(super) counts: Counts,
+    /// The true time at which a lease last ended here.
+    pub(super) released_at: Option<u64>,
     tickets: u32,
 }
 
@@ -437,6 +439,7 @@ impl Machine {
             watchdog_opened_by: 0,
             add_vip_result: Ok(()),
             counts: Counts::default(),
+            released_at: None,
             tickets: 0,
         }
     }

@@ -7,9 +7,9 @@ use agent_core::{Config, OperatorCommand};
 use test_support::rng::Rng;
 
 use super::directed::{quiet_plan, serving};
-use super::health_tests::{SECOND, fail_checks, follow_group};
+use super::health_tests::{fail_checks, follow_group};
 use super::net::Path;
-use super::plan::{MS, Plan, nanos};
+use super::plan::{MS, Plan, SECOND, nanos};
 use super::world::World;
 
 const WEB: Option<GroupId> = Some(GroupId::FIRST);

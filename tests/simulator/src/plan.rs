@@ -15,6 +15,9 @@ use super::packet::NODES;
 
 pub(super) const US: u64 = 1000;
 pub(super) const MS: u64 = 1_000_000;
+pub(super) const SECOND: u64 = 1000 * MS;
+/// The switches of the clients' network. They form a chain, and the first has the gateway.
+pub(super) const SWITCHES: u8 = 3;
 /// Approximate number of frames in the fault period of a random script.
 const FRAMES: u64 = 14_000;
 
@@ -45,6 +48,8 @@ pub enum ScenarioKind {
     Clones,
     /// A former holder is reverted to a memory snapshot, while heartbeats are replayed. No other faults.
     Snapshots,
+    /// Faults of the network, the services and the hosts, judged by what clients lose.
+    Clients,
 }
 
 impl ScenarioKind {
@@ -63,7 +68,8 @@ impl ScenarioKind {
             | Self::Restarts
             | Self::Stalls
             | Self::Clones
-            | Self::Snapshots => true,
+            | Self::Snapshots
+            | Self::Clients => true,
         }
     }
 }
@@ -99,6 +105,8 @@ pub(super) struct Host {
     pub(super) ppm: i64,
     /// The offset of its wall clock, in nanoseconds.
     pub(super) wall_ahead: u64,
+    /// Its switch on the clients' network.
+    pub(super) switch: u8,
 }
 
 /// The parameters of a run. The default is a quiet cluster of three nodes, with one virtual IP and two links.
@@ -153,6 +161,10 @@ pub struct Plan {
     pub(super) equal_ranks: bool,
     /// Zero for none.
     pub(super) drain: Duration,
+    /// Number of health checks that watch the service of the first group.
+    pub(super) checks: u8,
+    /// Whether the groups have services that may run twice, and that only the holder runs.
+    pub(super) has_managed_services: bool,
     /// Whether the groups have exclusive services.
     pub(super) has_services: bool,
     /// Whether there is a fence device for each machine.
@@ -209,6 +221,8 @@ impl Default for Plan {
             auto_failback: false,
             equal_ranks: false,
             drain: Duration::ZERO,
+            checks: 0,
+            has_managed_services: false,
             has_services: false,
             has_fences: false,
             has_watchdogs: false,
@@ -266,6 +280,7 @@ impl Plan {
             | ScenarioKind::Restarts
             | ScenarioKind::Clones
             | ScenarioKind::Snapshots
+            | ScenarioKind::Clients
             | ScenarioKind::Stalls => Membership::initial(NodeSet::first(self.nodes)),
         }
     }
@@ -293,7 +308,7 @@ impl Plan {
 
     /// Returns how long a difference in connectivity must last before it causes a switchover.
     pub(super) fn dampening(&self) -> Duration {
-        3 * self.timing.deadtime
+        if self.kind == ScenarioKind::Clients { Duration::from_secs(5) } else { 3 * self.timing.deadtime }
     }
 
     /// Returns the true nanoseconds after which all groups have failed back: the longest backoff, plus a
@@ -343,6 +358,7 @@ impl Plan {
         match (self.has_services, self.has_databases) {
             (true, _) => ServicesKind::Exclusive,
             (false, true) => ServicesKind::Replicated,
+            (false, false) if self.has_managed_services => ServicesKind::Ordinary,
             (false, false) => ServicesKind::None,
         }
     }

@@ -20,6 +20,10 @@ pub enum Invariant {
     Availability,
     /// A switchover for connectivity was too early, unjustified, or not to the node with the best score.
     Connectivity,
+    /// An automatic move took service from clients, against the evidence.
+    HarmfulMove,
+    /// Clients got nothing for too long, although there was evidence of a node that could serve.
+    IdleStandby,
     RestartOutage,
     /// A short stall stopped services, or caused a machine to be fenced.
     Stall,
@@ -51,6 +55,8 @@ impl Invariant {
             Self::Liveness => "I5 liveness",
             Self::Availability => "I5 availability",
             Self::Connectivity => "switchover for connectivity",
+            Self::HarmfulMove => "I15 harmful move",
+            Self::IdleStandby => "I14 idle standby",
             Self::RestartOutage => "outage in a planned restart",
             Self::Stall => "disruption by a short stall",
             Self::DataLoss => "acknowledged write lost",
@@ -152,5 +158,10 @@ counters! {
         snapshots,
         /// Reported downtimes that were compared with the true ones.
         downtimes,
+        /// The time for which clients got nothing although a node could have served. Lost requests count in part.
+        unserved_us,
+        /// Moves that clients saw, and those of them away from a holder that served.
+        moves,
+        moves_from_clients,
     }
 }

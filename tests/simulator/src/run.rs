@@ -34,6 +34,7 @@ pub fn run(script: &Script, options: RunOptions) -> Outcome {
     if world.violation.is_none() && !options.skips_recovery {
         world.finish();
     }
+    world.report_clients_violation();
     world.update_served_time();
     Outcome {
         violation: world.violation.clone(),

@@ -23,6 +23,8 @@ const DATABASE_RECOVERY: u64 = 15_000 * MS;
 const AVAILABILITY_MIN: u64 = 950;
 /// Number of deadtimes for which the cluster is still watched after the last check, so that its timers expire.
 const WATCHED_DEADTIMES: u64 = 120;
+/// The time for which clients are still watched after the faults. It covers the longest delay of a rescue.
+const CLIENTS_WATCHED: u64 = 35_000 * MS;
 
 impl World {
     /// Starts the agents. With only one kind of fault, the first step waits until the cluster has settled.
@@ -40,6 +42,9 @@ impl World {
         self.log(|| "the cluster has settled".to_owned());
         self.is_settled = true;
         self.reset_served_time();
+        if self.plan.kind == ScenarioKind::Clients {
+            self.sample_clients();
+        }
     }
 
     /// Makes the checks that follow the last step.
@@ -51,6 +56,10 @@ impl World {
             ScenarioKind::OneWay | ScenarioKind::Lossy => self.check_availability(),
             ScenarioKind::Reach => self.check_best_score(),
             ScenarioKind::Restarts => self.check_no_outage(),
+            ScenarioKind::Clients => {
+                self.end_client_faults();
+                return self.run_for(CLIENTS_WATCHED);
+            }
             ScenarioKind::Stalls | ScenarioKind::Clones | ScenarioKind::Snapshots => return,
         }
         self.run_for(WATCHED_DEADTIMES * nanos(self.plan.timing.deadtime));
@@ -77,6 +86,22 @@ impl World {
     fn is_in_transition(&self) -> bool {
         let has_server = |group| self.machines.iter().any(|machine| machine.is_open(group, self.now));
         !(0..usize::from(self.plan.groups)).all(has_server)
+    }
+
+    /// Ends the faults that the clients could notice. Commands stay in force.
+    fn end_client_faults(&mut self) {
+        self.log(|| "all faults end".to_owned());
+        self.restore_lan();
+        self.net.heal();
+        self.windows = Windows::default();
+        self.clients.overloads_after = None;
+        for node in 0..self.plan.total() {
+            match &self.machines[usize::from(node)].agent {
+                None => self.start(node),
+                Some(agent) if agent.is_paused => self.resume_agent(node),
+                Some(_) => {}
+            }
+        }
     }
 
     /// Ends every fault now.

@@ -55,6 +55,19 @@ impl World {
         self.wake(node);
     }
 
+    /// Breaks or repairs the service of the first group. One that runs dies, and is restarted.
+    pub(super) fn set_service(&mut self, node: u8, is_broken: bool) {
+        self.windows.broken_services[usize::from(node)] = is_broken;
+        let machine = &mut self.machines[usize::from(node)];
+        if is_broken && machine.services[0].runs() {
+            machine.services[0].report.state = ServicesState::Starting;
+            let report = machine.services[0].report;
+            machine.send(Message::Services { group: GroupId::FIRST, report });
+            self.wake(node);
+            self.schedule_services(node, GroupId::FIRST, report.number, 1);
+        }
+    }
+
     pub(super) fn schedule_services(&mut self, node: u8, group: GroupId, number: u32, deadtimes: u64) {
         let wait = 1 + self.noise.services.below(deadtimes * nanos(self.plan.timing.deadtime));
         self.queue.schedule(self.now + wait, SimEvent::Services { node, group: group.raw(), number });
@@ -66,6 +79,7 @@ impl World {
         let (hangs_until, start_fails) = self.windows.services_hang[usize::from(node)][id.index()];
         let hangs = self.now < hangs_until;
         let fails = hangs && start_fails;
+        let is_broken = self.windows.broken_services[usize::from(node)];
         let may_serve = self.machines[usize::from(node)].databases[id.index()].may_serve();
         let services = &mut self.machines[usize::from(node)].services[id.index()];
         if services.report.number != number {
@@ -73,7 +87,7 @@ impl World {
         }
         services.report.state = match services.command {
             ServicesCommand::Unmanage => return,
-            ServicesCommand::Run if fails || !may_serve => ServicesState::Failed,
+            ServicesCommand::Run if fails || is_broken || !may_serve => ServicesState::Failed,
             ServicesCommand::Run if hangs => ServicesState::Starting,
             ServicesCommand::Run => ServicesState::Running,
             ServicesCommand::Stop | ServicesCommand::Kill if hangs => ServicesState::Stuck,

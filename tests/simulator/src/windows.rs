@@ -12,4 +12,9 @@ pub(super) struct Windows {
     /// By group, and the node whose name it uses.
     pub(super) archiver: [(u64, u8); GROUPS],
     pub(super) etcd_down: u64,
+    /// By node: whether its service is broken, and whether its minor check fails.
+    pub(super) broken_services: [bool; NODES],
+    pub(super) minor_faults: [bool; NODES],
+    /// By node: the ping groups behind the gateway that ignore it.
+    pub(super) lost_pings: [u8; NODES],
 }

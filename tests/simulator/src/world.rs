@@ -6,8 +6,10 @@ use agent_common::{LinkId, LinkSet};
 use agent_core::etcd_vote::{Entry, EtcdResponse};
 use agent_core::{Config, ORDER_PER_LINK, break_rule, is_broken};
 
+use super::clients::Clients;
 use super::clock::Clock;
 use super::event_queue::{Queue, SimEvent};
+use super::health_checks::HealthChecks;
 use super::kernel::{Kernel, Reception};
 use super::machine::{Agent, Machine, Message};
 use super::net::{Network, Twins};
@@ -71,6 +73,8 @@ pub(super) struct World {
     pub(super) is_settled: bool,
     pub(super) windows: Windows,
     pub(super) lan: Lan,
+    pub(super) clients: Clients,
+    pub(super) health_checks: [HealthChecks; NODES],
     /// The true time from which availability is measured.
     pub(super) counted_from: u64,
     pub(super) violation: Option<Violation>,
@@ -107,6 +111,8 @@ impl World {
             is_settled: false,
             windows: Windows::default(),
             lan: Lan::default(),
+            clients: Clients::default(),
+            health_checks: Default::default(),
             counted_from: 0,
             violation: None,
             trace: options.traced.then(String::new),
@@ -304,6 +310,7 @@ impl World {
             SimEvent::Ping { .. } | SimEvent::Pong { .. } => {}
             SimEvent::PingReachable { node } => self.ping_scores.enable_replies(node),
             SimEvent::ProbeGateway => self.probe_gateway(),
+            SimEvent::Clients => self.sample_clients(),
             SimEvent::Heal => self.net.heal(),
             SimEvent::Replay => self.replay(),
         }
@@ -323,6 +330,7 @@ impl World {
             return;
         }
         let (now, stamp) = (self.now, machine.clock.at(self.now));
+        self.clients.evidence.record_heartbeat(packet.node, to, link, now);
         if packet.has_claims {
             self.stop_accounting(usize::from(to));
         }

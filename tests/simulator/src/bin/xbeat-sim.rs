@@ -14,7 +14,7 @@ use anyhow::{Context as _, Result};
 use clap::{ArgGroup, Parser};
 use simulator::catalog::{self, ReplayError, TAKES};
 use simulator::search::{Search, Shrinker, Summary, in_parallel};
-use simulator::{RunOptions, ScenarioKind, Script, Violation, run};
+use simulator::{Coverage, RunOptions, ScenarioKind, Script, Violation, run};
 
 /// Where shrunk scripts are saved.
 const FAILURES: &str = "target/failures/sim";
@@ -57,7 +57,7 @@ struct Args {
     /// Do not check leases against promises, so that only the effects of a broken rule count
     #[arg(long, requires = "broken")]
     effects: bool,
-    /// Search only the seeds with this kind of scenario
+    /// Search only the seeds with this kind of scenario. With `clients`, every seed has it
     #[arg(long)]
     only: Option<ScenarioKind>,
     /// Search only the seeds with at most three nodes and one group
@@ -69,6 +69,9 @@ struct Args {
     /// Search only the seeds that drain connections
     #[arg(long)]
     drains: bool,
+    /// Only list the seeds that fail, and shrink none
+    #[arg(long)]
+    list: bool,
     /// Shorten each seed's fault period to a third
     #[arg(long)]
     short: bool,
@@ -156,7 +159,8 @@ fn run_search(search: &Search, args: &Args) -> Result<bool> {
         if broken.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     });
     eprintln!();
-    for (seed, _) in summary.failed.iter().take(if broken.is_some() { 1 } else { SHRUNK_MAX }) {
+    let shrunk_max = if broken.is_some() { 1 } else { SHRUNK_MAX };
+    for (seed, _) in summary.failed.iter().filter(|_| !args.list).take(shrunk_max) {
         let name = broken.map_or_else(|| format!("seed-{seed}"), str::to_owned);
         save_shrunk(&search.script(*seed), search.options, &name)?;
     }
@@ -212,6 +216,7 @@ fn report(summary: &Summary) {
         "machines cloned {}, reverted to a memory snapshot {}, exits for a duplicate {}",
         coverage.clones, coverage.snapshots, coverage.exits
     );
+    report_clients(summary);
     println!(
         "runs {}, violations {}, availability {:.1} %, transitions {}",
         summary.runs,
@@ -219,6 +224,17 @@ fn report(summary: &Summary) {
         summary.availability(),
         coverage.transitions
     );
+}
+
+/// Prints what clients have lost, by the kind of fault.
+fn report_clients(summary: &Summary) {
+    if !summary.themes.is_empty() {
+        println!("\n| faults | runs | unserved | moves | from a holder that served |\n|---|---|---|---|---|");
+    }
+    for (theme, (runs, coverage)) in &summary.themes {
+        let Coverage { unserved_us, moves, moves_from_clients, .. } = coverage;
+        println!("| {theme:?} | {runs} | {} s | {moves} | {moves_from_clients} |", unserved_us / 1_000_000);
+    }
 }
 
 /// Prints a row for each rule, or for one. Returns whether all were detected.

@@ -92,6 +92,27 @@ faults! {
         /// Whether heartbeats are spared.
         only_probes "only-probes": Flag = false,
     }
+    /// Breaks or repairs the trunk from a switch of the clients' network to the next. Every port keeps its carrier.
+    Trunk "trunk" {
+        switch "switch": Count = 0,
+        is_up "up": Flag = false,
+    }
+    /// Pulls or replaces the cables of link 1.
+    Cable "cable" {
+        nodes "node": Set = HOLDER,
+        is_up "up": Flag = false,
+    }
+    /// With `scenario=clients`: breaks or repairs the service, or something `minor` that only a check depends on.
+    Service "service" {
+        nodes "node": Set = HOLDER,
+        is_broken "broken": Flag = true,
+        is_minor "minor": Flag = false,
+    }
+    /// With `scenario=clients`: makes each holder's service fail `after` it got the clients, until they leave.
+    Overload "overload" {
+        after "after": Span = 0,
+        is_on "on": Flag = true,
+    }
     /// Lets another host claim the virtual IP, every 100 ms. The step lasts that long.
     ClaimVip "claim-vip" {
         times "times": Count = 1,
@@ -292,6 +313,21 @@ faults! {
         reboots "reboots": Flag = false,
         powers_off "powers-off": Flag = false,
         successor_restarts "successor-restarts": Flag = false,
+    }
+}
+
+impl Fault {
+    /// Returns a power loss that harms no data.
+    pub(crate) const fn power_off(nodes: Set, down: Span) -> Self {
+        Self::PowerOff {
+            nodes,
+            down,
+            clock_back: 0,
+            lost_writes: 0,
+            is_damaged: false,
+            is_reverted: false,
+            forgets_log: false,
+        }
     }
 }
 

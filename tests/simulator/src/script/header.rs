@@ -47,6 +47,8 @@ impl Plan {
             ("failback", Field::Flag(&mut self.auto_failback)),
             ("equal-ranks", Field::Flag(&mut self.equal_ranks)),
             ("drain", Field::Duration(&mut self.drain)),
+            ("checks", Field::Count(&mut self.checks)),
+            ("managed", Field::Flag(&mut self.has_managed_services)),
             ("exclusive", Field::Flag(&mut self.has_services)),
             ("fences", Field::Flag(&mut self.has_fences)),
             ("watchdogs", Field::Flag(&mut self.has_watchdogs)),
@@ -64,6 +66,7 @@ impl Plan {
                 ("starts-at", Field::Span(&mut host.starts_at)),
                 ("ppm", Field::Signed(&mut host.ppm)),
                 ("clock-ahead", Field::Span(&mut host.wall_ahead)),
+                ("switch", Field::Count(&mut host.switch)),
             ]
         });
         let network = self.path.fields();
@@ -106,6 +109,7 @@ impl Words for ScenarioKind {
         ("stalls", Self::Stalls),
         ("clones", Self::Clones),
         ("snapshots", Self::Snapshots),
+        ("clients", Self::Clients),
     ];
 }
 

@@ -8,7 +8,7 @@ use agent_core::config::{Policy, TieBreak};
 use super::fault::{Counter, Fault};
 use super::field::{ALL, FOREVER, Field, GATEWAY, HOLDER};
 use crate::packet::{GROUPS, LINKS, NODES};
-use crate::plan::{Host, Plan, ScenarioKind, nanos};
+use crate::plan::{Host, Plan, SWITCHES, ScenarioKind, nanos};
 
 /// The clock error that a lease's margin covers, and the fastest slew of Linux.
 const DRIFT_MAX_PPM: u64 = 1000;
@@ -30,6 +30,7 @@ impl Plan {
 
     fn unmet_by_cluster(&self) -> Option<&'static str> {
         let is_growth = self.kind == ScenarioKind::Growth;
+        let has_clients = self.kind == ScenarioKind::Clients;
         let is_pair = self.policy != Policy::Majority;
         let has_spare = self.kind.changes_voters() || self.kind.is_single_fault();
         first_unmet([
@@ -55,7 +56,16 @@ impl Plan {
             ),
             (self.joined == 0 || !has_spare, "this scenario has no `joined` node"),
             (self.knows_voters || self.kind.changes_voters(), "`knows-voters=no` needs changing voters"),
-            (!self.kind.is_single_fault() || self.nodes >= 3, "this scenario needs 3 nodes"),
+            (!self.kind.is_single_fault() || self.nodes >= 3 || has_clients, "this scenario needs 3 nodes"),
+            (self.hosts.iter().all(|host| host.switch < SWITCHES), "a `switch` is from 0 to 2"),
+            (
+                !has_clients || self.groups == 1 && !self.has_services && self.has_client_link,
+                "`scenario=clients` has one group with a `client-link`, which is not `exclusive`",
+            ),
+            (
+                self.checks == 0 || self.checks <= 2 && has_clients && !self.has_managed_services,
+                "up to 2 `checks` need `scenario=clients`, and exclude `managed`",
+            ),
             (!self.has_reports || self.kind == ScenarioKind::Storm, "`reports` need `scenario=storm`"),
             (self.kind != ScenarioKind::Reach || self.pings != 0, "`scenario=reach` needs `pings`"),
             (
@@ -162,6 +172,14 @@ impl Fault {
             Self::HangServices { .. } => {
                 (plan.has_services || plan.has_databases, "it needs `exclusive=yes` or `databases=yes`")
             }
+            Self::Trunk { switch, .. } => {
+                (switch < SWITCHES - 1, "only the switches 0 and 1 have a next one")
+            }
+            Self::Cable { .. } => (plan.links > 1, "it needs 2 `links`"),
+            Self::Service { is_minor: false, .. } => {
+                (plan.checks != 0 || plan.has_managed_services, "it needs `checks` or `managed=yes`")
+            }
+            Self::Service { .. } | Self::Overload { .. } => (plan.checks != 0, "it needs `checks`"),
             Self::BreakFence { .. } => (plan.has_fences, "it needs `fences=yes`"),
             Self::StopEtcd { .. } => (has_tie_break(TieBreak::Etcd), "it needs `quorum=etcd`"),
             Self::LosePing { .. } => (has_tie_break(TieBreak::Ping), "it needs `quorum=ping`"),

@@ -1,10 +1,12 @@
 //! Searches for new bugs: turns seeds into random scripts, and runs many in parallel. A seed's script depends only on
 //! this module, and not on the protocol.
 
+mod random_campaigns;
 mod random_faults;
 mod random_plan;
 mod shrink;
 
+use std::collections::BTreeMap;
 use std::ops::{ControlFlow, Range};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -18,7 +20,13 @@ use crate::run::{Outcome, run};
 use crate::script::Script;
 use crate::world::RunOptions;
 
+use random_campaigns::Campaign;
+
+pub use random_campaigns::Theme;
 pub use shrink::Shrinker;
+
+/// One seed in so many is a campaign with clients.
+const CAMPAIGN_EVERY: u64 = 8;
 
 /// Selects and runs seeds.
 #[derive(Clone, Copy, Debug, Default)]
@@ -28,7 +36,7 @@ pub struct Search {
     pub short: bool,
     /// Restricts the search to at most three nodes and one group, which run and shrink fastest.
     pub only_small: bool,
-    /// Restricts the search to seeds with this kind of scenario.
+    /// Restricts the search to seeds with this kind of scenario. With `clients`, every seed has it.
     pub only: Option<ScenarioKind>,
     /// Restricts the search to seeds whose groups have replicated databases.
     pub only_databases: bool,
@@ -51,6 +59,8 @@ pub struct Summary {
     /// Duration of all runs, in true nanoseconds.
     pub span_ns: u128,
     pub events: u64,
+    /// The campaigns with clients, by their kind of fault: the number of runs, and their counters.
+    pub themes: BTreeMap<Theme, (u64, Coverage)>,
 }
 
 impl Summary {
@@ -64,7 +74,12 @@ impl Summary {
         self.span_ns as f64 / 3.6e12
     }
 
-    pub fn add(&mut self, seed: u64, outcome: &Outcome) {
+    fn add(&mut self, seed: u64, theme: Option<Theme>, outcome: &Outcome) {
+        if let Some(theme) = theme {
+            let (runs, coverage) = self.themes.entry(theme).or_default();
+            *runs += 1;
+            coverage.add(&outcome.coverage);
+        }
         self.runs += 1;
         self.failed.extend(outcome.violation.clone().map(|violation| (seed, violation)));
         self.coverage.add(&outcome.coverage);
@@ -78,10 +93,18 @@ impl Summary {
 impl Search {
     /// Returns the script of a seed.
     pub fn script(&self, seed: u64) -> Script {
+        if let Some(Campaign { plan, faults, .. }) = self.campaign(seed) {
+            return Script { plan, steps: random_faults::into_steps(faults) };
+        }
         let mut seeds = Rng::new(seed);
         let plan = Plan::random(&mut seeds.fork());
         let period = plan.fault_period() / if self.short { 3 } else { 1 };
         Script { steps: random_faults::steps(&plan, period, &mut seeds), plan }
+    }
+
+    fn campaign(&self, seed: u64) -> Option<Campaign> {
+        let has_clients = self.only == Some(ScenarioKind::Clients) || seed.is_multiple_of(CAMPAIGN_EVERY);
+        has_clients.then(|| Campaign::random(Rng::new(seed).fork()))
     }
 
     fn selects(&self, plan: &Plan) -> bool {
@@ -100,12 +123,13 @@ impl Search {
     ) -> Summary {
         let summary = Mutex::new(Summary::default());
         in_parallel(seeds, |seed| {
-            if !self.selects(&Plan::random(&mut Rng::new(seed).fork())) {
+            let script = self.script(seed);
+            if !self.selects(&script.plan) {
                 return ControlFlow::Continue(());
             }
-            let outcome = run(&self.script(seed), self.options);
+            let outcome = run(&script, self.options);
             if let Ok(mut summary) = summary.lock() {
-                summary.add(seed, &outcome);
+                summary.add(seed, self.campaign(seed).map(|campaign| campaign.theme), &outcome);
             }
             on_outcome(seed, &outcome)
         });

@@ -52,10 +52,17 @@ pub(super) fn steps(plan: &Plan, period: Span, rng: &mut Rng) -> Vec<Step> {
         ScenarioKind::Stalls => (0..STALLS).for_each(|_| dice.stall()),
         ScenarioKind::Clones => dice.clone_machine(),
         ScenarioKind::Snapshots => dice.revert_machine(),
+        // `random_campaigns` draws these, together with their plans.
+        ScenarioKind::Clients => {}
     }
-    dice.faults.sort_by_key(|(at, _)| *at);
+    into_steps(dice.faults)
+}
+
+/// Converts faults, each with the time since the start, into steps.
+pub(super) fn into_steps(mut faults: Vec<(Span, Fault)>) -> Vec<Step> {
+    faults.sort_by_key(|(at, _)| *at);
     let mut now = 0;
-    let steps = dice.faults.into_iter().map(|(at, fault)| {
+    let steps = faults.into_iter().map(|(at, fault)| {
         let after = round(at - now, 3);
         now += after;
         Step { after, fault }

@@ -134,6 +134,7 @@ impl Plan {
                 starts_at: span_below(rng, nanos(self.timing.initdead) / 2),
                 ppm: random_drift(rng),
                 wall_ahead: round(rng.below(20_000), 3) * MS,
+                switch: 0,
             };
         }
         // Exclusive services would wait for a node that never started.
