@@ -26,9 +26,11 @@
 //! | `reports` | the reports that nodes exchange, and the history that follows from them. Nor does it call this one |
 //! | `node` | event handling, sending and receiving heartbeats, and passing the state to the next process at a restart |
 //! | `operator` | operator commands and their completion |
-//! | `groups` | connects each group's lease to its resources |
+//! | `groups` | connects each group's placement, lease and resources |
+//! | `placement` | which node should hold a group |
 //! | `lease` | acquiring, renewing and releasing the lease of a group |
 //! | `resources` | starting and stopping a group's virtual IPs (VIPs) and services |
+//! | `claims` | the inputs of a group's placement and lease, with a summary of the peers' claims |
 //! | `votes` | cluster state: membership, quorum, and the voters' promises |
 //! | `peers` | failure detection for peers and links, and configuration comparison |
 //! | `base` | time, configuration, events, actions |
@@ -41,11 +43,13 @@ extern crate std;
 
 mod base;
 
+mod claims;
 mod groups;
 mod lease;
 mod node;
 mod operator;
 mod peers;
+mod placement;
 pub mod replication;
 pub mod reports;
 mod resources;

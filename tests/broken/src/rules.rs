@@ -195,7 +195,7 @@ pub const MUTATIONS: &[Rule] = &[
         "no-dampening",
         "a switchover for connectivity without dampening",
         &[(
-            "lease/connectivity.rs",
+            "placement/delays.rs",
             "saturating_mul(periods)",
             "saturating_mul(if BROKEN { 0 } else { periods })",
         )],
@@ -597,7 +597,7 @@ pub const MUTATIONS: &[Rule] = &[
     rule(
         "stale-reference",
         "an old heartbeat shows that a peer reaches the gateway",
-        &[("peers/gateways.rs", "peer.known.valid_at >= Some(from)", "BROKEN || OLD")],
+        &[("peers/gateways.rs", "peer.known.valid_at >= Some(noticed_at)", "BROKEN || OLD")],
     ),
     rule(
         "unsettled-reference",
@@ -627,9 +627,9 @@ pub const MUTATIONS: &[Rule] = &[
         "second-check-delays",
         "a holder waits for its checks that are still on their way to `fall`",
         &[(
-            "lease/ranking.rs",
+            "placement/common_fault.rs",
             "context.local.unsettled_checks.rising",
-            "if BROKEN && context.local.unsettled_checks.falling != 0 { u16::MAX } else { OLD }",
+            "(if BROKEN && context.local.unsettled_checks.falling != 0 { u16::MAX } else { OLD })",
         )],
     ),
     rule(
@@ -640,7 +640,7 @@ pub const MUTATIONS: &[Rule] = &[
     rule(
         "hasty-carrier",
         "a peer gets no time to notice its own carrier loss",
-        &[("lease/carrier_loss.rs", "since.after(NOTICE_TIME)", "if BROKEN { since } else { OLD }")],
+        &[("placement/delays.rs", "since.after(NOTICE_TIME)", "if BROKEN { since } else { OLD }")],
     ),
     rule(
         "isolation-without-reference",
@@ -678,12 +678,8 @@ pub const MUTATIONS: &[Rule] = &[
     ),
     rule(
         LOST_TIMER,
-        "the timers for stepping down are not listed",
-        &[(
-            "lease/timers.rs",
-            "switchover.failback_delay.until,",
-            "if BROKEN { Instant::NEVER } else { switchover.failback_delay.until },",
-        )],
+        "the placement's delays have no timer",
+        &[("placement/mod.rs", "if now < due_at {", "if !BROKEN && now < due_at {")],
     ),
 ];
 
@@ -736,7 +732,7 @@ pub const REGRESSIONS: &[Rule] = &[
         "hold-off-by-own-file",
         "a restarted voter waits only for the nodes that its own file makes eligible",
         &[(
-            "lease/context.rs",
+            "claims/mod.rs",
             "self.group.eligible_nodes | voters",
             "self.group.eligible_nodes | if BROKEN { NodeSet::EMPTY } else { voters }",
         )],
@@ -744,7 +740,7 @@ pub const REGRESSIONS: &[Rule] = &[
     rule(
         "split-vote-after-takeover",
         "when the target of a takeover dies, all other nodes campaign at once",
-        &[("lease/preconditions.rs", "self.check_switchover(context)", "OLD.filter(|_| !BROKEN)")],
+        &[("lease/campaign_timer.rs", "was_deferring && !self.is_deferring", "!BROKEN && OLD")],
     ),
     rule(
         "slew-revives-peer",

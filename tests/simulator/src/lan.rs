@@ -41,7 +41,7 @@ impl World {
             self.net.path(other, node, 0).cut = is_cut;
         }
         self.report_carrier(node);
-        self.record_lan_change(is_up);
+        self.clients.evidence.record_change(is_up, self.now);
     }
 
     fn report_carrier(&mut self, node: u8) {
@@ -56,7 +56,7 @@ impl World {
             self.lan.holder_loss = Some(loss);
             return;
         }
-        self.record_lan_change(loss < 1000);
+        self.clients.evidence.record_change(loss < 1000, self.now);
         if ports & GATEWAY != 0 {
             self.lan.gateway_loss = loss;
         }
@@ -71,7 +71,7 @@ impl World {
     pub(super) fn set_trunk(&mut self, switch: u8, is_up: bool) {
         self.lan.broken_trunks[usize::from(switch)] = !is_up;
         (0..self.plan.total()).for_each(|node| self.update_path_losses(node));
-        self.record_lan_change(is_up);
+        self.clients.evidence.record_change(is_up, self.now);
     }
 
     pub(super) fn set_cable(&mut self, node: u8, is_up: bool) {
@@ -81,13 +81,7 @@ impl World {
             self.net.path(node, other, 1).cut = is_cut;
             self.net.path(other, node, 1).cut = is_cut;
         }
-        self.record_lan_change(is_up);
-    }
-
-    fn record_lan_change(&mut self, is_repair: bool) {
-        if is_repair {
-            self.clients.evidence.record_repair(self.now);
-        }
+        self.clients.evidence.record_change(is_up, self.now);
     }
 
     fn update_path_losses(&mut self, node: u8) {

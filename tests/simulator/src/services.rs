@@ -28,7 +28,9 @@ impl World {
             ServicesCommand::Unmanage => services.report.state,
         };
         services.command = command;
-        services.report = ServicesReport { number, state, ..services.report };
+        // The failures so far belong to an earlier tenure.
+        let has_only_failed_before = self.plan.has_managed_services && services.report.is_last_resort;
+        services.report = ServicesReport { number, state, has_only_failed_before, ..services.report };
         self.machines[index].counts.kills += u64::from(command == ServicesCommand::Kill);
         self.log(|| format!("node {node} services of {group_index}: {command:?}"));
         self.forbid_during_stalls(|| {
@@ -100,6 +102,7 @@ impl World {
         let is_trusted = matches!(services.report.state, ServicesState::Running | ServicesState::Stuck);
         let has_failed = fails || services.report.state == ServicesState::Failed;
         services.report.is_last_resort = !is_trusted && (has_failed || services.report.is_last_resort);
+        services.report.has_only_failed_before &= services.report.is_last_resort && !has_failed;
         let state = services.report.state;
         self.log(|| format!("node {node} services of {group}: {state:?}"));
         if self.plan.has_databases {

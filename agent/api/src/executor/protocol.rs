@@ -244,6 +244,9 @@ pub struct GroupReport {
     /// The weights of those checks. Absent before 0.6.0.
     #[serde(skip_serializing_if = "agent_core::UnsettledChecks::is_none")]
     pub unsettled_checks: agent_core::UnsettledChecks,
+    /// Set if the only reason for `is_last_resort` is a failure in an earlier tenure. Absent before 0.6.0.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_only_failed_before: bool,
 }
 
 impl GroupReport {

@@ -190,6 +190,10 @@ pub enum OperatorOverride {
 }
 
 impl OperatorOverride {
+    pub(crate) const fn is_standby(self) -> bool {
+        matches!(self, Self::StandbyPending | Self::Standby)
+    }
+
     /// Returns the override that remains after this node has released the group.
     pub(crate) const fn after_release(self) -> Self {
         match self {

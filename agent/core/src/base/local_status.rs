@@ -1,15 +1,10 @@
 //! Defines the interface between a group's lease and its resources: commands in one direction, status in the
 //! other. `groups` passes both, so neither side depends on the other.
 
-use core::time::Duration;
-
 use agent_common::{Fault, GatewayReach, Health, Inquiry, NodeSet};
 
 use super::services::{FailedChecks, LocalServicesState, UnsettledChecks};
 use super::time::Instant;
-
-/// The time within which all ports of a switch are expected to go down, or to come up.
-pub(crate) const SWITCH_SETTLE: Duration = Duration::from_secs(5);
 
 /// A command from the lease to the group's resources.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -83,6 +78,8 @@ pub(crate) struct Reachability {
     pub(crate) inquiry: Inquiry,
     /// True if this process has just started, and does not know yet whether they work.
     pub(crate) is_unsettled: bool,
+    /// True if one of them has carried no heartbeats for a deadtime, neither for this node nor between others.
+    pub(crate) is_shared: bool,
     /// True if one of them has carried nothing for a while, even if no other node is better off.
     pub(crate) is_silent: bool,
 }
@@ -117,6 +114,8 @@ pub(crate) struct LocalStatus {
     pub(crate) is_used_externally: bool,
     /// True if the services failed here too often, or a health check fails.
     pub(crate) is_unhealthy: bool,
+    /// True if the only reason for `is_unhealthy` is that the services failed here in an earlier tenure.
+    pub(crate) has_only_failed_before: bool,
     /// The failing checks, if they are the only reason for `is_unhealthy`.
     pub(crate) failed_checks: Option<FailedChecks>,
     pub(crate) unsettled_checks: UnsettledChecks,
@@ -164,6 +163,17 @@ impl LocalStatus {
 
     pub(crate) fn can_serve(&self) -> bool {
         self.carrier != Carrier::Lost && !self.has_major_failure() && self.addable != Addable::None
+    }
+
+    /// Returns whether a VIP, a service or a health check of the group fails here, or clients cannot reach it.
+    pub(crate) fn is_failing(&self) -> bool {
+        self.phase.has_failed() || !self.can_serve() || self.reachability.is_unreachable
+    }
+
+    /// Returns the status without the services' earlier failures.
+    pub(crate) const fn without_past(mut self) -> Self {
+        self.is_unhealthy &= !self.has_only_failed_before;
+        self
     }
 
     /// Returns whether this node should serve the group only if no healthier one can.

@@ -8,6 +8,7 @@ pub mod polling;
 pub mod snapshot;
 
 mod action;
+mod advice;
 mod event;
 mod fence;
 mod lifecycle;
@@ -44,6 +45,7 @@ pub use snapshot::{
 };
 pub use time::Instant;
 
+pub(crate) use advice::{Advice, CampaignRank, Role};
 pub(crate) use config::{
     CommonSection, Fencing, GateKind, GroupConfig, Policy, SharedItem, SharedSubject, Start, TieBreak,
 };
@@ -55,12 +57,10 @@ pub(crate) use handover::{
 #[cfg(test)]
 pub(crate) use lifecycle::{DRAIN_TIMEOUT, LEAVING_HEARTBEATS};
 pub(crate) use lifecycle::{Lifecycle, LifecycleEvent};
-pub(crate) use local_status::{
-    Addable, Carrier, GroupPhase, LocalStatus, Reachability, ResourceCommand, SWITCH_SETTLE,
-};
+pub(crate) use local_status::{Addable, Carrier, GroupPhase, LocalStatus, Reachability, ResourceCommand};
 pub(crate) use membership::{Membership, PairMode};
 pub(crate) use predecessor::{Predecessor, Sighting};
-pub(crate) use probation::{Backoff, Probation};
+pub(crate) use probation::Probation;
 pub(crate) use queue::{ActionQueue, PENDING_MAX};
 pub(crate) use settings::{Group, Settings};
 pub(crate) use slew::{Slew, ppm_of};

@@ -2,6 +2,8 @@
 //! would then bounce between nodes. So a node that gives up a group is on probation: it keeps ranking by the
 //! health that it had then, with exponential backoff.
 //!
+//! The same backoff delays the next release if no other node took the group, and a failback that keeps repeating.
+//!
 //! Only a holder that still serves waits for all of it. Against one whose clients get nothing, which is a *rescue*,
 //! it lasts for its initial duration, and longer only if the fault has followed the group.
 
@@ -28,15 +30,27 @@ pub(crate) struct Backoff {
 }
 
 impl Backoff {
-    pub(crate) fn begin(&mut self, now: Instant) {
-        let is_repeated =
-            !self.duration.is_zero() && now < self.ends_at().after(MEMORY_MIN.max(2 * self.duration));
-        self.duration = if is_repeated {
+    fn begin(&mut self, now: Instant) {
+        self.duration = if self.is_recent(now) {
             (2 * self.duration).min(MAX_DURATION)
         } else {
             INITIAL_DURATION
         };
         self.since = now;
+    }
+
+    /// Returns whether a further backoff would count as a repetition.
+    fn is_recent(self, now: Instant) -> bool {
+        !self.duration.is_zero() && now < self.ends_at().after(MEMORY_MIN.max(2 * self.duration))
+    }
+
+    /// Returns by how much repetitions have lengthened it, or 1 if they are long ago.
+    pub(crate) fn factor(self, now: Instant) -> u32 {
+        let factor = self.duration.as_secs() / INITIAL_DURATION.as_secs();
+        u32::try_from(factor)
+            .ok()
+            .filter(|_| self.is_recent(now))
+            .unwrap_or(1)
     }
 
     pub(crate) fn ends_at(self) -> Instant {
@@ -79,11 +93,25 @@ pub struct Probation {
 }
 
 impl Probation {
-    /// Starts a probation, because the group leaves this node for its `health`.
-    pub(crate) fn begin(&mut self, health: Health, now: Instant) {
+    /// Starts the backoff, and a probation if the group leaves this node for its `health`.
+    pub(crate) fn begin(&mut self, health: Option<Health>, now: Instant) {
         self.backoff.begin(now);
-        self.past_health = Some(health.on_probation());
+        self.past_health = health.map(Health::on_probation);
         self.is_suspended = false;
+    }
+
+    pub(crate) const fn backoff(&self) -> Backoff {
+        self.backoff
+    }
+
+    /// Returns whether the previous holder failed soon, so that its own backoff paces its return.
+    pub(crate) fn has_predecessor_failed(&self) -> bool {
+        let [_, previous, _] = self.tenures;
+        previous.is_some_and(|tenure| tenure.failed_with.is_some())
+    }
+
+    pub(crate) const fn is_suspended(&self) -> bool {
+        self.is_suspended
     }
 
     /// Ends it early. A further one still counts as a repetition.

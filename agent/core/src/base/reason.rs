@@ -187,7 +187,7 @@ reasons! {
         Reserved = "maintenance is off, but the holder of a group is unreachable: start its agent, or power it off and run `xbeat maintenance off --without NODE`",
         Superseded = "a later command for the same group has superseded it",
         Busy = "too many commands are under way: try again",
-        Failed = "a virtual IP, a service or a check is failing: `xbeat status` shows why. Fix the cause, then run `xbeat cleanup GROUP`",
+        Failed = "an interface, a virtual IP, a service or a check is failing: `xbeat status` shows why. Fix the cause, then run `xbeat cleanup GROUP`",
         TimedOut = "the command timed out and was cancelled: `xbeat status` shows why",
         NotStopped = "its services did not stop, so it keeps running here. Fix the cause, then try again",
         NotStoppedOnHolder = "its services do not stop on its holder, so it stays there: `xbeat status` there shows why. Fix the cause, run `xbeat cleanup GROUP` there, then try again",

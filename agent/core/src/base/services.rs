@@ -150,6 +150,8 @@ pub struct ServicesReport {
     /// True if this node should serve the group only as a last resort: its services failed too often, or a
     /// health check fails.
     pub is_last_resort: bool,
+    /// True if the only reason for `is_last_resort` is a failure from before the latest command to run.
+    pub has_only_failed_before: bool,
     /// The failing checks, if they are the only reason for `is_last_resort`.
     pub failed_checks: Option<FailedChecks>,
     pub unsettled_checks: UnsettledChecks,
@@ -179,6 +181,7 @@ impl Default for ServicesReport {
             number: 0,
             state: ServicesState::Unknown,
             is_last_resort: false,
+            has_only_failed_before: false,
             failed_checks: None,
             unsettled_checks: UnsettledChecks::NONE,
             is_used_externally: false,

@@ -1,5 +1,5 @@
-//! Connects each group's lease to its resources. The two do not know each other: this module passes the
-//! resources' status to the lease, and the lease's command to the resources.
+//! Connects each group's placement, lease and resources, which do not know each other. This module passes the
+//! resources' status to the other two, the placement's advice to the lease, and the lease's command to the resources.
 
 mod inquiry;
 mod outage;
@@ -7,7 +7,7 @@ mod status;
 
 use alloc::vec::Vec;
 
-use agent_common::{Fault, GroupId, GroupSet, NodeId, NodeSet, ProbeResults, Progress};
+use agent_common::{Claim, Fault, GroupId, GroupSet, NodeId, NodeSet, ProbeResults, Progress};
 
 use crate::base::drain::DrainReport;
 use crate::base::gateway::GatewayStatus;
@@ -16,8 +16,10 @@ use crate::base::{
     HandoverGroup, HandoverServices, Instant, LeaseReason, Lifecycle, LocalServicesState, LocalStatus,
     Reachability, Reason, ResourceCommand, ServicesKind, ServicesReport, Start,
 };
-use crate::lease::{GroupContext, Lease, PeerClaims};
+use crate::claims::{GroupContext, PeerClaims};
+use crate::lease::{Lease, LeasePhase};
 use crate::peers::{Gateways, Peer};
+use crate::placement::Placement;
 use crate::resources::{Completion, Resources};
 use crate::votes::{Cluster, Identity};
 
@@ -31,6 +33,7 @@ const PASSES_MAX: usize = 3;
 #[derive(Clone, Debug)]
 pub(crate) struct GroupEntry {
     pub(crate) group: Group,
+    pub(crate) placement: Placement,
     pub(crate) lease: Lease,
     pub(crate) resources: Resources,
     /// The peers' claims at the last evaluation.
@@ -103,9 +106,9 @@ impl Groups {
         }
     }
 
-    pub(crate) fn set_gateway(&mut self, group: GroupId, status: GatewayStatus) {
+    pub(crate) fn set_gateway(&mut self, group: GroupId, status: GatewayStatus, peers: &[Peer]) {
         if let Some(entry) = self.get_mut(group) {
-            entry.gateways.update(status);
+            entry.gateways.update(status, peers);
         }
     }
 
@@ -384,8 +387,10 @@ impl GroupEntry {
         if handover.is_some_and(|handover| handover.vote.health.has(Fault::Checks)) {
             resources.await_check_results();
         }
+        let lease = Lease::new(backoff_seed(config, group.id), &group, handover, config, now);
         Self {
-            lease: Lease::new(backoff_seed(config, group.id), &group, handover, config, now),
+            placement: Placement::new(lease.role(), handover),
+            lease,
             resources,
             group,
             claims: PeerClaims::default(),
@@ -493,8 +498,10 @@ impl GroupEntry {
             && settings.fencing.watchdog.is_some()
             && !cluster.has_watchdog;
         let is_eligible = self.group.eligible_nodes.contains(settings.me);
+        self.placement.discount_past(&mut status);
         if is_eligible && (status.healthy_until <= cluster.now || lacks_watchdog) {
             status.is_unhealthy = true;
+            status.has_only_failed_before = false;
             status.failed_checks = None;
         }
         if is_eligible {
@@ -564,13 +571,28 @@ impl GroupEntry {
     }
 
     pub(crate) fn handover_state(&self, cluster: &Cluster) -> HandoverGroup {
-        let lease = self
+        let local = self.status(cluster);
+        let vote = self.claim(cluster, local);
+        let mut handover = self
             .lease
-            .handover_state(cluster, self.status(cluster), self.resources.handover_state());
-        HandoverGroup {
-            has_reached_gateway: self.gateways.were_reached,
-            ..lease
+            .handover_state(vote, cluster, local, self.resources.handover_state());
+        handover.has_reached_gateway = self.gateways.were_reached;
+        self.placement.add_to_handover(&mut handover);
+        handover
+    }
+
+    /// Returns this node's claim on the group: the lease's vote, with the placement's intent and health.
+    pub(crate) fn claim(&self, cluster: &Cluster, local: LocalStatus) -> Claim {
+        let mut claim = self.lease.claim(cluster, local);
+        let intent = self
+            .placement
+            .intent(claim.held(), self.lease.is_requesting, local);
+        claim.flags |= intent.flags();
+        if self.placement.is_unsettled(local) {
+            claim.flags |= Claim::UNSETTLED;
         }
+        claim.health = self.placement.health(local);
+        claim
     }
 
     fn evaluate(&mut self, cluster: &Cluster, out: &mut ActionQueue) {
@@ -587,14 +609,18 @@ impl GroupEntry {
         for _ in 0..PASSES_MAX {
             self.resources.tick(is_only_candidate, now, out);
             let local = self.status(cluster);
-            let before = (local.phase, local.services, self.lease.phase);
+            let before = self.stage();
             let context = GroupContext {
                 group: &self.group,
                 claims: &self.claims,
                 local,
                 cluster,
             };
-            let command = match self.lease.evaluate(&context, out) {
+            let advice = self.placement.advise(&context);
+            let command = self.lease.evaluate(advice, &context, out);
+            self.placement
+                .follow(self.lease.role(), self.lease.stepped_down_for, &context);
+            let command = match command {
                 // After an agent crash the services keep running, unless another node has taken the group.
                 ResourceCommand::Stop if self.resources.may_keep_running() && self.may_resume(cluster) => {
                     ResourceCommand::Keep
@@ -610,8 +636,7 @@ impl GroupEntry {
             let has_conflict = |address| cluster.configs.has_conflict(address, &cluster.peers);
             self.resources
                 .apply(command, has_conflict, cluster.in_maintenance(), now, out);
-            let after = self.resources.status();
-            if (after.phase, after.services, self.lease.phase) == before {
+            if self.stage() == before {
                 break;
             }
         }
@@ -623,18 +648,33 @@ impl GroupEntry {
         self.self_fence_if_stuck(cluster, out);
         self.report_changes(cluster, out);
         let waits_until = self.inquirer.waits_until.unwrap_or(Instant::NEVER);
-        self.timer_at = self.resources.next_wakeup().min(waits_until);
+        self.timer_at = self
+            .resources
+            .next_wakeup()
+            .min(waits_until)
+            .min(self.placement.timer_at);
+    }
+
+    /// Returns the parts of the state whose change needs another pass.
+    fn stage(&self) -> (GroupPhase, LocalServicesState, LeasePhase, bool) {
+        let local = self.resources.status();
+        (
+            local.phase,
+            local.services,
+            self.lease.phase,
+            self.placement.probation.is_suspended(),
+        )
     }
 
     /// Returns since when clients have not reached this node. A partial fault counts only once the group leaves
     /// for it.
     fn network_fault_onset(&self, network: Reachability) -> Option<Instant> {
-        if network.is_unreachable || self.lease.switchover.left_for == Some(LeaseReason::Unreachable) {
+        if network.is_unreachable || self.placement.left_for == Some(LeaseReason::Unreachable) {
             network.cut_off_since
         } else {
             network
                 .lossy_since
-                .filter(|_| self.lease.switchover.left_for == Some(LeaseReason::Lossy))
+                .filter(|_| self.placement.left_for == Some(LeaseReason::Lossy))
         }
     }
 

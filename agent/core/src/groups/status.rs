@@ -10,7 +10,7 @@ use crate::base::{
     ActionQueue, Carrier, Change, GroupPhase, GroupState, GroupView, Instant, LocalStatus, OperatorOverride,
     Reason,
 };
-use crate::lease::Holder;
+use crate::claims::Holder;
 use crate::peers::Peer;
 use crate::votes::Cluster;
 
@@ -210,7 +210,7 @@ impl GroupEntry {
             ..
         } = self.reported;
         let mut last_resort = self.claims.last_resort;
-        let own_claim = self.lease.claim(cluster, local);
+        let own_claim = self.claim(cluster, local);
         if own_claim.is_last_resort() || !own_claim.held() && !own_claim.health.is_good() {
             last_resort.insert(me);
         }
@@ -219,7 +219,7 @@ impl GroupEntry {
         let is_pinned_there = remote_holder.is_some_and(|remote| remote.is_pinned());
         let switchover_failed_there = remote_holder.is_some_and(|remote| remote.switchover_failed);
         let is_pinned_here =
-            holder == Some(me) && self.lease.switchover.operator_override == OperatorOverride::Takeover;
+            holder == Some(me) && self.placement.operator_override == OperatorOverride::Takeover;
         let might_run = self.lease.exclusive.might_run;
         let reset_at = self.lease.watchdog_reset_at(might_run, &self.group, cluster);
         GroupView {

@@ -1,7 +1,7 @@
-//! Builds this node's claim on a group: its vote, intent and progress, which heartbeats send to the peers in
+//! Builds this node's claim on a group: its vote and progress, which heartbeats send to the peers in
 //! the claim table.
 
-use agent_common::{Claim, ClaimNodes, NodeId, Progress};
+use agent_common::{Claim, ClaimNodes, Health, NodeId, Progress};
 
 use crate::base::{LocalServicesState, LocalStatus};
 use crate::votes::Cluster;
@@ -9,21 +9,18 @@ use crate::votes::Cluster;
 use super::{Lease, LeasePhase};
 
 impl Lease {
-    /// Returns this node's claim on the group.
+    /// Returns this node's claim on the group, without the intent and the health that `placement` adds.
     pub(crate) fn claim(&self, cluster: &Cluster, local: LocalStatus) -> Claim {
         let me = cluster.settings.me;
         let (epoch, candidate) = self.epoch_and_candidate(me);
         let is_held = matches!(self.phase, LeasePhase::Holding | LeasePhase::Releasing);
-        let mut flags = self.switchover.intent(is_held, local).flags();
+        let mut flags = if is_held { Claim::HELD } else { 0 };
         // Set for all services, since this node may not know yet that the group is exclusive.
         if local.services != LocalServicesState::Stopped {
             flags |= Claim::MIGHT_RUN;
         }
         if is_held && self.switchover.has_failed() {
             flags |= Claim::SWITCHOVER_FAILED;
-        }
-        if self.switchover.is_unsettled(local) {
-            flags |= Claim::UNSETTLED;
         }
         flags |= self.split_brain.flag(cluster);
         let is_for_candidate = candidate.is_some() && self.reservation.node == candidate;
@@ -41,7 +38,7 @@ impl Lease {
             } else {
                 self.progress(local)
             },
-            health: self.switchover.health(local),
+            health: Health::GOOD,
             gateway: local.reachability.gateway,
             inquiry: local.reachability.inquiry,
             nodes: self.node_list(me, local),
@@ -70,7 +67,7 @@ impl Lease {
                 Progress::Stuck
             }
             LeasePhase::Releasing => Progress::Stopping,
-            LeasePhase::Idle | LeasePhase::Campaigning | LeasePhase::Lost if is_failing(local) => {
+            LeasePhase::Idle | LeasePhase::Campaigning | LeasePhase::Lost if local.is_failing() => {
                 Progress::Failed
             }
             LeasePhase::Idle | LeasePhase::Campaigning | LeasePhase::Lost => Progress::Serving,
@@ -80,7 +77,7 @@ impl Lease {
     fn holder_progress(&self, local: LocalStatus) -> Progress {
         if !self.exclusive.might_run.is_empty() {
             Progress::Waiting
-        } else if is_failing(local) {
+        } else if local.is_failing() {
             Progress::Failed
         } else if self.gate.are_services_up {
             Progress::Serving
@@ -97,17 +94,7 @@ impl Lease {
         } else if self.ballot.candidate.is_some() {
             (self.ballot.epoch, self.ballot.candidate)
         } else {
-            (
-                0,
-                self.reservation
-                    .node
-                    .or(self.switchover.is_requesting.then_some(me)),
-            )
+            (0, self.reservation.node.or(self.is_requesting.then_some(me)))
         }
     }
-}
-
-/// Returns whether a VIP, a service or a health check of the group fails here, or clients cannot reach it.
-fn is_failing(local: LocalStatus) -> bool {
-    local.phase.has_failed() || !local.can_serve() || local.reachability.is_unreachable
 }

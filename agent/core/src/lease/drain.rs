@@ -232,13 +232,6 @@ const fn arming_deadline(id: DrainId) -> Instant {
     Instant(id.0).after(ARM_TIMEOUT)
 }
 
-const fn is_planned(reason: LeaseReason) -> bool {
-    matches!(
-        reason,
-        LeaseReason::Standby | LeaseReason::Takeover | LeaseReason::Failback | LeaseReason::Leaving
-    )
-}
-
 impl Lease {
     /// Arms or begins a drain if this node steps down for `reason`. Returns whether it must wait with that.
     pub(super) fn prepare_drain(
@@ -251,7 +244,7 @@ impl Lease {
             return false;
         }
         let cluster = context.cluster;
-        let is_due = reason.map_or(cluster.is_about_to_leave, is_planned);
+        let is_due = reason.map_or(cluster.is_about_to_leave, |reason| reason.plan().drains);
         if !is_due || !self.may_drain(context) {
             self.advance_drain(Tenure::Holds, context, out);
             return false;

@@ -1,10 +1,10 @@
 //! Saves and restores a lease across an agent restart. It is restored from the state on disk, and from the
 //! handover state, which the previous process exported from memory.
 
-use agent_common::NodeId;
+use agent_common::{Claim, NodeId};
 
 use crate::base::{
-    Config, Group, GroupPhase, HandoverGroup, HandoverPromise, HandoverServices, Instant, LocalStatus,
+    Advice, Config, Group, GroupPhase, HandoverGroup, HandoverPromise, HandoverServices, Instant, LocalStatus,
 };
 use crate::votes::Cluster;
 
@@ -57,6 +57,9 @@ impl Lease {
             sync_set,
             highest_epoch: handover.map_or(0, |handover| handover.highest_epoch),
             min_epoch: 0,
+            advice: Advice::default(),
+            is_requesting: false,
+            stepped_down_for: None,
             campaign_timer: CampaignTimer::new(seed),
             switchover: Switchover::new(handover),
             drain: Drain::new(group, handover.and_then(|handover| handover.drain), now),
@@ -101,6 +104,7 @@ impl Lease {
 
     pub(crate) fn handover_state(
         &self,
+        vote: Claim,
         cluster: &Cluster,
         local: LocalStatus,
         services: HandoverServices,
@@ -110,24 +114,20 @@ impl Lease {
             until: cluster.promises.acks.promised_until(voter),
         });
         HandoverGroup {
-            vote: self.claim(cluster, local),
+            vote,
             campaign_epoch: self.candidacy.first_epoch,
             campaign_started_at: self.candidacy.started_at,
             promised_until: self.exclusive.allowed_until,
             highest_epoch: self.highest_epoch,
             promises: promises.collect(),
             serves: local.phase == GroupPhase::Serving,
-            operator_override: self.switchover.operator_override,
             switchover_failed: self.switchover.has_failed(),
-            ready_since: self.switchover.return_timer.ready_since,
-            initial_score: Some(self.switchover.initial_score).filter(|score| *score != 0),
-            probation: self.switchover.probation.handover_state(),
-            has_reached_gateway: false,
             drain: self.drain.handover_state(),
             has_newest_data: self.reservation.commit.has_majority || self.sync_set.is_sole_member,
             services,
             confirmed_stopped: self.exclusive.writers.confirmed_stopped,
             predecessor: self.ballot.predecessor,
+            ..HandoverGroup::default()
         }
     }
 }

@@ -43,14 +43,11 @@ impl Lease {
         let group = context.group;
         let cluster = context.cluster;
         self.count_votes(group, cluster);
-        self.switchover
-            .observe_as_holder(self.phase == LeasePhase::Holding, context);
-        self.prepare_switchover(context);
-        let reason = self.step_down_reason(context);
+        let advised = self.prepare_switchover(context);
+        let reason = self.step_down_reason(advised, context);
         let awaits_drain = self.prepare_drain(reason, context, out);
         if let Some(reason) = reason.filter(|_| !awaits_drain) {
-            self.campaign_timer.gives_way = self.switchover.is_for_last_resort(reason, context);
-            self.switchover.begin(reason, context);
+            self.switchover.begin(reason, context.local);
             return self.step_down(reason, group, cluster, out);
         }
         self.candidacy.update_grant(self.phase, cluster);
@@ -105,9 +102,8 @@ impl Lease {
         let group = context.group;
         let cluster = context.cluster;
         let reason = self.win_reason(context);
-        let is_new = self.phase == LeasePhase::Campaigning;
         self.candidacy.is_resuming = false;
-        self.switchover.won(is_new, context);
+        self.stepped_down_for = None;
         self.campaign_timer.won();
         self.enter(LeaseEvent::Won, cluster.now);
         self.reason = None;
@@ -179,8 +175,7 @@ impl Lease {
             return;
         }
         if self.phase == LeasePhase::Campaigning {
-            self.campaign_timer
-                .lost(self.switchover.priority(context), context);
+            self.campaign_timer.lost(self.advice.rank, context);
             self.reason = Some(Reason::Waiting);
         }
         // The voters are free by now, so keeping this node's vote until the services have stopped would

@@ -2,7 +2,7 @@
 
 use agent_common::{NodeId, NodeSet};
 
-use crate::base::{ActionQueue, Change, Group, OperatorOverride, Reason};
+use crate::base::{ActionQueue, Change, Group, Reason};
 
 use super::ballot::Ballot;
 use super::candidacy::{Candidacy, epoch_above};
@@ -57,10 +57,10 @@ impl Lease {
 
     /// Starts a campaign, or records the reason for not doing so.
     fn try_campaign(&mut self, context: &GroupContext<'_>, out: &mut ActionQueue) {
-        self.switchover.evaluate(context);
         let group = context.group;
         let cluster = context.cluster;
-        self.switchover.is_requesting &= self.may_be_served_by(cluster.settings.me, group, cluster);
+        self.is_requesting =
+            self.advice.requests && self.may_be_served_by(cluster.settings.me, group, cluster);
         match self.check_preconditions(context) {
             Some(wait) => {
                 self.reason = Some(self.refine_reason(wait.reason, context));
@@ -74,12 +74,8 @@ impl Lease {
     fn refine_reason(&self, reason: Reason, context: &GroupContext<'_>) -> Reason {
         let is_pinned = context.claims.holder.is_some_and(|holder| holder.is_pinned());
         match (reason, self.reason) {
-            (Reason::HeldElsewhere, _)
-                if is_pinned && self.switchover.operator_override != OperatorOverride::Takeover =>
-            {
-                Reason::PinnedElsewhere
-            }
-            (Reason::HeldElsewhere, _) if self.switchover.is_requesting => Reason::Campaigning,
+            (Reason::HeldElsewhere, _) if self.is_requesting => Reason::Campaigning,
+            (Reason::HeldElsewhere, _) if is_pinned => Reason::PinnedElsewhere,
             // While the services are stopping, keep showing why the lease ended.
             (Reason::LeaseLost, Some(before)) => before,
             (reason, _) => reason,
@@ -96,7 +92,7 @@ impl Lease {
         self.highest_epoch = self.highest_epoch.max(epoch);
         self.candidacy = Candidacy::new(epoch, cluster.now);
         self.ballot = Ballot::default();
-        self.switchover.campaign_started(cluster.now);
+        self.is_requesting = false;
         self.exclusive.writers.campaign_started();
         self.reason = Some(Reason::Campaigning);
         let change = Change::Vote {

@@ -36,7 +36,7 @@
 //! | Idle: voting for another node, and when to campaign | `idle`, `ballot`; `preconditions`, `campaign_timer` |
 //! | Campaigning, Holding, Lost: counting votes and promises | `holding`, `candidacy` |
 //! | Releasing: withdrawing the vote | `releasing` |
-//! | reasons to step down | `step_down`; `switchover`, with `ranking`, `carrier_loss`, `connectivity` and `failback` |
+//! | reasons to step down | `step_down`; `switchover`, for those that `placement` advises |
 //! | finishing connections after a switchover | `drain` |
 //! | leases that outlast the agents, as in maintenance | `reservation` |
 //! | exclusive services: when to start them, fence a peer, or kill them | `exclusive`, `writers`; `fencing`; `stopping` |
@@ -48,21 +48,15 @@
 mod ballot;
 mod campaign_timer;
 mod candidacy;
-mod carrier_loss;
 mod claim;
-mod connectivity;
-mod context;
 mod drain;
 mod exclusive;
-mod failback;
 mod fencing;
 mod gate;
 mod handover;
 mod holding;
 mod idle;
-mod intent;
 mod preconditions;
-mod ranking;
 mod releasing;
 mod reservation;
 mod split_brain;
@@ -76,8 +70,10 @@ mod writers;
 use agent_common::{Beat, Claim, GroupId, NodeId, NodeSet};
 
 use crate::base::{
-    ActionQueue, GateActor, Group, Instant, LocalServicesState, Reason, ResourceCommand, ServicesKind,
+    ActionQueue, Advice, GateActor, Group, Instant, LeaseReason, LocalServicesState, Reason, ResourceCommand,
+    Role, ServicesKind,
 };
+use crate::claims::GroupContext;
 use crate::peers::Peer;
 use crate::votes::Cluster;
 
@@ -91,8 +87,6 @@ use reservation::Reservation;
 use split_brain::SplitBrainDetector;
 use switchover::Switchover;
 use sync_set::SyncSetTracker;
-
-pub(crate) use context::{GroupContext, Holder, PeerClaims};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LeasePhase {
@@ -161,6 +155,12 @@ pub(crate) struct Lease {
     /// The epoch below which the kernel keeps the gate closed.
     min_epoch: u64,
 
+    /// The placement's advice for this evaluation.
+    advice: Advice,
+    /// True if this node follows the advice to request the group.
+    pub(crate) is_requesting: bool,
+    /// The reason for which it has stepped down, until it wins again.
+    pub(crate) stepped_down_for: Option<LeaseReason>,
     campaign_timer: CampaignTimer,
     pub(crate) switchover: Switchover,
     pub(crate) drain: Drain,
@@ -181,6 +181,15 @@ impl Lease {
     /// it yet.
     pub(crate) fn is_candidate(&self) -> bool {
         self.phase != LeasePhase::Idle
+    }
+
+    pub(crate) const fn role(&self) -> Role {
+        match self.phase {
+            LeasePhase::Idle => Role::Standby,
+            LeasePhase::Campaigning => Role::Candidate,
+            LeasePhase::Holding | LeasePhase::Lost => Role::Holder,
+            LeasePhase::Releasing => Role::Releasing,
+        }
     }
 
     /// Returns the node that this node votes for.
@@ -302,7 +311,13 @@ impl Lease {
     }
 
     /// Advances the state machine, and returns the command for the group's resources.
-    pub(crate) fn evaluate(&mut self, context: &GroupContext<'_>, out: &mut ActionQueue) -> ResourceCommand {
+    pub(crate) fn evaluate(
+        &mut self,
+        advice: Advice,
+        context: &GroupContext<'_>,
+        out: &mut ActionQueue,
+    ) -> ResourceCommand {
+        self.advice = advice;
         // Evaluated before any change, because it describes the time up to now.
         let serves = self.gate.is_open() && self.until > context.cluster.now;
         let competing_epoch = context
@@ -450,9 +465,6 @@ impl Lease {
         self.phase = before.on(event);
         if self.phase != before {
             self.since = now;
-        }
-        if self.phase == LeasePhase::Releasing {
-            self.switchover.operator_override = self.switchover.operator_override.after_release();
         }
     }
 }

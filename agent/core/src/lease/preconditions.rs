@@ -7,19 +7,19 @@
 //! 5. This node's vote is free.
 //! 6. No preferred node is about to campaign.
 //! 7. A majority is reachable.
-//! 8. The campaign would not end at once, for a switchover.
+//! 8. The placement does not advise against it.
 //! 9. The `campaign_timer` has expired. It runs only while the conditions above hold.
 //! 10. The campaign would not fail like the last one.
 //! 11. With two nodes, the tie-break allows a failover.
 //!
 //! Each check returns the reason that `xbeat status` shows, and the time of the next check.
 
-use crate::base::{GroupPhase, Instant, LeaseReason, Lifecycle, Reason};
+use crate::base::{CampaignRank, GroupPhase, Instant, Lifecycle, Reason};
 use crate::peers::Peer;
 use crate::votes::{Cluster, Identity, OtherNode};
 
 use super::ballot::{Ballot, Binding};
-use super::campaign_timer::{CampaignTimer, Priority, Wait};
+use super::campaign_timer::{CampaignTimer, Wait};
 use super::{GroupContext, Lease};
 
 /// No timer is needed, because only an event can change the result.
@@ -30,40 +30,34 @@ const FUTILE_RETRY_DEADTIMES: u32 = 10;
 impl Lease {
     /// Returns the first failed precondition, if any.
     pub(super) fn check_preconditions(&mut self, context: &GroupContext<'_>) -> Option<Wait> {
-        let priority = self.switchover.priority(context);
-        self.campaign_timer.gives_way &= context.claims.holder.is_none();
+        let rank = self.advice.rank;
         let blocker = self
             .check_reservation(context)
             .or_else(|| check_local_status(context))
             .or_else(|| check_other_candidates(context))
             .or_else(|| check_cluster(context))
             .or_else(|| check_own_vote(&self.ballot, context))
-            .or_else(|| check_preferred_node(priority, context))
+            .or_else(|| check_preferred_node(rank, context))
             .or_else(|| check_majority(context))
-            .or_else(|| self.check_switchover(context));
+            .or_else(|| self.check_advice(context));
         if blocker.is_some() {
             self.campaign_timer.stop();
             return blocker;
         }
-        self.campaign_timer.start(context.cluster.now);
+        self.campaign_timer.start(rank, context.cluster.now);
         self.campaign_timer
-            .remaining_wait(priority, context)
+            .remaining_wait(rank, context)
             .or_else(|| check_futile_retry(&self.campaign_timer, context))
             .or_else(|| check_tie_break(context.cluster))
     }
 
-    /// Blocks a campaign that would end at once, for a switchover to another node. A lost carrier and this node's
-    /// own request do not block, because the first campaign uses them up.
-    fn check_switchover(&mut self, context: &GroupContext<'_>) -> Option<Wait> {
-        self.switchover.observe_as_holder(false, context);
-        let may_move = !self.switchover.is_requesting && !self.has_newest_data(context.cluster.settings.me);
-        let reason = self
-            .switchover
-            .due_reason(context)
-            .filter(|reason| may_move && *reason != LeaseReason::NoCarrier)?;
+    /// Blocks a campaign that would end at once, for a switchover to another node.
+    fn check_advice(&self, context: &GroupContext<'_>) -> Option<Wait> {
+        let may_move = !self.has_newest_data(context.cluster.settings.me);
+        let reason = self.advice.release.filter(|_| may_move)?;
         Some(Wait {
             reason: reason.into(),
-            until: self.step_down_timer(context),
+            until: NO_TIMER,
         })
     }
 
@@ -163,8 +157,8 @@ fn check_own_vote(ballot: &Ballot, context: &GroupContext<'_>) -> Option<Wait> {
 }
 
 /// Blocks while a preferred node is joining. Winning now would only lead to a switchover.
-fn check_preferred_node(priority: Priority, context: &GroupContext<'_>) -> Option<Wait> {
-    let defers = !priority.wants_group && context.is_preferred_joining();
+fn check_preferred_node(rank: CampaignRank, context: &GroupContext<'_>) -> Option<Wait> {
+    let defers = !rank.is_invited && context.is_preferred_joining();
     first_blocker([(defers, Reason::OtherPreferred, NO_TIMER)])
 }
 
@@ -214,7 +208,7 @@ fn check_futile_retry(timer: &CampaignTimer, context: &GroupContext<'_>) -> Opti
 }
 
 /// Returns whether `peer` is free to vote for this node: it has no vote, votes for this node already, or its
-/// candidate is dead or has withdrawn.
+/// candidate is dead or has withdrawn. A candidate whose network is in doubt may do so without this node learning of it.
 fn could_vote_for_me(peer: &Peer, context: &GroupContext<'_>) -> bool {
     if !peer.is_alive() {
         return false;
@@ -224,6 +218,7 @@ fn could_vote_for_me(peer: &Peer, context: &GroupContext<'_>) -> bool {
     match peer.claim(group).vote() {
         None => true,
         Some(candidate) if candidate == cluster.settings.me => true,
+        Some(_) if peer.claim(group).inquiry.is_in_doubt && context.local.health().is_good() => true,
         Some(candidate) if peer.considers_dead.contains(candidate) => true,
         Some(candidate) => cluster
             .peer(candidate)

@@ -17,11 +17,6 @@ impl Lease {
         out: &mut ActionQueue,
     ) {
         let now = cluster.now;
-        if reason == LeaseReason::Failback {
-            self.switchover
-                .failback_delay
-                .end(cluster.settings.reachtime, now);
-        }
         if reason == LeaseReason::FencingFailed {
             // Let another eligible node campaign first, since it may be able to reach the fence device.
             let stop_timeout = cluster.settings.fencing.stop_timeout;
@@ -33,6 +28,7 @@ impl Lease {
         self.exclusive.awaits_stop = was_held && group.awaits_stop() && reason != LeaseReason::Preempted;
         self.enter(LeaseEvent::StepDown, now);
         self.reason = Some(reason.into());
+        self.stepped_down_for = Some(reason);
         // The kernel closes the gate itself when it sees a holder with a higher epoch.
         let by = if self.is_preempted() {
             GateActor::Kernel

@@ -8,7 +8,12 @@ use crate::votes::Identity;
 use super::{GroupContext, Lease, LeasePhase};
 
 impl Lease {
-    pub(super) fn step_down_reason(&self, context: &GroupContext<'_>) -> Option<LeaseReason> {
+    /// `advised` is the placement's reason, once the services have prepared.
+    pub(super) fn step_down_reason(
+        &self,
+        advised: Option<LeaseReason>,
+        context: &GroupContext<'_>,
+    ) -> Option<LeaseReason> {
         if let Some(reason) = self.mandatory_reason(context) {
             return Some(reason);
         }
@@ -21,14 +26,18 @@ impl Lease {
         if self.has_newest_data(context.cluster.settings.me) {
             return None;
         }
-        self.switchover_reason(context)
+        if self.has_fencing_failed(context) {
+            return Some(LeaseReason::FencingFailed);
+        }
+        advised
     }
 
-    /// Lets the services prepare for a switchover that nothing else prevents.
-    pub(super) fn prepare_switchover(&mut self, context: &GroupContext<'_>) {
+    /// Lets the services prepare for a switchover that nothing else prevents. Returns its reason once it is due.
+    pub(super) fn prepare_switchover(&mut self, context: &GroupContext<'_>) -> Option<LeaseReason> {
         let cluster = context.cluster;
         let may_move = !cluster.in_maintenance() && !self.has_newest_data(cluster.settings.me);
-        self.switchover.prepare(may_move, context);
+        self.switchover
+            .prepare(self.advice.release.filter(|_| may_move), context)
     }
 
     /// Returns a reason that always applies: this node must not or cannot serve the group.
@@ -54,15 +63,6 @@ impl Lease {
         let was_stopping = is_exclusive && context.local.services == LocalServicesState::MightRun;
         let keeps_running = self.exclusive.were_left_running || self.switchover.has_failed();
         (was_stopping && !keeps_running).then_some(LeaseReason::Failed)
-    }
-
-    /// Returns a reason that does not apply while only this node has the latest data: another node is better
-    /// suited, or requests the group.
-    fn switchover_reason(&self, context: &GroupContext<'_>) -> Option<LeaseReason> {
-        if self.has_fencing_failed(context) {
-            return Some(LeaseReason::FencingFailed);
-        }
-        self.switchover.due_reason(context)
     }
 
     /// Returns whether another node holds the group, and this one must yield.

@@ -26,14 +26,12 @@ impl Lease {
                 self.campaign_blocked_until,
                 self.campaign_timer.backoff_until(),
                 self.binding_ends_at(context),
-                switchover.request_at,
-                now.earliest_later(switchover.probation.timers()),
             ]),
-            LeasePhase::Campaigning | LeasePhase::Lost => {
-                self.gives_up_at(context).min(self.step_down_timer(context))
-            }
+            LeasePhase::Campaigning | LeasePhase::Lost => self
+                .gives_up_at(context)
+                .min(now.earliest_later([switchover.prepare_deadline()])),
             LeasePhase::Holding => now.earliest_later([
-                self.step_down_timer(context),
+                switchover.prepare_deadline(),
                 self.candidacy.raises_epoch_at(self.highest_epoch, cluster),
                 self.watchdog_reset_at(self.exclusive.might_run, context.group, cluster),
                 self.split_brain.offline_until,
@@ -53,18 +51,6 @@ impl Lease {
             self.split_brain.advertise_until,
         ]);
         in_phase.min(in_any_phase)
-    }
-
-    /// Returns when time alone may give a holder or a candidate a reason to step down.
-    pub(super) fn step_down_timer(&self, context: &GroupContext<'_>) -> Instant {
-        let switchover = &self.switchover;
-        context.cluster.now.earliest_later([
-            switchover.ranking.due_at,
-            switchover.carrier_loss.check_at,
-            switchover.failback_delay.until,
-            switchover.connectivity.explains_requests_from(context),
-            switchover.prepare_deadline(),
-        ])
     }
 
     fn binding_ends_at(&self, context: &GroupContext<'_>) -> Instant {

@@ -51,7 +51,7 @@ impl Node {
             OperatorCommand::Cleanup(group) => self.cleanup(ticket, group),
             OperatorCommand::ClearOverride(group) => {
                 for entry in groups.entries.iter_mut().filter(|entry| entry.matches(group)) {
-                    entry.lease.switchover.operator_override = OperatorOverride::Nothing;
+                    entry.placement.operator_override = OperatorOverride::Nothing;
                 }
                 reply_done(ticket, actions);
             }
@@ -83,7 +83,7 @@ impl Node {
             .filter(|entry| entry.matches(group))
         {
             entry.lease.split_brain.last = None;
-            entry.lease.switchover.probation.end();
+            entry.placement.probation.end();
             if entry.lease.held_until().is_some() {
                 entry.lease.switchover.reset();
             }

@@ -139,7 +139,7 @@ impl Node {
             Event::Carrier { link: _, up: false } => return,
             Event::Carrier { link, up: true } => return self.pacer.link_came_up(link, now),
             Event::NoCarrier { groups } => self.set_unreachable_groups(groups, now),
-            Event::Gateway { group, status } => self.groups.set_gateway(group, status),
+            Event::Gateway { group, status } => self.groups.set_gateway(group, status, &self.cluster.peers),
             Event::Probed {
                 group,
                 asked_at,
@@ -473,7 +473,7 @@ impl Node {
         self.poller.needs_acks = self.groups.has_candidacy();
         self.request_fencing();
         for entry in &mut self.groups.entries {
-            let claim = entry.lease.claim(&self.cluster, entry.status(&self.cluster));
+            let claim = entry.claim(&self.cluster, entry.status(&self.cluster));
             if self.outgoing.set_claim(entry.group.id, claim) {
                 // A rule that was applied earlier may depend on this change, and no event would follow.
                 self.work = Work::Everything;

@@ -6,11 +6,11 @@ use core::time::Duration;
 use agent_common::{Beat, Fault, GroupId, GroupSet, Progress};
 
 use crate::base::{
-    Action, ActionQueue, Addable, CommandReply, GroupPhase, Instant, Lifecycle, OperatorOverride,
+    Action, ActionQueue, Addable, Carrier, CommandReply, GroupPhase, Instant, Lifecycle, OperatorOverride,
     PENDING_MAX, Refusal, ServicesKind,
 };
+use crate::claims::Holder;
 use crate::groups::{GroupEntry, Groups};
-use crate::lease::Holder;
 use crate::peers::Peer;
 use crate::votes::Cluster;
 
@@ -86,7 +86,7 @@ impl Commands {
         self.supersede(targets, out);
         for entry in groups.subset_mut(targets) {
             entry.lease.switchover.reset();
-            entry.lease.switchover.operator_override = if is_held(entry) {
+            entry.placement.operator_override = if is_held(entry) {
                 OperatorOverride::StandbyPending
             } else {
                 OperatorOverride::Standby
@@ -129,7 +129,7 @@ impl Commands {
         };
         self.supersede(targets, out);
         for entry in groups.subset_mut(targets) {
-            entry.lease.switchover.operator_override = OperatorOverride::Takeover;
+            entry.placement.operator_override = OperatorOverride::Takeover;
             entry.resources.retry();
         }
         self.wait(
@@ -255,7 +255,7 @@ impl Commands {
                 groups.select(|entry| sets_override && !pending.goal.is_reached(entry)) & pending.groups;
             groups
                 .subset_mut(unreached)
-                .for_each(|entry| entry.lease.switchover.operator_override = OperatorOverride::Nothing);
+                .for_each(|entry| entry.placement.operator_override = OperatorOverride::Nothing);
             has_ended |= !unreached.is_empty();
             out.push(Action::Reply {
                 ticket: pending.ticket,
@@ -409,16 +409,15 @@ impl Goal {
 }
 
 fn standby_failure(entry: &GroupEntry, cluster: &Cluster) -> Option<Refusal> {
-    let switchover = &entry.lease.switchover;
     if entry.lease.has_newest_data(cluster.settings.me) {
         return Some(Refusal::NewestData);
     }
-    if switchover.has_failed() {
+    if entry.lease.switchover.has_failed() {
         return Some(Refusal::NotStopped);
     }
     // The group was released, and came back because no other node served it.
     let is_back =
-        switchover.operator_override == OperatorOverride::Standby && entry.lease.held_until().is_some();
+        entry.placement.operator_override == OperatorOverride::Standby && entry.lease.held_until().is_some();
     is_back.then_some(Refusal::CameBack)
 }
 
@@ -436,7 +435,8 @@ fn takeover_failure(entry: &GroupEntry, cluster: &Cluster) -> Option<Refusal> {
     let would_lose_it = local.addable == Addable::None || local.addable == Addable::Some && serves_all;
     let holder_weight = entry.claims.holder.map(|holder| holder.health.failed_weight());
     let fails_more_checks = holder_weight.is_some_and(|weight| local.health().failed_weight() > weight);
-    if local.has_major_failure() || fails_more_checks || would_lose_it {
+    let is_offline = local.carrier != Carrier::Up && serves_all;
+    if local.has_major_failure() || is_offline || fails_more_checks || would_lose_it {
         return Some(Refusal::Failed);
     }
     let is_reserved = !entry
@@ -462,7 +462,7 @@ impl Pending {
         let mut has_dropped = false;
         for entry in groups.subset_mut(self.groups) {
             if let Some(refusal) = self.goal.failure(entry, cluster) {
-                entry.lease.switchover.operator_override = OperatorOverride::Nothing;
+                entry.placement.operator_override = OperatorOverride::Nothing;
                 self.groups.remove(entry.group.id);
                 self.partly_refused = Some(refusal);
                 has_dropped = true;

@@ -11,7 +11,7 @@
 
 use core::time::Duration;
 
-use agent_common::GatewayReach;
+use agent_common::{GatewayReach, NodeSet};
 
 use crate::base::gateway::GatewayStatus;
 use crate::base::{Group, Instant, Reachability};
@@ -25,6 +25,8 @@ const PEER_NOTICE_TIME: Duration = Duration::from_millis(1200);
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Gateways {
     status: GatewayStatus,
+    /// While one is silent: the peers that have sent a heartbeat since they would have noticed that too.
+    informed: NodeSet,
     /// True if all of them have answered. This survives a restart.
     pub(crate) were_reached: bool,
 }
@@ -37,7 +39,14 @@ impl Gateways {
         }
     }
 
-    pub(crate) fn update(&mut self, status: GatewayStatus) {
+    pub(crate) fn update(&mut self, status: GatewayStatus, peers: &[Peer]) {
+        let noticed_at = status
+            .silence
+            .map_or(Instant::NEVER, |silence| silence.since.after(PEER_NOTICE_TIME));
+        let informed = peers
+            .iter()
+            .filter(|peer| peer.known.valid_at >= Some(noticed_at));
+        self.informed = informed.map(Peer::id).collect();
         self.status = status;
         self.were_reached |= status.reach >= GatewayReach::Steady;
     }
@@ -46,7 +55,7 @@ impl Gateways {
     pub(crate) fn add_evidence(&self, found: &mut Reachability, group: &Group, peers: &[Peer]) {
         let own = &self.status;
         found.gateway = own.reach;
-        if own.lossy_since.is_some() && best_reach(group, peers, Instant::ZERO) == GatewayReach::Lossless {
+        if own.lossy_since.is_some() && best_reach(group, peers.iter()) == GatewayReach::Lossless {
             found.lossy_since = found.lossy_since.or(own.lossy_since);
         }
         let Some(silence) = own.silence else {
@@ -55,8 +64,8 @@ impl Gateways {
         };
         let is_deaf = !receives_any(group, peers);
         let is_evidence = self.were_reached || is_deaf && !group.client_links.is_empty();
-        let has_reference =
-            best_reach(group, peers, silence.since.after(PEER_NOTICE_TIME)) >= GatewayReach::Steady;
+        let informed = peers.iter().filter(|peer| self.informed.contains(peer.id()));
+        let has_reference = best_reach(group, informed) >= GatewayReach::Steady;
         found.is_silent |= is_deaf;
         // Even a doubt prevents a failback, since nothing would make the group leave again.
         found.is_suspect |= has_reference || is_deaf && is_evidence;
@@ -68,14 +77,10 @@ impl Gateways {
     }
 }
 
-/// Returns the best that a live peer has advertised in a heartbeat that arrived at `from` or later.
-fn best_reach(group: &Group, peers: &[Peer], from: Instant) -> GatewayReach {
-    let live = peers
-        .iter()
-        .filter(|peer| peer.is_alive() && peer.has_current_claims());
-    let fresh = live.filter(|peer| peer.known.valid_at >= Some(from));
-    fresh
-        .map(|peer| peer.claim(group.id).gateway)
+/// Returns the best that a live one of `peers` advertises.
+fn best_reach<'a>(group: &Group, peers: impl Iterator<Item = &'a Peer>) -> GatewayReach {
+    let live = peers.filter(|peer| peer.is_alive() && peer.has_current_claims());
+    live.map(|peer| peer.claim(group.id).gateway)
         .max()
         .unwrap_or_default()
 }

@@ -15,7 +15,7 @@ use agent_common::ids::MAX_LINKS;
 use agent_common::{LinkId, LinkReport, LinkSet, NodeId, NodeSet, Reception};
 
 use crate::base::config::Timing;
-use crate::base::{Instant, Reachability, SWITCH_SETTLE, Settings};
+use crate::base::{Instant, Reachability, Settings};
 
 use super::Peer;
 
@@ -47,6 +47,8 @@ struct Verdict {
     is_unsettled: bool,
     /// True if no peer is received here. The gateway's evidence depends on that.
     is_deaf: bool,
+    /// True if no path has worked for a deadtime, and none between other nodes does either.
+    is_shared: bool,
     /// True if no path has worked for [`SILENT_TIME`].
     is_silent: bool,
     /// When the loss began, once it has lasted.
@@ -62,6 +64,8 @@ struct Port {
     /// The time since which no path has worked, and the time at which the evidence will have lasted.
     isolated_since: Option<Instant>,
     cut_off_at: Option<Instant>,
+    /// True if it has lasted, and no path has worked since.
+    was_cut_off: bool,
     /// The time since which all working paths have had gaps, and since which these are significant.
     gaps_since: Option<Instant>,
     losing_since: Option<Instant>,
@@ -149,6 +153,7 @@ impl Paths {
             .filter_map(|link| Some(self.ports.get(link.index())?.verdict));
         for verdict in verdicts {
             found.is_unsettled |= verdict.is_unsettled;
+            found.is_shared |= verdict.is_shared;
             found.is_silent |= verdict.is_silent;
             if !(verdict.not_reporting & eligible).is_empty() {
                 continue;
@@ -174,30 +179,25 @@ impl Port {
             (!is_resuming && paths.is_isolated()).then(|| self.isolated_since.unwrap_or(now));
         let connected = self.isolated_since.map_or(NodeSet::EMPTY, |_| paths.connected());
         let with_evidence = self.isolated_since.filter(|_| !connected.is_empty());
-        self.cut_off_at = with_evidence.map(|since| {
-            // If the other nodes were isolated too, a switch is restarting, and this port may be the next.
-            let is_recovering = now > since.after(settings.timing.deadtime);
-            let delay = if is_recovering {
-                SWITCH_SETTLE
-            } else {
-                settings.timing.deadtime / 2
-            };
-            self.cut_off_at.unwrap_or(now.after(delay))
-        });
+        let delay = settings.timing.deadtime / 2;
+        self.cut_off_at = with_evidence.map(|_| self.cut_off_at.unwrap_or(now.after(delay)));
         self.track_loss(paths, settings.timing.keepalive);
 
         let is_cut_off = self.cut_off_at.is_some_and(|at| at <= now);
+        self.was_cut_off = is_cut_off || self.was_cut_off && self.isolated_since.is_some();
         let has_evidence = with_evidence.is_some() || self.losing_since.is_some();
         self.verdict = Verdict {
             cut_off_since: with_evidence
                 .filter(|_| is_cut_off)
                 .map(|since| since.before(settings.timing.warntime)),
-            is_suspect: has_evidence,
+            // The fault outlasts its evidence, which needs a third node.
+            is_suspect: has_evidence || self.was_cut_off,
             is_unsettled: false,
             is_deaf: !paths.receives_any(),
-            is_silent: self
-                .isolated_since
-                .is_some_and(|since| since.after(SILENT_TIME) <= now),
+            is_shared: paths.peers.len() > 1
+                && connected.is_empty()
+                && self.is_isolated_for(settings.timing.deadtime, now),
+            is_silent: self.is_isolated_for(SILENT_TIME, now),
             lossy_since: self
                 .losing_since
                 .filter(|since| since.after(LOSS_TIME) <= now)
@@ -214,6 +214,10 @@ impl Port {
             },
             connected: if is_cut_off { connected } else { NodeSet::EMPTY },
         };
+    }
+
+    fn is_isolated_for(&self, span: Duration, now: Instant) -> bool {
+        self.isolated_since.is_some_and(|since| since.after(span) <= now)
     }
 
     fn track_loss(&mut self, paths: &LinkPaths<'_>, keepalive: Duration) {

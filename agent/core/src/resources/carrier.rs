@@ -1,11 +1,10 @@
 //! Tracks the carrier of the interfaces that have a group's VIPs. A holder without a carrier yields the group to an eligible
-//! node that has one. If none has, as behind a restarting switch, the group stays. `lease/carrier_loss.rs` decides when.
+//! node that has one. If none has, as behind a restarting switch, the group stays. `placement` decides when.
 //!
 //! ```text
 //!      lost             a deadtime later
 //! Up --------> Missing ------------------> Lost
-//!  ^              |  ^     yielded           |
-//!  |     back     |  +-----------------------+
+//!  ^     back     |                          |
 //!  +--------------+--------------------------+
 //! ```
 
@@ -24,14 +23,6 @@ impl Carrier {
     pub(super) fn tick(&mut self, now: Instant) {
         if self.next_wakeup() <= now {
             *self = Self::Lost;
-        }
-    }
-
-    /// Records that the group leaves this node. If no other node takes it, it comes back and stays until
-    /// `until`.
-    pub(super) fn yielded(&mut self, until: Instant) {
-        if *self != Self::Up {
-            *self = Self::Missing { until };
         }
     }
 

@@ -166,6 +166,7 @@ impl Resources {
             stop_failed: self.services.stop_failed(),
             is_used_externally: self.services.is_used_externally(),
             is_unhealthy: self.services.report.is_last_resort,
+            has_only_failed_before: self.services.report.has_only_failed_before,
             failed_checks: self.services.report.failed_checks,
             unsettled_checks: self.services.report.unsettled_checks,
             is_contested: false,
@@ -385,9 +386,6 @@ impl Resources {
             ResourceCommand::Serve => self.enter(PhaseEvent::Start),
             ResourceCommand::Keep => {}
             ResourceCommand::Stop | ResourceCommand::Kill => {
-                if !self.phase.is_inactive() {
-                    self.carrier.yielded(now.after(BACKOFF_MAX));
-                }
                 if !self.services.is_cleanly_stopped() {
                     self.enter(PhaseEvent::Stray);
                 }

@@ -490,6 +490,7 @@ impl ExecutorClient {
             number,
             state,
             is_last_resort,
+            has_only_failed_before: report.has_only_failed_before,
             failed_checks: report.failed_checks,
             unsettled_checks: if lacks_weights { UnsettledChecks::UNKNOWN } else { report.unsettled_checks },
             is_used_externally,

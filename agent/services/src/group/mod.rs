@@ -603,6 +603,7 @@ impl Group {
         let counts_as_failed = has_failed && !database.ignores_failures;
         let precheck = self.precheck.as_ref().filter(|_| state == ServicesState::Stopped);
         let blocker = precheck.and_then(Precheck::blocker);
+        let is_blocked = database.is_last_resort || blocker.is_some();
         let mut report = GroupReport {
             group: self.name.clone(),
             number: self.number,
@@ -610,7 +611,11 @@ impl Group {
             restarts_left: self.sequence.restarts_left(now),
             services: self.service_reports(),
             checks: self.checks.reports(),
-            is_last_resort: counts_as_failed || database.is_last_resort || blocker.is_some(),
+            is_last_resort: counts_as_failed || is_blocked,
+            has_only_failed_before: counts_as_failed
+                && self.sequence.are_failures_past(now)
+                && !is_blocked
+                && self.checks.failed().is_none(),
             healthy_until: self.checks.healthy_until(),
             unresponsive_since: self.outage.down_since().or_else(|| self.checks.failing_since()),
             blocker_text: blocker.as_ref().map(Problem::text),

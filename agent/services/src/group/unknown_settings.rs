@@ -118,7 +118,9 @@ impl UnknownSettings {
     /// Adds the unknown parts to the group's report.
     pub(crate) fn add_to_report(&self, report: &mut GroupReport) {
         let runs = report.state == ServicesState::Running && !report.services.is_empty();
-        report.is_last_resort |= self.has_services() && !runs;
+        let is_blocked = self.has_services() && !runs;
+        report.is_last_resort |= is_blocked;
+        report.has_only_failed_before &= !is_blocked;
         let failure = |part: &Part| Some(Failure { reason: part.reason().into(), at: self.since });
         report.services.extend(self.services.iter().map(|part| ServiceReport {
             name: part.name.clone(),

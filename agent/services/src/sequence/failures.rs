@@ -23,12 +23,21 @@ pub(crate) struct Failures {
     backoffs: u32,
     /// Other nodes are preferred until this time. Set when the restarts are used up.
     penalized_until: Instant,
+    /// True if the penalty is from before the latest command to run.
+    pub(crate) is_inherited: bool,
 }
 
 impl Failures {
     pub(crate) const fn new(restarts: Restarts) -> Self {
         let never = Instant::ZERO;
-        Self { restarts, recent: VecDeque::new(), backoff_until: never, backoffs: 0, penalized_until: never }
+        Self {
+            restarts,
+            recent: VecDeque::new(),
+            backoff_until: never,
+            backoffs: 0,
+            penalized_until: never,
+            is_inherited: false,
+        }
     }
 
     pub(crate) const fn set_restarts(&mut self, restarts: Restarts) {
@@ -59,6 +68,7 @@ impl Failures {
     /// Makes other nodes preferred for [`PENALTY`].
     pub(crate) fn penalize(&mut self, now: Instant) {
         self.penalized_until = now.after(PENALTY);
+        self.is_inherited = false;
     }
 
     /// Lifts the penalty.

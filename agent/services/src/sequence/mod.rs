@@ -74,6 +74,7 @@ impl Sequence {
             }
         }
         if command == ServicesCommand::Run && self.command != ServicesCommand::Run {
+            self.failures.is_inherited = true;
             // The group stays here after all, so a service that failed to stop may keep running.
             for service in self.services.iter_mut().filter(|service| service.is_stuck) {
                 service.reset_to_unknown();
@@ -114,6 +115,13 @@ impl Sequence {
         let does_not_stop =
             self.command != ServicesCommand::Run && self.services.iter().any(|service| service.is_stuck);
         !does_not_stop && (self.failures.is_penalized(now) || self.yielding.is_active())
+    }
+
+    /// Returns whether nothing has failed since the group was last acquired, or it has left since. Only another
+    /// start can then show whether the fault is still there.
+    pub fn are_failures_past(&self, now: Instant) -> bool {
+        let is_retrying = self.failures.is_inherited && !self.failures.is_backing_off(now);
+        !self.yielding.is_active() && (is_retrying || !self.may_start())
     }
 
     /// Sets whether another node could run the services immediately. If so, this node yields rather than keep

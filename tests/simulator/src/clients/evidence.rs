@@ -55,8 +55,9 @@ pub(super) struct Record {
 #[derive(Debug, Default)]
 pub(crate) struct Evidence {
     pub(super) nodes: [Record; NODES],
-    /// The last time at which a part of the clients' network was repaired.
+    /// The last time at which a part of the clients' network was repaired, and at which one broke.
     pub(super) repaired_at: u64,
+    pub(super) broken_at: u64,
     /// The last start of an agent.
     pub(super) started_at: u64,
 }
@@ -90,8 +91,8 @@ impl Evidence {
         record.is_pinned |= operation == Operation::Takeover;
     }
 
-    pub(crate) const fn record_repair(&mut self, now: u64) {
-        self.repaired_at = now;
+    pub(crate) const fn record_change(&mut self, is_repair: bool, now: u64) {
+        *if is_repair { &mut self.repaired_at } else { &mut self.broken_at } = now;
     }
 }
 

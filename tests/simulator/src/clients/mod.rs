@@ -136,6 +136,7 @@ impl World {
         let has_failed = latest.is_some_and(|tenure| self.could_answer(tenure.node) == 0);
         if let Some(tenure) = self.clients.tenures.last_mut() {
             tenure.had_clients &= !has_failed;
+            tenure.had_fault |= has_failed;
         }
     }
 

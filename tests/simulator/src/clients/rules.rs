@@ -41,9 +41,9 @@ impl World {
             let has_local_fault =
                 record.without_carrier.is_before(known_at) || record.failing.is_before(known_at);
             let measured_at = self.now.saturating_sub(self.isolation_time());
-            let is_settled = self.clients.evidence.started_at.max(self.clients.evidence.repaired_at)
-                + SWITCH_SETTLE
-                < measured_at;
+            let evidence = &self.clients.evidence;
+            let is_settled = evidence.started_at.max(evidence.repaired_at) + SWITCH_SETTLE < measured_at
+                && evidence.broken_at < known_at;
             let is_cut_off =
                 record.isolated.is_before(measured_at) || record.silent_gateway.is_before(measured_at);
             // Probes that were sent when the doubt began would have shown it.
@@ -136,15 +136,16 @@ impl World {
         let joined_at = evidence.started_at + nanos(timing.initdead) + nanos(timing.deadtime);
         let tenures = &self.clients.tenures;
         let acquired_at = tenures.last().map_or(0, |tenure| tenure.since);
-        let has_failing_service = holder.is_some_and(|holder| self.evidence_of(holder).failing.0.is_some());
-        let switch_settles_at =
-            if has_failing_service { 0 } else { evidence.repaired_at.max(acquired_at) + SWITCH_SETTLE };
+        let changed_at = evidence.repaired_at.max(evidence.started_at).max(acquired_at);
+        let service_failed_at = holder.and_then(|holder| self.evidence_of(holder).failing.0);
+        let switch_settles_at = service_failed_at.unwrap_or(changed_at + SWITCH_SETTLE);
         let earlier = tenures.iter().rev().skip(1).take(2);
         let failed_soon = earlier.filter(|tenure| tenure.had_fault && tenure.until < tenure.since + 2 * SOON);
         // A node whose services never started has had no tenure that clients could see.
         let has_followed = failed_soon.count() == 2 || self.plan.has_managed_services;
         let probation = if has_followed { PROBATION_FOLLOWED } else { PROBATION };
-        let released_at = self.machines[usize::from(node)].released_at;
+        let served_until = tenures.iter().rfind(|tenure| tenure.node == node).map(|tenure| tenure.until);
+        let released_at = self.machines[usize::from(node)].released_at.max(served_until);
         joined_at.max(switch_settles_at).max(released_at.map_or(0, |at| at + probation))
     }
 }

@@ -15,16 +15,17 @@ fn cut_off(with: &[u8]) -> Lab {
         let epoch = lab.own_claim().epoch;
         lab.claim(peer, epoch, 0, if with.contains(&peer) { 0 } else { LAST_RESORT });
     }
+    lab.run(105, &[1, 2]);
     lab.feed(Event::NoCarrier { groups: GroupSet(1) });
     lab
 }
 
 #[test]
-fn without_an_answer_the_switchover_starts_after_two_keepalives() {
+fn without_an_answer_the_switchover_starts_after_a_deadtime() {
     let mut lab = cut_off(&[1, 2]);
-    lab.run(115, &[1, 2]);
+    lab.run(150, &[1, 2]);
     assert_eq!((lab.lost(), lab.own_claim().flags), (vec![], HELD));
-    lab.run(135, &[1, 2]);
+    lab.run(160, &[1, 2]);
     assert_eq!(
         (lab.lost(), lab.own_claim().flags),
         (vec![LeaseReason::NoCarrier], LAST_RESORT)
@@ -70,19 +71,19 @@ fn a_group_stays_while_no_node_has_a_carrier() {
 
 #[test]
 fn a_group_that_no_peer_takes_comes_back_with_a_backoff() {
-    let mut lab = cut_off(&[1]);
-    lab.run(125, &[1, 2]);
+    let mut lab = cut_off(&[1, 2]);
+    lab.run(160, &[1, 2]);
     assert_eq!(lab.lost(), [LeaseReason::NoCarrier]);
     lab.complete_ops();
-    lab.run(200, &[1, 2]);
+    lab.run(235, &[1, 2]);
     let campaign = lab.own_claim();
     assert!(campaign.epoch != 0 && campaign.candidate == 0, "{campaign:?}");
     lab.claim(1, campaign.epoch, 0, 0);
-    lab.claim(2, campaign.epoch, 0, LAST_RESORT);
-    lab.run(205, &[1, 2]);
+    lab.claim(2, campaign.epoch, 0, 0);
+    lab.run(240, &[1, 2]);
     lab.complete_ops();
-    lab.run(9_000, &[1, 2]);
-    assert_eq!((lab.lost(), lab.own_claim().flags), (vec![], HELD));
-    lab.run(11_000, &[1, 2]);
+    lab.run(5_100, &[1, 2]);
+    assert_eq!((lab.lost(), lab.own_claim().held()), (vec![], true));
+    lab.run(5_200, &[1, 2]);
     assert_eq!(lab.lost(), [LeaseReason::NoCarrier], "the switchover is retried");
 }

@@ -1,4 +1,6 @@
-//! Collects the inputs of a lease evaluation, including a summary of the peers' claims on the group.
+//! Collects the inputs of a group's placement and lease, including a summary of the peers' claims on the group.
+
+mod intent;
 
 use core::time::Duration;
 
@@ -8,9 +10,9 @@ use crate::base::{Group, Instant, LocalServicesState, LocalStatus};
 use crate::peers::Peer;
 use crate::votes::Cluster;
 
-use super::intent::Intent;
+pub(crate) use intent::Intent;
 
-/// The inputs for one evaluation of a group's lease.
+/// The inputs for one evaluation of a group.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct GroupContext<'a> {
     pub(crate) group: &'a Group,
@@ -21,13 +23,13 @@ pub(crate) struct GroupContext<'a> {
 
 impl GroupContext<'_> {
     /// Returns whether the configuration allows this node to serve the group.
-    pub(super) fn is_eligible(&self) -> bool {
+    pub(crate) fn is_eligible(&self) -> bool {
         self.group.eligible_nodes.contains(self.cluster.settings.me)
     }
 
     /// Returns the peers that might hold the group according to their own configurations, which may be older
     /// than the local one: the eligible nodes and all voters, except witnesses.
-    pub(super) fn others_that_may_hold(&self) -> NodeSet {
+    pub(crate) fn others_that_may_hold(&self) -> NodeSet {
         let voters = self.cluster.promises.voters.nodes();
         let mut others = (self.group.eligible_nodes | voters) - self.cluster.settings.witnesses;
         others.remove(self.cluster.settings.me);
@@ -35,7 +37,7 @@ impl GroupContext<'_> {
     }
 
     /// Returns whether a node that precedes this one in `prefer` is still joining.
-    pub(super) fn is_preferred_joining(&self) -> bool {
+    pub(crate) fn is_preferred_joining(&self) -> bool {
         let before_me = self
             .group
             .prefer
@@ -47,28 +49,31 @@ impl GroupContext<'_> {
     }
 
     /// Returns whether no exclusive service can be running here.
-    pub(super) fn is_cleanly_stopped(&self) -> bool {
+    pub(crate) fn is_cleanly_stopped(&self) -> bool {
         !self.group.is_exclusive() || self.local.services == LocalServicesState::Stopped
     }
 
     /// Returns whether the group requires a watchdog, and none is armed.
-    pub(super) fn lacks_watchdog(&self) -> bool {
+    pub(crate) fn lacks_watchdog(&self) -> bool {
         let needs_one = self.group.is_exclusive() && self.cluster.settings.fencing.watchdog.is_some();
         needs_one && !self.cluster.has_watchdog
     }
 
-    /// Returns the health of an available peer, or `None` if it has a fault that it does not name, as before
-    /// release 0.5.0.
-    pub(super) fn health_of(&self, node: NodeId) -> Option<Health> {
-        let health = self.cluster.peer(node)?.claim(self.group.id).health;
-        (!health.is_good() || !self.claims.last_resort.contains(node)).then_some(health)
+    /// Returns the health of a peer. One that has a fault and does not name it counts as down.
+    pub(crate) fn health_of(&self, node: NodeId) -> Health {
+        let peer = self.cluster.peer(node);
+        let health = peer.map_or(Health::GOOD, |peer| peer.claim(self.group.id).health);
+        health.with(
+            Fault::Down,
+            health.is_good() && self.claims.last_resort.contains(node),
+        )
     }
 
     /// Returns the peers to which this node could hand the group now, with their health.
-    pub(super) fn successors(&self) -> impl Iterator<Item = (NodeId, Health)> {
+    pub(crate) fn successors(&self) -> impl Iterator<Item = (NodeId, Health)> {
         let nodes = (self.claims.available - self.claims.stopping).iter();
         nodes
-            .filter_map(|node| Some((node, self.health_of(node)?)))
+            .map(|node| (node, self.health_of(node)))
             .filter(|(_, health)| !health.has(Fault::Down))
     }
 
@@ -82,7 +87,7 @@ impl GroupContext<'_> {
     }
 
     /// Returns the time `keepalives` keepalive intervals after `start`.
-    pub(super) fn after_keepalives(&self, start: Instant, keepalives: u32) -> Instant {
+    pub(crate) fn after_keepalives(&self, start: Instant, keepalives: u32) -> Instant {
         let span: Duration = self.cluster.settings.timing.keepalive.saturating_mul(keepalives);
         start.after(span)
     }
@@ -147,11 +152,11 @@ pub(crate) struct PeerClaims {
     /// The available peers that are still stopping the group's services.
     pub(crate) stopping: NodeSet,
     /// The available peers whose health may be about to change.
-    pub(super) unsettled: NodeSet,
+    pub(crate) unsettled: NodeSet,
     /// The peers that have reserved the group for an unreachable node, `reserved_for`: they vote for no
     /// other.
-    pub(super) reserving: NodeSet,
-    pub(super) reserved_for: Option<NodeId>,
+    pub(crate) reserving: NodeSet,
+    pub(crate) reserved_for: Option<NodeId>,
     /// The highest epoch in the peers' claims.
     pub(crate) highest_epoch: u64,
 }
@@ -283,6 +288,12 @@ impl PeerClaims {
         let mut free = voters.nodes() - self.reserving;
         free.remove(node);
         (!voters.is_majority(free)).then_some(node)
+    }
+
+    /// Returns the peers whose health may count in this evaluation, and is not good.
+    pub(crate) fn faulty(&self) -> NodeSet {
+        let holder = self.holder.filter(|holder| !holder.health.is_good());
+        self.last_resort | holder.map(|holder| holder.node).into_iter().collect()
     }
 
     pub(crate) fn is_holder_down(&self) -> bool {
