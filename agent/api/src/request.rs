@@ -14,7 +14,7 @@ use crate::drill::Drill;
 use crate::heartbeat_gaps::{HeartbeatGap, Tuning};
 use crate::notifications::DeliveryStatus;
 use crate::status::Status;
-use crate::transitions::GroupTransition;
+use crate::transitions::{GroupTransition, Origin};
 
 pub const REQUEST_MAX: u64 = 4096;
 
@@ -31,9 +31,13 @@ pub enum Request {
     Status,
     Standby {
         group: Option<String>,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        origin: Option<Origin>,
     },
     Takeover {
         group: Option<String>,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        origin: Option<Origin>,
     },
     Maintenance {
         on: bool,
@@ -209,8 +213,11 @@ impl Request {
             }
             Self::Tune { .. } => "xbeat tune".to_owned(),
             Self::Clients { group } => format!("xbeat clients {group}"),
-            Self::Standby { group } => with_group("standby", group),
-            Self::Takeover { group } => with_group("takeover", group),
+            Self::Standby { origin: Some(origin), .. } | Self::Takeover { origin: Some(origin), .. } => {
+                origin.command().to_owned()
+            }
+            Self::Standby { group, origin: None } => with_group("standby", group),
+            Self::Takeover { group, origin: None } => with_group("takeover", group),
             Self::EndDrain { group } => with_group("standby --no-drain", group),
             Self::Cleanup { group } => with_group("cleanup", group),
             Self::Resync { group, from } => format!("xbeat resync {group} --from {from}"),
@@ -304,8 +311,11 @@ mod tests {
             (r#"{"command":"status"}"#, Request::Status),
             (r#"{"command":"status","id":7}"#, Request::Status),
             (r#"["status"]"#, Request::Status),
-            (r#"{"command":"standby"}"#, Request::Standby { group: None }),
-            (r#" {"group":"web" , "command":"takeover"}"#, Request::Takeover { group: group() }),
+            (r#"{"command":"standby"}"#, Request::Standby { group: None, origin: None }),
+            (
+                r#" {"group":"web" , "command":"takeover"}"#,
+                Request::Takeover { group: group(), origin: None },
+            ),
             (r#"{"command":"cleanup","group":null}"#, Request::Cleanup { group: None }),
             (r#"{"command":"maintenance","on":true}"#, Request::Maintenance { on: true, without: None }),
             (
@@ -335,6 +345,7 @@ mod tests {
         for (line, command) in [
             (r#"{"command":"standby","group":"web"}"#, "xbeat standby web"),
             (r#"{"command":"takeover"}"#, "xbeat takeover --all"),
+            (r#"{"command":"standby","origin":"reboot"}"#, "xbeat reboot"),
             (
                 r#"{"command":"maintenance","on":false,"without":"beta"}"#,
                 "xbeat maintenance off --without beta",

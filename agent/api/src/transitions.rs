@@ -45,6 +45,47 @@ pub const FENCED_BY_DRILL: u32 = 1;
 /// lost carrier instead.
 pub const ADMIN_DOWN: u32 = 1;
 
+/// A command that switches groups over as one of its steps. Its value is the [`CauseDetails::number`] of that
+/// switchover, for which older releases name `xbeat standby` or `xbeat takeover` instead.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Origin {
+    Reboot = 1,
+    /// Also on behalf of `xbeat push`.
+    Reload = 2,
+    Drill = 3,
+}
+
+impl Origin {
+    /// Returns `self` unless the agent predates 0.6.0, and would refuse the request.
+    pub fn for_agent(self, version: &str) -> Option<Self> {
+        let release = Vec::from_iter(version.split('.').map_while(|part| part.parse::<u16>().ok()));
+        (release.as_slice() >= [0, 6].as_slice()).then_some(self)
+    }
+
+    pub const fn command(self) -> &'static str {
+        match self {
+            Self::Reboot => "xbeat reboot",
+            Self::Reload => "xbeat reload --move",
+            Self::Drill => "xbeat drill",
+        }
+    }
+
+    fn from_number(number: u32) -> Option<Self> {
+        [Self::Reboot, Self::Reload, Self::Drill].into_iter().find(|origin| *origin as u32 == number)
+    }
+}
+
+/// Describes the switchover that `user` has requested on `node`, directly with `command`, or through another one.
+fn switchover_text(details: &CauseDetails, user: &str, command: &str, node: &str) -> String {
+    match Origin::from_number(details.number) {
+        None => format!("{user} ran `{command}` on {node}"),
+        Some(Origin::Reboot) => format!("{user} ran `xbeat reboot` on {node}"),
+        Some(Origin::Reload) => format!("{user} changed the configuration on {node}"),
+        Some(Origin::Drill) => format!("{user}'s `xbeat drill` on {node} failed it back"),
+    }
+}
+
 /// Returns one sentence, without a full stop. `is_pair` is set in a two-node cluster.
 ///
 /// The detail of [`Cause::OneWayLink`] is the user who ran the drill, if it was one. That of [`Cause::Link`] is
@@ -57,8 +98,8 @@ fn sentence(details: &CauseDetails, from: &str, to: Option<&str>, is_pair: bool)
         (Cause::Unknown, None) if to == Some(from) => format!("it was restarted on {from}"),
         (Cause::Unknown, _) => format!("{from} released it, and has not reported why"),
         (Cause::Silent, _) => format!("heartbeats from {from} stopped on all links"),
-        (Cause::Standby, _) => format!("{user} ran `xbeat standby` on {from}"),
-        (Cause::Takeover, next) => format!("{user} ran `xbeat takeover` on {}", next.unwrap_or(from)),
+        (Cause::Standby, _) => switchover_text(details, user, "xbeat standby", from),
+        (Cause::Takeover, next) => switchover_text(details, user, "xbeat takeover", next.unwrap_or(from)),
         (Cause::Stopped, _) => format!("{from}'s agent was stopped"),
         (Cause::Crashed, _) => format!("{from}'s agent was killed, or crashed"),
         (Cause::Rebooted, _) => format!("{from} was rebooted"),
@@ -230,7 +271,16 @@ impl GroupTransition {
 
 #[cfg(test)]
 mod tests {
-    use super::{ADMIN_DOWN, Cause, CauseDetails, FENCED_BY_DRILL, GroupTransition, Why};
+    use super::{ADMIN_DOWN, Cause, CauseDetails, FENCED_BY_DRILL, GroupTransition, Origin, Why};
+
+    #[test]
+    fn an_agent_that_would_refuse_an_origin_gets_none() {
+        for (version, is_sent) in
+            [("", false), ("0.5.0", false), ("0.6.0", true), ("0.10.1", true), ("1.0.0", true)]
+        {
+            assert_eq!(Origin::Reboot.for_agent(version).is_some(), is_sent, "{version}");
+        }
+    }
 
     #[test]
     fn each_cause_has_a_sentence_that_names_a_node() {

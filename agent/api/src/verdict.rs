@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use agent_common::Progress;
+use agent_common::{Fault, Progress};
 use agent_core::PeerState::{Late, Up};
 
 use crate::problem::{Code, Details, Impact, Problem, Severity};
@@ -34,13 +34,15 @@ pub enum Served {
     Unchecked,
     /// Another node may serve it, but is unreachable from this one.
     Unknown,
+    /// The holder serves some of the virtual IPs, and the others are down.
+    Partly,
     /// The holder's database accepts no writes.
     Unwritable,
     No,
 }
 
 impl Served {
-    /// Returns whether clients are known to have no service.
+    /// Returns whether all clients are known to have no service.
     pub const fn is_outage(self) -> bool {
         matches!(self, Self::Unwritable | Self::No)
     }
@@ -52,6 +54,11 @@ impl GroupStatus {
     pub fn is_running(&self) -> bool {
         // An agent of the first release reports no progress.
         self.holder.is_some() && matches!(self.progress, None | Some(Known(Progress::Serving)))
+    }
+
+    /// Returns whether a node's health has this fault, or had it before its probation.
+    pub fn has_fault(&self, node: &str, fault: Fault) -> bool {
+        self.health.iter().any(|health| health.node == node && health.faults.contains(&Known(fault)))
     }
 
     /// Returns how long the group may be starting or stopping before that triggers a notification. A failover
@@ -77,7 +84,9 @@ impl ProblemStatus {
             return (uses_any_interface && is_on_holder && is_any(&OFFLINE))
                 .then_some(Served::MaybeUnreachable);
         }
-        if self.entry()?.impact == Some(Impact::Service) {
+        if self.is(Code::VipOffline) {
+            Some(Served::Partly)
+        } else if self.entry()?.impact == Some(Impact::Service) {
             Some(if self.severity() == Severity::Critical { Served::No } else { Served::Unknown })
         } else if self.is(Code::DatabaseUnwritable) && is_on_holder {
             Some(Served::Unwritable)
@@ -195,6 +204,7 @@ impl Status {
         match worst {
             Served::No => format!("{groups} NOT SERVED, {problems}"),
             Served::Unwritable => format!("{groups} NOT WRITABLE, {problems}"),
+            Served::Partly => format!("{groups} only PARTLY SERVED, {problems}"),
             Served::Unknown | Served::Unchecked => format!("unknown whether {groups} served, {problems}"),
             Served::MaybeUnreachable => {
                 format!("{groups} served, but may be unreachable for clients, {problems}")

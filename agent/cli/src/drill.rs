@@ -18,7 +18,7 @@ use agent_api::event::wall_time;
 use agent_api::request::{RebootStep, Request};
 use agent_api::states::Word::Known;
 use agent_api::status::{GroupStatus, Status};
-use agent_api::transitions::GroupTransition;
+use agent_api::transitions::{GroupTransition, Origin};
 use agent_core::reports::Accuracy;
 use agent_core::{Instant, RELEASE};
 use agent_kernel::clock;
@@ -304,12 +304,13 @@ impl ActiveDrill<'_> {
         let Some(now) = status.groups.iter().find(|now| now.name == group.name) else { return Ok(()) };
         let holder = now.holder.as_deref();
         let name = Some(group.name.clone());
+        let origin = Origin::Drill.for_agent(&status.version);
         if holder == Some(self.node) || now.is_pinned {
             return Ok(());
         } else if self.is_local() {
-            self.agent.execute(&Request::Takeover { group: name })?;
+            self.agent.execute(&Request::Takeover { group: name, origin })?;
         } else if holder == Some(&self.before.node) {
-            self.agent.execute(&Request::Standby { group: name })?;
+            self.agent.execute(&Request::Standby { group: name, origin })?;
         }
         if self.is_local() && group.is_pinned {
             return Ok(());

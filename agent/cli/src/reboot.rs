@@ -20,6 +20,8 @@ use std::time::Duration;
 use agent_api::drill::Drill;
 use agent_api::request::{RebootStep, Request};
 use agent_api::status::{GroupStatus, Status};
+use agent_api::transitions::Origin;
+use agent_common::Fault;
 use agent_kernel::clock;
 use clap::Args;
 
@@ -125,8 +127,8 @@ impl Connection<'_> {
         if holds_a_group(&status) {
             let free = status.groups.iter().filter(|group| !is_on_standby(group, &status.node));
             pending::record_groups(file, free.map(|group| &*group.name))?;
-            let switchover =
-                client::execute(self.config, self.socket.clone(), &Request::Standby { group: None });
+            let standby = Request::Standby { group: None, origin: Origin::Reboot.for_agent(&status.version) };
+            let switchover = client::execute(self.config, self.socket.clone(), &standby);
             return Ok(Some(switchover.err().map_or_else(
                 || "its groups are being switched over".to_owned(),
                 |failure| failure.text.into(),
@@ -165,7 +167,9 @@ impl Connection<'_> {
 
 /// Returns whether an operator has already put the group on standby on this node.
 fn is_on_standby(group: &GroupStatus, node: &String) -> bool {
-    group.standby.contains(node) && !group.failing.contains(node)
+    // An agent before 0.5.0 names no faults.
+    let is_plausible = group.health.is_empty() || group.has_fault(node, Fault::Standby);
+    is_plausible && group.standby.contains(node) && !group.failing.contains(node)
 }
 
 /// Describes the group's drain, if it is running on this node.

@@ -15,6 +15,7 @@ use agent_api::drill::Drill;
 use agent_api::request::Request;
 use agent_api::sentence::{Command, Sentence};
 use agent_api::status::{GroupStatus, Status};
+use agent_api::transitions::Origin;
 use agent_config::settings::Settings;
 use agent_kernel::clock;
 use clap::Args;
@@ -102,11 +103,12 @@ impl Switchover<'_> {
         let config = self.config;
         let socket = self.socket.clone();
         let reload = || restart::replace(config, socket, &Request::Reload).map_err(Failure::from);
-        let replaced = match self.switch_over().and_then(|()| reload()) {
-            Ok(replaced) => Replaced { before, ..replaced },
-            // The agent still has its old configuration, so restore all groups.
-            Err(failure) => return Err(append_error(failure, self.fail_back(|_, _| true))),
-        };
+        let replaced =
+            match self.switch_over(Origin::Reload.for_agent(&before.version)).and_then(|()| reload()) {
+                Ok(replaced) => Replaced { before, ..replaced },
+                // The agent still has its old configuration, so restore all groups.
+                Err(failure) => return Err(append_error(failure, self.fail_back(|_, _| true))),
+            };
         self.socket.clone_from(&replaced.socket);
         let (new, _) = agent_config::load(config)?;
         match replaced.wait_until_healthy(config) {
@@ -133,12 +135,12 @@ impl Switchover<'_> {
         Ok(Exit::Done)
     }
 
-    fn switch_over(&self) -> Result<(), Failure> {
+    fn switch_over(&self, origin: Option<Origin>) -> Result<(), Failure> {
         self.groups.iter().try_for_each(|GroupStatus { name, .. }| {
             print::err(&format!("{name} goes to another node for this change\n"));
             let switchover =
                 crate::switchover::Switchover::new(self.config, self.socket.as_deref(), Some(name.clone()));
-            self.execute(&Request::Standby { group: Some(name.clone()) })?;
+            self.execute(&Request::Standby { group: Some(name.clone()), origin })?;
             switchover.wait_for_drains()
         })
     }
@@ -147,6 +149,7 @@ impl Switchover<'_> {
     /// `belongs_here` gets a group's previous status and its current holder.
     fn fail_back(&self, belongs_here: impl Fn(&GroupStatus, Option<&str>) -> bool) -> Result<(), Failure> {
         let status = Agent::connect(self.config, self.socket.clone())?.status()?;
+        let origin = Origin::Reload.for_agent(&status.version);
         let mut outcome = Ok(());
         for previous in &self.groups {
             // The new configuration may have removed the group.
@@ -158,7 +161,7 @@ impl Switchover<'_> {
                 print::err(&format!("{group} stays on {}\n", holder.unwrap_or("no node")));
             }
             let taken = if returns {
-                self.execute(&Request::Takeover { group: Some(group.clone()) })
+                self.execute(&Request::Takeover { group: Some(group.clone()), origin })
             } else {
                 Ok(())
             };

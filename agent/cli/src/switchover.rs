@@ -50,13 +50,13 @@ impl<'a> Switchover<'a> {
 
     pub(crate) fn standby(&self, mode: DrainMode) -> Result<Exit, Failure> {
         outage_warning::before_standby(self.config, self.socket.map(Path::to_owned), self.group.as_deref())?;
-        self.execute(&Request::Standby { group: self.group.clone() })?;
+        self.execute(&Request::Standby { group: self.group.clone(), origin: None })?;
         self.finish(mode, "on standby on this node")
     }
 
     pub(crate) fn takeover(&self, mode: DrainMode) -> Result<Exit, Failure> {
         outage_warning::before_takeover(self.config, self.socket.map(Path::to_owned), self.group.as_deref())?;
-        self.execute(&Request::Takeover { group: self.group.clone() })?;
+        self.execute(&Request::Takeover { group: self.group.clone(), origin: None })?;
         self.finish(mode, "served here")
     }
 

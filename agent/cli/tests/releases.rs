@@ -382,7 +382,7 @@ fn commands_and_agents_of_different_releases_understand_each_other() {
     for release in releases() {
         let requests: Vec<ControlRequest> = release.parse_lines("control-requests.jsonl");
         assert!(
-            requests.contains(&ControlRequest::Standby { group: Some("mail".to_owned()) }),
+            requests.contains(&ControlRequest::Standby { group: Some("mail".to_owned()), origin: None }),
             "{requests:?}"
         );
         // Events follow the reply to a request for them.

@@ -39,6 +39,13 @@ pub trait Nodes {
         })
     }
 
+    /// Waits until the reason for the first group's last transition contains `text`.
+    fn wait_why(&self, node: usize, text: &str) -> Result<()> {
+        self.wait_group(node, text, |group| {
+            group.last_transition.as_ref().is_some_and(|last| last.why.contains(text))
+        })
+    }
+
     /// Waits until a node reports that it serves the first group. Only a client can confirm that.
     fn wait_served_by(&self, node: usize) -> Result<()> {
         let what = format!("{} to serve", NODE_NAMES[node]);

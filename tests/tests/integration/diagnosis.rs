@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use agent_tests::lab::agent::xbeat_binary;
 use agent_tests::lab::connections::{IdleClient, Service};
-use agent_tests::lab::{Cluster, Code, Nodes as _, PingSpec, Policy, Port, Spec, TIMEOUT, clock, scenario};
+use agent_tests::lab::{
+    Cluster, Code, LinkSpec, Nodes as _, PingSpec, Policy, Port, Spec, TIMEOUT, clock, scenario,
+};
 use anyhow::{Context as _, Result, ensure};
 use serde_json::json;
 
@@ -226,6 +228,35 @@ fn a_pulled_cable_is_neither_an_outage_nor_a_split_brain() -> Result<()> {
         })?;
     }
     Ok(())
+}
+
+#[test]
+fn a_firewall_with_a_dead_leg_names_the_vip_that_is_down() -> Result<()> {
+    scenario(Spec { links: LinkSpec::on(&[0, 1]), ..Spec::with_witness() }, |cluster| {
+        let leg = "[[group.resource]]\naddress = \"10.77.1.100/24\"\ninterface = \"eth1\"\n[control]";
+        for node in [ALPHA, BETA, GAMMA] {
+            cluster.edit_config(node, |text| text.replace("[control]", leg))?;
+        }
+        cluster.start_on(ALPHA)?;
+        cluster.network().cut(Port { host: BETA, bridge: 1 })?;
+        let status = cluster.wait_status(ALPHA, "beta's report", |status| {
+            let is_known =
+                status.has_problem(Code::InterfaceNoCarrier, None) && !status.groups[0].standby.is_empty();
+            is_known.then_some(status)
+        })?;
+        ensure!(!status.has_problem(Code::GroupOnStandby, Some("web")), "{:?}", status.problem_details);
+
+        cluster.network().cut(Port { host: ALPHA, bridge: 1 })?;
+        for node in [ALPHA, BETA, GAMMA] {
+            let problem = cluster.wait_problem(node, Code::VipOffline)?;
+            ensure!(problem.message.contains("without 10.77.1.100,"), "{problem:?}");
+            let verdict = cluster.status(node)?.verdict();
+            ensure!(verdict.starts_with("web is only PARTLY SERVED"), "{verdict}");
+        }
+        cluster.expect_service_from(ALPHA)?;
+        [ALPHA, BETA].into_iter().try_for_each(|host| cluster.network().heal(Port { host, bridge: 1 }))?;
+        wait_healthy(cluster)
+    })
 }
 
 #[test]

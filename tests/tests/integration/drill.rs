@@ -13,7 +13,7 @@ use agent_tests::lab::executor::ExecutorGuard;
 use agent_tests::lab::postgresql::{self, Databases, Writers, numbers};
 use agent_tests::lab::serial::{SerialSpec, Shape};
 use agent_tests::lab::{
-    Cluster, GROUP, Spec, TIMEOUT, clock, dummy_service, faulty_programs, replicated, scenario,
+    Cluster, GROUP, Nodes as _, Spec, TIMEOUT, clock, dummy_service, faulty_programs, replicated, scenario,
 };
 use agent_tests::privileged;
 use anyhow::{Context as _, Result, ensure};
@@ -145,7 +145,7 @@ fn expect_failover_and_failback(spec: Spec) -> Result<()> {
             })
             .with_context(|| format!("{} reports {:?}", cluster.name(node), why(cluster, node, holder)))?;
         }
-        Ok(())
+        cluster.wait_why(other, "failed it back")
     })
 }
 

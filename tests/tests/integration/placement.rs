@@ -6,6 +6,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::time::Duration;
 
 use agent_api::problem::Code;
+use agent_api::states::Word::Known;
 use agent_tests::lab::executor::ExecutorGuard;
 use agent_tests::lab::{Cluster, LinkSpec, Nodes as _, PingSpec, Port, Spec, TIMEOUT, clock, scenario};
 use anyhow::{Result, ensure};
@@ -46,6 +47,12 @@ fn expect_alpha_to_stay(cluster: &mut Cluster) -> Result<()> {
     expect_undisturbed_service(cluster, || cut_trunk(cluster))?;
     let problem = cluster.wait_problem(ALPHA, Code::ClientNetworkLost)?;
     ensure!(problem.subject.node.as_deref() == Some("beta"), "{problem:?}");
+    for node in [BETA, WITNESS] {
+        cluster.wait_status(node, "beta to be blamed for the link", |status| {
+            let link = status.problem_details.iter().find(|problem| problem.is(Code::LinkDown))?;
+            (link.caused_by == Some(Known(Code::ClientNetworkLost))).then_some(())
+        })?;
+    }
     Ok(())
 }
 

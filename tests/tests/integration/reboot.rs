@@ -3,6 +3,8 @@
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use agent_api::problem::Code;
+use agent_api::states::Word::Known;
 use agent_tests::lab::agent::xbeat_binary;
 use agent_tests::lab::client::{Client, MEDIUM};
 use agent_tests::lab::clock;
@@ -100,6 +102,7 @@ fn a_cancelled_reboot_releases_the_reboot_lock() -> Result<()> {
         ensure!(refused.contains("so this node does not reboot"), "{refused}");
         cluster.wait_service_from(other, TIMEOUT)?;
         wait_ready(cluster, holder)?;
+        cluster.wait_why(other, "ran `xbeat reboot`")?;
 
         // Without the witness, the others need this node. So the command waits until it is killed.
         cluster.kill_agent(2)?;
@@ -123,8 +126,11 @@ fn a_cancelled_reboot_releases_the_reboot_lock() -> Result<()> {
         cluster.start_agent(2)?;
         cluster.wait_healthy()?;
 
+        cluster.move_all_to(other)?;
         cluster.agent(other)?.cli(&["reboot", "--by", "true"])?;
         cluster.wait_service_from(holder, TIMEOUT)?;
+        let last_resort = cluster.wait_problem(holder, Code::GroupLastResort)?;
+        ensure!(last_resort.caused_by == Some(Known(Code::RebootPending)), "{last_resort:?}");
         // The machine has not rebooted after all.
         cluster.agent(other)?.cli(&["reboot", "--cancel"])?;
         wait_ready(cluster, other)

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use agent_tests::lab::executor::ExecutorGuard;
 use agent_tests::lab::upgrade::{copy_binary, replace_binary};
-use agent_tests::lab::{Cluster, GROUP, Spec, TIMEOUT, clock, dummy_service, scenario};
+use agent_tests::lab::{Cluster, GROUP, Nodes as _, Spec, TIMEOUT, clock, dummy_service, scenario};
 use anyhow::{Context as _, Result, ensure};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
@@ -165,6 +165,6 @@ fn reload_move_switches_over_and_fails_back() -> Result<()> {
         events.wait(start_ns, &served, TIMEOUT).context("the group has not moved")?;
         let dead = events.find(start_ns, &[("event", "peer"), ("to", "dead")]);
         ensure!(dead.is_none(), "a switchover waited for the deadtime: {dead:?}");
-        Ok(())
+        cluster.wait_why(cluster.other(holder), "changed the configuration")
     })
 }

@@ -33,7 +33,7 @@ const CANNOT_RUN: &[Code] = &[
     Code::GroupInTransition,
     Code::GroupUnserved,
     Code::GroupFailing,
-    Code::GroupOnStandby,
+    Code::GroupLastResort,
     Code::NoRedundancy,
 ];
 /// The effects of a group that waits for another node.
@@ -69,7 +69,7 @@ problems! {
     DuplicateNode = "duplicate_node" { address: Option<String> } =>
         critical("Two hosts run as {node}, so the cluster cannot rely on it.< Rejected heartbeats come from {address}.>")
         .remedy("Power off the copy, or disconnect it from the cluster's networks.")
-        .notifies().explains(&[ISOLATED, &[Code::GroupOnStandby, Code::StandbyServes, Code::NoRedundancy]]);
+        .notifies().explains(&[ISOLATED, &[Code::GroupLastResort, Code::NoRedundancy]]);
 
     // The network of a node
 
@@ -109,7 +109,7 @@ problems! {
         critical("Clients have no route to {addresses} of {group}: no BGP session of {node} can announce it.")
         .remedy("Enable that address family on the router. If {node} has no address of that family, set `next_hop` in [bgp] to an address that leads to {node}.")
         .effect("Clients have no route to its virtual IPs.").costs(Service)
-        .shared().notifies_locally("route to {group}").explains(&[CANNOT_RUN, &[Code::VipUnreachable, Code::PortUnreachable, Code::StandbyServes]]);
+        .shared().notifies_locally("route to {group}").explains(&[CANNOT_RUN, &[Code::VipUnreachable, Code::PortUnreachable]]);
 
     /// A standby cannot announce a routed virtual IP, and is only a last resort.
     VipNotRoutable = "vip_not_routable" { addresses: Vec<String> } =>
@@ -233,7 +233,8 @@ problems! {
 
     /// `xbeat reboot` or `xbeat drill` holds the reboot lock.
     RebootPending = "reboot_pending" {} =>
-        warning("{node} holds the reboot lock: no other node reboots until it has rejoined.");
+        warning("{node} holds the reboot lock: no other node reboots until it has rejoined.")
+        .explains(&[&[Code::GroupLastResort]]);
 
     /// The node is down for `xbeat reboot` or `xbeat drill`.
     NodeRebooting = "node_rebooting" {} =>
@@ -285,13 +286,13 @@ problems! {
     ClientNetworkLost = "client_network_lost" {} =>
         warning("{node} is cut off from a network of the clients of {group}.")
         .remedy("Check its switch port, VLAN, uplink and firewall: see $(xbeat doctor) on {node}.")
-        .notifies().explains(&[CANNOT_RUN, &[Code::VipUnreachable, Code::PortUnreachable]]);
+        .notifies().explains(&[CANNOT_RUN, &[Code::VipUnreachable, Code::PortUnreachable, Code::LinkDown]]);
 
     /// The node loses far more packets on the clients' network than its peers.
     ClientNetworkLossy = "client_network_lossy" {} =>
         warning("{node} keeps losing packets on the network of the clients of {group}.")
         .remedy("Check its cable, switch port and load: see $(ip -s link) on {node}.")
-        .notifies().explains(&[&[Code::GroupOnStandby]]);
+        .notifies().explains(&[&[Code::GroupLastResort]]);
 
     /// A redundant link carries no heartbeats.
     LinkDown = "link_down" { link: String, port: Option<u64> } =>
@@ -899,6 +900,13 @@ problems! {
         .remedy("Check the network and the routes of {node}, or switch over: $(xbeat standby {group}) on {node}.").shared().notifies()
         .explains(&[&[Code::GroupUnreachable]]);
 
+    /// The holder serves only some of a group's virtual IPs, since the others' interface is down. No other node is
+    /// better off, as when that network's switch is off.
+    VipOffline = "vip_offline" { addresses: Vec<String>, interfaces: Vec<String> } =>
+        critical("{node} serves {group} without {addresses}, for lack of a carrier on {interfaces}.")
+        .remedy("If no node has a carrier there, check that network's switch.")
+        .shared().notifies().costs(Service);
+
     /// The node has never reached the virtual IP, but may still take over.
     VipNotVisible = "vip_not_visible" { addresses: Vec<String>, interface: String, holder: String } =>
         warning("{node} cannot see {addresses} of {group} on {interface}, although {holder} serves it. After a failover, clients may not reach {node}.")
@@ -929,7 +937,7 @@ problems! {
     GroupFailed = "group_failed" {} =>
         critical("{group} is not served: it fails on {node}, and no other node can take over.")
         .remedy("See $(xbeat status) on {node}.").notifies().costs(Service)
-        .explains(&[&[Code::GroupFailing, Code::GroupOnStandby]]);
+        .explains(&[&[Code::GroupFailing, Code::GroupLastResort]]);
 
     /// The holder's services do not stop, which blocks a failover.
     GroupStuck = "group_stuck" {} =>
@@ -968,17 +976,22 @@ problems! {
     GroupOnProbation = "group_on_probation" {} =>
         warning("{node} gave {group} up for a fault that has cleared, and ranks lower until its probation ends.")
         .remedy("If you have fixed the cause, run $(xbeat cleanup {group}) on {node}.")
-        .explains(&[&[Code::GroupOnStandby]]);
+        .explains(&[&[Code::GroupLastResort]]);
 
     /// A node on standby serves because no other could.
     StandbyServes = "standby_serves" { ready: Option<String> } =>
         warning("{node} serves {group} as the last resort, although it is on standby.")
         .remedy("<Run $(xbeat takeover {group}) on {ready} to switch over. >To keep it there, run $(xbeat takeover {group}) on {node}.");
 
-    /// An operator ran `xbeat standby`.
+    /// An operator ran `xbeat standby`, or `xbeat reload --move` is at work.
     GroupOnStandby = "group_on_standby" {} =>
         warning("{node} is on standby for {group}, and serves it only as a last resort.")
         .remedy("To fail back, run $(xbeat takeover {group}) on {node}.");
+
+    /// The node ranks lower, and is not known to be on standby. It reports the cause itself, unless it runs a
+    /// release before 0.5.0.
+    GroupLastResort = "group_last_resort" {} =>
+        warning("{node} serves {group} only as a last resort.").remedy("See $(xbeat status) on {node}.");
 
     /// The group would not survive another failure.
     NoRedundancy = "no_redundancy" { critical_nodes: Vec<String>, reason: String } =>

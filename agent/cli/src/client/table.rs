@@ -207,6 +207,7 @@ pub(crate) fn served_by(status: &Status, group: &GroupStatus) -> String {
         (Served::No, Some(holder)) if group.is_running() => {
             return format!("nobody: unreachable on {holder}");
         }
+        (Served::Partly, Some(holder)) => return format!("{holder} (partly)"),
         (Served::Unwritable, Some(holder)) => return format!("{holder} (not writable)"),
         (Served::Unchecked, Some(holder)) => return format!("{holder} (not checked)"),
         (Served::MaybeUnreachable, Some(holder)) => return format!("{holder} (may be unreachable)"),

@@ -134,7 +134,7 @@ impl Screen {
             return Line::styled("unknown whether clients are served: the agent does not answer", ALARM);
         }
         let style = match status.serves_all() {
-            Served::No | Served::Unwritable => ALARM,
+            Served::No | Served::Unwritable | Served::Partly => ALARM,
             Served::Yes if status.problems.is_empty() => Style::new().green(),
             Served::Yes | Served::MaybeUnreachable | Served::Unchecked | Served::Unknown => WARNING,
         };

@@ -488,10 +488,10 @@ impl MainLoop {
                 self.detect_file_changes();
                 client.answer(Response::Status { status: Box::new(self.report_problems()) });
             }
-            Request::Standby { group } => {
+            Request::Standby { group, .. } => {
                 self.submit_operation(self.select_group(group).map(OperatorCommand::Standby), client)
             }
-            Request::Takeover { group } => self.take_over(group, client),
+            Request::Takeover { group, .. } => self.take_over(group, client),
             Request::Maintenance { on, without: None } => {
                 self.submit_operation(Ok(OperatorCommand::Maintenance(on)), client)
             }

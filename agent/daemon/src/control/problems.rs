@@ -23,7 +23,7 @@ pub(super) mod services;
 #[cfg(test)]
 mod testing;
 
-use agent_api::problem::{Code, Problem};
+use agent_api::problem::{Code, Problem, Subject};
 use agent_api::status::Status;
 use agent_api::verdict::Served;
 
@@ -43,16 +43,24 @@ pub(super) fn fill_in(status: &mut Status, observed: Vec<Problem>, reported: Vec
     own.extend(databases::detect(status));
     let unchecked = groups::unchecked(status, own.iter().chain(&reported));
     own.extend(unchecked);
+    let last_resorts = groups::last_resorts(status, &own);
+    own.extend(last_resorts);
     for problem in &mut own {
         problem.reporters = vec![status.node.clone()];
     }
     let mut all = merge(own.clone(), reported);
-    let refuting = all.iter().filter(|problem| problem.code() == Code::PortsAdmitOnlyClients);
-    let refuted: Vec<_> = refuting.map(|problem| problem.subject.clone()).collect();
+    let refuted = subjects(&all, Code::PortsAdmitOnlyClients);
     all.retain(|problem| problem.code() != Code::PortUnreachable || !refuted.contains(&problem.subject));
+    // A holder counts as failed as soon as one of its interfaces is down.
+    let partly_served = subjects(&all, Code::VipOffline);
+    all.retain(|problem| problem.code() != Code::GroupFailed || !partly_served.contains(&problem.subject));
     causes::list(all.clone(), status);
     status.alarms = alarms::select(&all, &status.node, &status.groups_where(Served::is_outage));
     own
+}
+
+fn subjects(problems: &[Problem], code: Code) -> Vec<Subject> {
+    problems.iter().filter(|problem| problem.code() == code).map(|problem| problem.subject.clone()).collect()
 }
 
 /// Returns whether a report refers to a holder that has since lost the group. Reports take seconds to arrive,
@@ -64,6 +72,7 @@ fn is_stale(problem: &Problem, status: &Status) -> bool {
             | Code::GroupUnreachable
             | Code::ServiceStoppedExternally
             | Code::VipNotAnnounced
+            | Code::VipOffline
             | Code::ProbePortUnanswered
     );
     let mut groups = status.groups.iter().filter(|group| problem.subject.group.as_ref() == Some(&group.name));

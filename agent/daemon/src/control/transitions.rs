@@ -100,9 +100,8 @@ impl TransitionHistory {
             matches!(transition.change, Change::Group { holder, .. } if holder == Some(context.settings.me));
         if has_moved
             && is_mine
-            && let Some(user) = self.evidence.record_acquisition(name, transition.at)
+            && let Some(takeover) = self.evidence.record_acquisition(name, transition.at)
         {
-            let takeover = CauseDetails::with_detail(Cause::Takeover, user);
             self.attribute(group, takeover, &[Cause::Unknown], reports, context.settings);
         }
     }

@@ -42,6 +42,7 @@ fn holder(status: &Status, group: &GroupStatus) -> (Health, String) {
         (Served::Yes | Served::MaybeUnreachable, _) => (Health::Warning, format!("served by {by}")),
         (Served::Unchecked, _) => (Health::Unknown, format!("held by {by}")),
         (Served::Unknown, _) => (Health::Unknown, format!("{} cannot determine who serves it", status.node)),
+        (Served::Partly, _) => (Health::Bad, format!("served by {by}")),
         (Served::Unwritable, _) => (Health::Bad, format!("held by {by}")),
         (Served::No, _) => (Health::Bad, by),
     }

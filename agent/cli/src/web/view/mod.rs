@@ -160,7 +160,7 @@ fn capitalize(text: &str) -> String {
 
 fn overall_health(status: &Status) -> Health {
     match status.serves_all() {
-        Served::No | Served::Unwritable => Health::Bad,
+        Served::No | Served::Unwritable | Served::Partly => Health::Bad,
         Served::Unknown | Served::Unchecked => Health::Unknown,
         Served::Yes if status.problems.is_empty() => Health::Good,
         Served::Yes | Served::MaybeUnreachable => Health::Warning,

@@ -7,6 +7,7 @@ use agent_api::problem::{Code, Details, Problem};
 use agent_api::states::DeviceState;
 use agent_api::states::Word::Known;
 use agent_api::status::{GroupStatus, MissingAddress, Status};
+use agent_common::Fault;
 use agent_core::PeerState::{Late, Leaving, Up};
 
 use super::network;
@@ -21,7 +22,7 @@ pub(super) fn detect(status: &Status) -> Vec<Problem> {
         problems.extend(awaited_nodes(group, status));
         problems.extend(reserved(group, status));
         problems.extend(lacks_agent(group, status));
-        problems.extend(last_resorts(group, status));
+        problems.extend(group.failing.iter().map(|node| Details::GroupFailing {}.on(node)));
         problems.extend(no_redundancy(group, status));
         problems.extend(incidents(group));
         problems.extend(check_this_node(group).into_iter().map(|details| details.on(&status.node)));
@@ -98,28 +99,38 @@ fn lacks_agent(group: &GroupStatus, status: &Status) -> Option<Problem> {
     (group.needs_agent && status.maintenance && status.quorum).then(|| Details::GroupNeedsAgent {}.on(node))
 }
 
-/// Returns a problem for each node that serves the group only if no other can. A node without quorum cannot
-/// determine which nodes are on standby.
-fn last_resorts(group: &GroupStatus, status: &Status) -> Vec<Problem> {
-    let failing = group.failing.iter().map(|node| Details::GroupFailing {}.on(node));
-    let is_served = status.quorum && group.is_running();
-    let standby = group
-        .standby
-        .iter()
-        .filter(|node| is_served && !group.failing.contains(node) && !group.used_externally.contains(node));
-    let standby = standby.map(|node| {
-        let is_holder = group.holder.as_ref() == Some(node);
-        // A report in transit indicates a failure, since an operator's `standby` causes none.
-        let details = if status.find_node(node).is_some_and(|node| node.is_reporting) {
-            Details::GroupFailing {}
-        } else if is_holder {
-            Details::StandbyServes { ready: group.ready.first().cloned() }
-        } else {
-            Details::GroupOnStandby {}
-        };
-        details.on(node)
+/// Returns a problem for each node that serves a group only if no other can. A node without quorum cannot
+/// determine which nodes are on standby. `known` are this node's other problems.
+pub(super) fn last_resorts(status: &Status, known: &[Problem]) -> Vec<Problem> {
+    let mut found = Vec::new();
+    for group in status.groups.iter().filter(|group| status.quorum && group.is_running()) {
+        let is_unexplained =
+            |node: &&String| !group.failing.contains(node) && !group.used_externally.contains(node);
+        let nodes = group.standby.iter().filter(is_unexplained);
+        found
+            .extend(nodes.map(|node| last_resort(node, group, status, known).on(node).in_group(&group.name)));
+    }
+    found
+}
+
+fn last_resort(node: &String, group: &GroupStatus, status: &Status, known: &[Problem]) -> Details {
+    // These rank a node like `xbeat standby`. So does a failed stop, for which it counts as failing.
+    let has_other_cause = known.iter().any(|problem| {
+        matches!(problem.code(), Code::DuplicateNode | Code::RebootPending)
+            && problem.subject.node.as_ref() == Some(node)
     });
-    failing.chain(standby).collect()
+    let is_on_standby = group.has_fault(node, Fault::Standby) && !has_other_cause;
+    let is_reporting = status.find_node(node).is_some_and(|node| node.is_reporting);
+    if is_on_standby && group.holder.as_ref() == Some(node) {
+        Details::StandbyServes { ready: group.ready.first().cloned() }
+    } else if is_on_standby {
+        Details::GroupOnStandby {}
+    } else if is_reporting {
+        // The report in transit names the failure.
+        Details::GroupFailing {}
+    } else {
+        Details::GroupLastResort {}
+    }
 }
 
 fn no_redundancy(group: &GroupStatus, status: &Status) -> Vec<Problem> {
@@ -194,7 +205,7 @@ mod tests {
 
     use super::*;
     use crate::control::problems::testing::{
-        MINUTE, assert_first, assert_raised, diagnose, healthy, kill, names,
+        MINUTE, assert_first, assert_raised, diagnose, healthy, kill, names, rank_lower,
     };
 
     fn progress(status: &mut Status, progress: Progress, duration: Duration) {
@@ -319,12 +330,12 @@ mod tests {
         assert_raised(&[
             (|status| status.groups[0].failing = names(["beta"]), Code::GroupFailing, "web fails on beta"),
             (
-                |status| status.groups[0].standby = names(["beta"]),
+                |status| rank_lower(status, "beta", &[Fault::Standby]),
                 Code::GroupOnStandby,
                 "`xbeat takeover web` on beta",
             ),
             (
-                |status| status.groups[0].standby = names(["alpha"]),
+                |status| rank_lower(status, "alpha", &[Fault::Standby]),
                 Code::StandbyServes,
                 "on beta to switch over",
             ),
@@ -369,6 +380,45 @@ mod tests {
                 "Single point of failure: alpha.",
             ),
         ]);
+    }
+
+    #[test]
+    fn only_a_command_puts_a_node_on_standby() {
+        let no_carrier = Details::InterfaceNoCarrier { interface: "eth1".to_owned() };
+        let missing = Details::VipNotAdded { addresses: names(["fd00::9"]), reason: "no IPv6".to_owned() };
+        for (node, faults, cause, expected) in [
+            ("beta", &[Fault::Down][..], Some(no_carrier), Code::InterfaceNoCarrier),
+            ("beta", &[Fault::Down], None, Code::GroupLastResort),
+            ("beta", &[Fault::Checks], None, Code::GroupLastResort),
+            ("beta", &[Fault::Unreachable], None, Code::ClientNetworkLost),
+            ("beta", &[Fault::Standby], Some(Details::DuplicateNode { address: None }), Code::DuplicateNode),
+            ("beta", &[Fault::Standby], Some(Details::RebootPending {}), Code::RebootPending),
+            ("beta", &[], None, Code::GroupLastResort),
+            ("alpha", &[Fault::MissingVip], Some(missing), Code::VipNotAdded),
+        ] {
+            let mut status = healthy();
+            rank_lower(&mut status, node, faults);
+            let status = diagnose(status, Vec::from_iter(cause.map(|cause| cause.on(node))));
+            let is_on_standby = status.has_problem(Code::GroupOnStandby, Some("web"))
+                || status.has_problem(Code::StandbyServes, Some("web"));
+            assert!(!is_on_standby, "{faults:?}: {:?}", status.problem_details);
+            assert_first(&status, expected, node);
+            assert_eq!(status.problems.len(), 1, "{:?}", status.problems);
+        }
+    }
+
+    #[test]
+    fn a_holder_with_one_dead_leg_serves_in_part() {
+        let offline = Details::VipOffline { addresses: names(["10.0.2.1"]), interfaces: names(["eth2"]) };
+        for (reporter, expected) in [("beta", Served::Partly), ("gamma", Served::No)] {
+            let mut status = healthy();
+            status.groups[0].holder = Some("beta".to_owned());
+            progress(&mut status, Progress::Failed, MINUTE);
+            let reported = vec![offline.clone().on(reporter).in_group("web")];
+            crate::control::problems::fill_in(&mut status, Vec::new(), reported);
+            assert_eq!(status.serves_all(), expected, "{:?}", status.problems);
+            assert_eq!(status.has_problem(Code::VipOffline, Some("web")), expected == Served::Partly);
+        }
     }
 
     #[test]

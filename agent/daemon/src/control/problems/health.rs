@@ -2,7 +2,7 @@
 
 use agent_api::problem::{Details, Problem};
 use agent_api::states::Word::Known;
-use agent_api::status::{NodeHealth, Status};
+use agent_api::status::{GroupStatus, NodeHealth, Status};
 use agent_common::Fault;
 
 pub(super) fn detect(status: &Status) -> Vec<Problem> {
@@ -12,6 +12,13 @@ pub(super) fn detect(status: &Status) -> Vec<Problem> {
         found.extend(problems.map(|problem| problem.in_group(&group.name)));
     }
     found
+}
+
+pub(super) fn is_cut_off(group: &GroupStatus, node: &str) -> bool {
+    group
+        .health
+        .iter()
+        .any(|health| health.node == node && details(health) == Some(Details::ClientNetworkLost {}))
 }
 
 fn details(health: &NodeHealth) -> Option<Details> {
@@ -33,13 +40,11 @@ mod tests {
     use agent_api::problem::Code;
 
     use super::*;
-    use crate::control::problems::testing::{assert_raised, names};
+    use crate::control::problems::testing::{assert_raised, rank_lower};
 
     fn lower(status: &mut Status, fault: Fault, probation: bool) {
-        let health =
-            NodeHealth { node: "beta".to_owned(), faults: vec![Known(fault)], probation, failed_weight: 0 };
-        status.groups[0].health = vec![health];
-        status.groups[0].standby = names(["beta"]);
+        rank_lower(status, "beta", &[fault]);
+        status.groups[0].health[0].probation = probation;
     }
 
     #[test]

@@ -12,8 +12,8 @@ use agent_api::time::precise;
 use agent_core::LinkState;
 use agent_core::PeerState::{Dead, Late, Leaving, Up};
 
-use super::network;
 use super::rejected::{self, is_down};
+use super::{health, network};
 
 /// Time after which a planned stop or reboot counts as a failure.
 const PLANNED_DOWNTIME_MAX: Duration = Duration::from_secs(30 * 60);
@@ -112,9 +112,22 @@ fn check_links(node: &NodeStatus, status: &Status) -> Vec<Problem> {
     let problems = down.map(|link| {
         let problem =
             Details::LinkDown { link: link.link.clone(), port: link.port.map(u64::from) }.on(&node.name);
-        if network::is_unusable(&link.link, status) { problem.blame(&status.node) } else { problem }
+        let is_unusable = network::is_unusable(&link.link, status);
+        match is_unusable.then_some(&status.node).or_else(|| cut_off_instead(&node.name, status)) {
+            Some(blamed) => problem.blame(blamed),
+            None => problem,
+        }
     });
     problems.collect()
+}
+
+/// Returns a node on this one's side of a fault that is cut off from clients, while `peer` is not. The fault then
+/// is not that peer's, even if it is alone on its side.
+fn cut_off_instead<'s>(peer: &str, status: &'s Status) -> Option<&'s String> {
+    let is_cut_off = |node: &str| status.groups.iter().any(|group| health::is_cut_off(group, node));
+    let mut near =
+        status.nodes.iter().filter(|node| node.links.iter().all(|link| link.state == Known(LinkState::Up)));
+    near.find(|node| is_cut_off(&node.name) && !is_cut_off(peer)).map(|node| &node.name)
 }
 
 fn check_fencing(node: &NodeStatus) -> Vec<Details> {
@@ -169,10 +182,12 @@ mod tests {
     use agent_api::heartbeat_gaps::LateStatus;
     use agent_api::problem::Code;
     use agent_api::services::{DeviceStatus, FenceStatus};
-    use agent_common::Release;
+    use agent_common::{Fault, Release};
 
     use super::*;
-    use crate::control::problems::testing::{MINUTE, assert_raised, diagnose, failure, healthy, kill, names};
+    use crate::control::problems::testing::{
+        MINUTE, assert_raised, diagnose, failure, healthy, kill, names, rank_lower,
+    };
 
     fn stop(node: &mut NodeStatus, ago: Duration) {
         kill(node);
@@ -286,6 +301,22 @@ mod tests {
                 "fence_ipmilan for beta has failed: timeout.",
             ),
         ]);
+    }
+
+    #[test]
+    fn a_holder_that_is_alone_with_the_clients_is_not_blamed_for_its_links() {
+        for (me, silent, lines) in [("beta", &[0][..], 1), ("gamma", &[0], 1), ("gamma", &[0, 1], 2)] {
+            let mut status = healthy();
+            status.node = me.to_owned();
+            status.nodes[0].links = status.nodes[1].links.clone();
+            for node in silent {
+                status.nodes[*node].links[0].state = Known(LinkState::Dead);
+            }
+            rank_lower(&mut status, "beta", &[Fault::PartlyUnreachable]);
+            let status = diagnose(status, Vec::new());
+            assert!(status.problems[0].starts_with("beta is cut off"), "{:?}", status.problems);
+            assert_eq!(status.problems.len(), lines, "{me}: {:?}", status.problems);
+        }
     }
 
     #[test]

@@ -8,9 +8,9 @@ use agent_api::problem::{Code, Problem};
 use agent_api::services::LastFailure;
 use agent_api::states::InterfaceState;
 use agent_api::states::Word::Known;
-use agent_api::status::{GroupStatus, InterfaceStatus, LinkStatus, NodeStatus, Status};
+use agent_api::status::{GroupStatus, InterfaceStatus, LinkStatus, NodeHealth, NodeStatus, Status};
 use agent_api::voters::Voters;
-use agent_common::Progress;
+use agent_common::{Fault, Progress};
 use agent_core::{LinkState, PeerState};
 
 /// A fault, the code that it must raise, and a substring of the first line of `xbeat status`.
@@ -78,6 +78,16 @@ pub(super) fn healthy() -> Status {
 pub(super) fn kill(node: &mut NodeStatus) {
     node.state = Known(PeerState::Dead);
     node.last_seen = Some(Duration::from_secs(6));
+}
+
+/// Makes a node a last resort for web. A release before 0.5.0 names no faults.
+pub(super) fn rank_lower(status: &mut Status, node: &str, faults: &[Fault]) {
+    let web = &mut status.groups[0];
+    web.standby.push(node.to_owned());
+    if !faults.is_empty() {
+        let faults = faults.iter().copied().map(Known).collect();
+        web.health.push(NodeHealth { node: node.to_owned(), faults, failed_weight: 0, probation: false });
+    }
 }
 
 pub(super) fn diagnose(mut status: Status, observed: Vec<Problem>) -> Status {

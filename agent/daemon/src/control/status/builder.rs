@@ -70,6 +70,7 @@ impl StatusInputs<'_> {
         found.extend(network_problems.into_iter().map(|details| details.on(me)));
         for (id, group) in settings.listed_groups() {
             found.extend(probe_results.problems(id, &group.name, me));
+            found.extend(addresses::offline(self, id, group).map(|vips| vips.on(me).in_group(&group.name)));
             if let Some(report) = self.services.groups.get(&group.name) {
                 let services = group.services.on(settings.me);
                 found.extend(problems::services::detect(report, &services, &group.undecided, me));

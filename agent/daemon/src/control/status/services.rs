@@ -166,7 +166,7 @@ fn check(report: &CheckReport, now: Instant) -> CheckStatus {
     }
 }
 
-fn is_fit(report: &GroupReport, now: Instant) -> bool {
+pub(super) fn is_fit(report: &GroupReport, now: Instant) -> bool {
     let can_run = match report.state {
         ServicesState::Stopped
         | ServicesState::Starting

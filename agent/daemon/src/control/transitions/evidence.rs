@@ -78,7 +78,20 @@ struct OperatorCommand {
 
 impl OperatorCommand {
     fn takes_over(&self, group: &str) -> bool {
-        matches!(&self.request, Request::Takeover { group: target } if applies_to(target, group))
+        matches!(&self.request, Request::Takeover { group: target, .. } if applies_to(target, group))
+    }
+
+    fn hands_over(&self, group: &str) -> bool {
+        matches!(&self.request, Request::Standby { group: target, .. } if applies_to(target, group))
+    }
+
+    /// Returns the details of the switchover that this command has caused.
+    fn to_cause(&self, cause: Cause) -> CauseDetails {
+        let origin = match self.request {
+            Request::Standby { origin, .. } | Request::Takeover { origin, .. } => origin,
+            _ => None,
+        };
+        CauseDetails { cause, number: origin.map_or(0, |origin| origin as u32), detail: self.user.clone() }
     }
 }
 
@@ -237,12 +250,14 @@ impl Evidence {
         Fault { onset: measured.chain(stall).min(), lapse: lapse(&cause, group, settings), cause }
     }
 
-    /// Records that this node has acquired the group. Returns the user whose `xbeat takeover` caused that, if
+    /// Records that this node has acquired the group. Returns the takeover that caused that, if
     /// any. A command explains only the first transition after it.
-    pub(super) fn record_acquisition(&mut self, group: &str, at: Instant) -> Option<String> {
+    pub(super) fn record_acquisition(&mut self, group: &str, at: Instant) -> Option<CauseDetails> {
         self.failures.remove(group);
         let before = self.acquired_at.insert(group.to_owned(), at).unwrap_or_default();
-        self.find_user(|command| command.at > before && command.takes_over(group))
+        let command =
+            self.commands.iter().find(|command| command.at > before && command.takes_over(group))?;
+        Some(command.to_cause(Cause::Takeover))
     }
 
     pub(in crate::control) fn record_request(&mut self, request: &Request, user: &str, at: Instant) {
@@ -292,9 +307,9 @@ impl Evidence {
         let name = context.settings.group_name(group);
         match reason {
             LeaseReason::Standby => {
-                let user = self
-                    .find_user(|command| matches!(&command.request, Request::Standby { group: target } if applies_to(target, name)));
-                CauseDetails::with_detail(Cause::Standby, user.unwrap_or_default())
+                let command = self.commands.iter().find(|command| command.hands_over(name));
+                command
+                    .map_or_else(|| CauseDetails::new(Cause::Standby), |found| found.to_cause(Cause::Standby))
             }
             LeaseReason::Takeover | LeaseReason::Superseded => CauseDetails::default(),
             LeaseReason::Duplicate => CauseDetails::new(Cause::Duplicate),

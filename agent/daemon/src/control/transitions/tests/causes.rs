@@ -105,6 +105,23 @@ fn the_new_holder_reports_who_ran_takeover() {
 }
 
 #[test]
+fn a_switchover_names_the_command_that_it_was_a_step_of() {
+    for (command, origin, expected) in [
+        ("standby", "reboot", "maria ran `xbeat reboot` on alpha"),
+        ("standby", "reload", "maria changed the configuration on alpha"),
+        ("takeover", "reload", "maria changed the configuration on beta"),
+        ("takeover", "drill", "maria's `xbeat drill` on beta failed it back"),
+    ] {
+        let (node, reason) =
+            if command == "standby" { (ALPHA, LeaseReason::Standby) } else { (BETA, LeaseReason::Takeover) };
+        let mut cluster = Cluster::new();
+        cluster.run_command(node, &format!(r#"{{"command":"{command}","origin":"{origin}"}}"#));
+        cluster.switch_over(reason);
+        assert_eq!(cluster.nodes[GAMMA].last().why, expected);
+    }
+}
+
+#[test]
 fn a_takeover_on_the_holder_explains_no_later_return() {
     let mut cluster = Cluster::new();
     cluster.wait(ALL, 1000);
