@@ -113,7 +113,8 @@ words! {
         Reserved = "reserved", Standby = "standby", Maintenance = "maintenance", Waiting = "waiting",
         Unhealthy = "unhealthy", NotCleanlyStopped = "not_at_rest", NoWatchdog = "unguarded",
         MightRunElsewhere = "may_run_elsewhere", MembershipChanging = "votes_changing", MembershipUnknown = "not_begun",
-        Duplicate = "duplicate", Superseded = "superseded", Unreachable = "unreachable", Lossy = "lossy"
+        Duplicate = "duplicate", Superseded = "superseded", Unreachable = "unreachable", Lossy = "lossy",
+        NoBgpSession = "no_bgp_session", NoProbePort = "no_probe_port"
     }
     Cause {
         Unknown = "unknown", Silent = "silent", Standby = "standby", Takeover = "takeover", Stopped = "stopped",

@@ -57,8 +57,8 @@ mod votes;
 
 pub use base::{
     Action, AddressRef, Change, CommandReply, Config, Differences, Event, FailedChecks, Failure, GateActor,
-    GroupState, GroupView, HandoverState, Instant, LeaseReason, LinkSample, LinkState, LinkView,
-    LocalServicesState, MembershipBlocker, NodeView, OperatorCommand, PeerSample, PeerState,
+    GroupState, GroupView, HandoverState, Inaccessible, Instant, LeaseReason, LinkSample, LinkState,
+    LinkView, LocalServicesState, MembershipBlocker, NodeView, OperatorCommand, PeerSample, PeerState,
     PersistentGroupState, Reason, RebootLock, Refusal, ServicesCommand, ServicesKind, ServicesReport,
     ServicesState, Snapshot, SplitBrain, Transition, UnsettledChecks, VotersView,
 };

@@ -12,8 +12,8 @@ use std::time::Duration;
 use agent_common::{Ack, Claim, GroupId, GroupSet, LinkId, NodeState};
 use agent_core::config::GateKind;
 use agent_core::{
-    Action, AddressRef, Change, Event, Failure, Instant, LinkSample, Node, OperatorCommand, PeerSample,
-    PeerState, Snapshot,
+    Action, AddressRef, Change, Event, Failure, Inaccessible, Instant, LinkSample, Node, OperatorCommand,
+    PeerSample, PeerState, Snapshot,
 };
 use common::{config, id};
 use proptest::prelude::*;
@@ -182,7 +182,7 @@ impl Lab {
                     Event::SendFailed { link }
                 });
             }
-            Op::NoCarrier { groups } => self.feed(Event::NoCarrier { groups }),
+            Op::NoCarrier { groups } => self.feed(Event::Access(Inaccessible::without_carrier(groups))),
             Op::Command {
                 ticket,
                 what: command,

@@ -8,8 +8,8 @@ use agent_core::config::{Membership, PersistentNodeState};
 use agent_core::drain::DrainReport;
 use agent_core::etcd_vote::EtcdVote;
 use agent_core::{
-    Action, AddressRef, Event, Failure, HandoverState, Instant, NO_RESTART_GRACE, Node, OperatorCommand,
-    PeerSample, PeerState, ServicesCommand, ServicesReport, ServicesState, is_broken,
+    Action, AddressRef, Event, Failure, HandoverState, Inaccessible, Instant, NO_RESTART_GRACE, Node,
+    OperatorCommand, PeerSample, PeerState, ServicesCommand, ServicesReport, ServicesState, is_broken,
 };
 
 use super::clock::Clock;
@@ -105,7 +105,7 @@ impl Message {
                 Event::MinEpoch { group: GroupId::new(group)?, epoch }
             }
             Self::Operator { ticket, command } => Event::Operator { ticket, command },
-            Self::NoCarrier { groups } => Event::NoCarrier { groups },
+            Self::NoCarrier { groups } => Event::Access(Inaccessible::without_carrier(groups)),
             Self::Gateway(status) => Event::Gateway { group: GroupId::FIRST, status },
             Self::Probed { group, asked_at, results } => Event::Probed { group, asked_at, results },
             Self::Persisted { number } => Event::Persisted { version: number },

@@ -7,6 +7,7 @@ use agent_common::{Beat, Datagram, GroupId, GroupSet, LinkId, NodeId, ProbeResul
 
 use super::drain::DrainReport;
 use super::gateway::GatewayStatus;
+use super::local_status::Lack;
 use super::services::ServicesReport;
 use super::time::Instant;
 
@@ -30,9 +31,8 @@ pub enum Event<'a> {
     SendFailed { link: LinkId },
     /// The interface of a link gained or lost its carrier.
     Carrier { link: LinkId, up: bool },
-    /// The set of groups with a VIP that clients cannot reach here changed: its interface has no carrier,
-    /// or no BGP session can announce it.
-    NoCarrier { groups: GroupSet },
+    /// The groups that clients cannot reach here changed.
+    Access(Inaccessible),
     /// The result of probing the gateways of a group's client interfaces changed.
     Gateway { group: GroupId, status: GatewayStatus },
     /// The results for the [`crate::Action::Probe`] with this time changed.
@@ -213,4 +213,33 @@ pub struct LinkSample {
     pub sent_ns: u64,
     /// The interval that the peer advertises on this link, in microseconds, or 0 if unknown.
     pub keepalive_us: u32,
+}
+
+/// The groups with a VIP that clients cannot reach on this node, by the cause.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Inaccessible {
+    pub no_carrier: GroupSet,
+    /// No BGP session can announce it.
+    pub no_bgp_session: GroupSet,
+    /// The port for a load balancer's probes cannot be opened.
+    pub no_probe_port: GroupSet,
+}
+
+impl Inaccessible {
+    pub fn without_carrier(groups: GroupSet) -> Self {
+        Self {
+            no_carrier: groups,
+            ..Self::default()
+        }
+    }
+
+    pub(crate) fn lack(&self, group: GroupId) -> Option<Lack> {
+        let causes = [
+            (self.no_carrier, Lack::Carrier),
+            (self.no_bgp_session, Lack::BgpSession),
+            (self.no_probe_port, Lack::ProbePort),
+        ];
+        let (_, lack) = causes.into_iter().find(|(groups, _)| groups.contains(group))?;
+        Some(lack)
+    }
 }

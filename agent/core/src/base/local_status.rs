@@ -3,6 +3,7 @@
 
 use agent_common::{Fault, GatewayReach, Health, Inquiry, NodeSet};
 
+use super::reason::LeaseReason;
 use super::services::{FailedChecks, LocalServicesState, UnsettledChecks};
 use super::time::Instant;
 
@@ -51,15 +52,34 @@ impl GroupPhase {
     }
 }
 
-/// The carrier state of the interfaces that have a group's VIPs.
+/// The state of what clients need to reach a group's VIPs on this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Carrier {
-    /// Every interface has a carrier.
-    Up,
-    /// An interface has no carrier. This node reports that to its peers, and keeps serving until this time.
-    Missing { until: Instant },
-    /// The carrier has been missing for too long. The group switches over if another eligible node has one.
+pub(crate) enum Access {
+    Open,
+    /// Something is missing. This node reports that to its peers, and keeps serving until this time.
+    Missing {
+        until: Instant,
+    },
+    /// It has been missing for too long. The group switches over if another eligible node has it.
     Lost,
+}
+
+/// The first thing that clients lack on their way to this node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Lack {
+    Carrier,
+    BgpSession,
+    ProbePort,
+}
+
+impl From<Lack> for LeaseReason {
+    fn from(lack: Lack) -> Self {
+        match lack {
+            Lack::Carrier => Self::NoCarrier,
+            Lack::BgpSession => Self::NoBgpSession,
+            Lack::ProbePort => Self::NoProbePort,
+        }
+    }
 }
 
 /// The evidence of heartbeats and gateway probes on the interfaces through which a group's clients reach this node.
@@ -97,7 +117,9 @@ pub(crate) enum Addable {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LocalStatus {
     pub(crate) phase: GroupPhase,
-    pub(crate) carrier: Carrier,
+    pub(crate) access: Access,
+    /// The cause, unless the access is open.
+    pub(crate) lack: Option<Lack>,
     pub(crate) reachability: Reachability,
     pub(crate) addable: Addable,
     /// True if the last start failed.
@@ -139,7 +161,7 @@ impl LocalStatus {
         Health::from_failed_weight(self.failed_checks.map_or(0, |checks| checks.weight))
             .with(
                 Fault::Down,
-                services_fail || vips_fail || self.carrier != Carrier::Up,
+                services_fail || vips_fail || self.access != Access::Open,
             )
             .with(Fault::Unreachable, network.is_unreachable)
             .with(
@@ -162,7 +184,7 @@ impl LocalStatus {
     }
 
     pub(crate) fn can_serve(&self) -> bool {
-        self.carrier != Carrier::Lost && !self.has_major_failure() && self.addable != Addable::None
+        self.access != Access::Lost && !self.has_major_failure() && self.addable != Addable::None
     }
 
     /// Returns whether a VIP, a service or a health check of the group fails here, or clients cannot reach it.

@@ -29,7 +29,7 @@ mod time;
 
 pub use action::{Action, Change, CommandReply, GateActor, Transition};
 pub use config::Config;
-pub use event::{AddressRef, Event, Failure, LinkSample, OperatorCommand, PeerSample};
+pub use event::{AddressRef, Event, Failure, Inaccessible, LinkSample, OperatorCommand, PeerSample};
 pub use handover::HandoverState;
 
 pub use peer_state::{LinkState, PeerState};
@@ -57,7 +57,9 @@ pub(crate) use handover::{
 #[cfg(test)]
 pub(crate) use lifecycle::{DRAIN_TIMEOUT, LEAVING_HEARTBEATS};
 pub(crate) use lifecycle::{Lifecycle, LifecycleEvent};
-pub(crate) use local_status::{Addable, Carrier, GroupPhase, LocalStatus, Reachability, ResourceCommand};
+pub(crate) use local_status::{
+    Access, Addable, GroupPhase, Lack, LocalStatus, Reachability, ResourceCommand,
+};
 pub(crate) use membership::{Membership, PairMode};
 pub(crate) use predecessor::{Predecessor, Sighting};
 pub(crate) use probation::Probation;

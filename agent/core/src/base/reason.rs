@@ -34,7 +34,9 @@ reasons! {
         Failback = "a more preferred node takes it back",
         Takeover = "`xbeat takeover` moves it to another node",
         Connectivity = "a node that reaches more ping groups takes it",
-        NoCarrier = "a carrier, BGP session or probe port is missing here",
+        NoCarrier = "an interface has no carrier here",
+        NoBgpSession = "no BGP session can announce it here",
+        NoProbePort = "its probe port cannot be opened here",
         Unreachable = "this node is cut off from the clients' network",
         Lossy = "this node keeps losing packets on the clients' network",
         Duplicate = "another host uses this node's ID",
@@ -79,6 +81,8 @@ impl Reason {
             | Self::ClaimsUnknown
             | Self::Failed
             | Self::NoCarrier
+            | Self::NoBgpSession
+            | Self::NoProbePort
             | Self::Unreachable
             | Self::Lossy
             | Self::Duplicate
@@ -120,7 +124,9 @@ reasons! {
         Takeover = "`xbeat takeover` moves it to another node",
         Failback = "failback to a more preferred node",
         Connectivity = "switchover to a node that reaches more ping groups",
-        NoCarrier = "a carrier, BGP session or probe port is missing here, and another node is ready",
+        NoCarrier = "an interface has no carrier here, and another node is ready",
+        NoBgpSession = "no BGP session can announce it here, and another node is ready",
+        NoProbePort = "its probe port cannot be opened here, and another node is ready",
         Unreachable = "this node is cut off from the clients' network, and another node is not",
         Lossy = "this node keeps losing packets on the clients' network, and another node does not",
         Duplicate = "another host uses this node's ID, and another node is ready",
@@ -145,6 +151,8 @@ impl From<LeaseReason> for Reason {
             LeaseReason::Leaving => Self::Leaving,
             LeaseReason::Standby => Self::Standby,
             LeaseReason::NoCarrier => Self::NoCarrier,
+            LeaseReason::NoBgpSession => Self::NoBgpSession,
+            LeaseReason::NoProbePort => Self::NoProbePort,
             LeaseReason::Unreachable => Self::Unreachable,
             LeaseReason::Lossy => Self::Lossy,
             LeaseReason::Duplicate => Self::Duplicate,

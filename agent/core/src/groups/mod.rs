@@ -13,8 +13,8 @@ use crate::base::drain::DrainReport;
 use crate::base::gateway::GatewayStatus;
 use crate::base::{
     Action, ActionQueue, AddressRef, Change, Config, GateKind, Group, GroupConfig, GroupPhase, GroupState,
-    HandoverGroup, HandoverServices, Instant, LeaseReason, Lifecycle, LocalServicesState, LocalStatus,
-    Reachability, Reason, ResourceCommand, ServicesKind, ServicesReport, Start,
+    HandoverGroup, HandoverServices, Inaccessible, Instant, LeaseReason, Lifecycle, LocalServicesState,
+    LocalStatus, Reachability, Reason, ResourceCommand, ServicesKind, ServicesReport, Start,
 };
 use crate::claims::{GroupContext, PeerClaims};
 use crate::lease::{Lease, LeasePhase};
@@ -97,12 +97,12 @@ impl Groups {
             .for_each(|entry| entry.lease.forget_former_voters());
     }
 
-    /// Updates the carrier state. `without_carrier` lists the groups with a VIP on an interface that has
-    /// none.
-    pub(crate) fn carriers_changed(&mut self, without_carrier: GroupSet, until: Instant) {
+    /// Records which groups clients cannot reach here. A holder goes on serving them `until`.
+    pub(crate) fn access_changed(&mut self, inaccessible: Inaccessible, until: Instant) {
         for entry in &mut self.entries {
-            let is_up = !without_carrier.contains(entry.group.id);
-            entry.resources.carrier_changed(is_up, until);
+            entry
+                .resources
+                .access_changed(inaccessible.lack(entry.group.id), until);
         }
     }
 

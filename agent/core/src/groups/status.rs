@@ -7,8 +7,8 @@ use agent_common::{Fault, Health, NodeId, NodeSet, Progress};
 
 use crate::base::snapshot::PersistentGroupState;
 use crate::base::{
-    ActionQueue, Carrier, Change, GroupPhase, GroupState, GroupView, Instant, LocalStatus, OperatorOverride,
-    Reason,
+    ActionQueue, Change, GroupPhase, GroupState, GroupView, Instant, LeaseReason, LocalStatus,
+    OperatorOverride, Reason,
 };
 use crate::claims::Holder;
 use crate::peers::Peer;
@@ -187,8 +187,8 @@ impl GroupEntry {
     fn reason(&self, local: LocalStatus) -> Option<Reason> {
         match local.phase {
             GroupPhase::Failing | GroupPhase::Failed => Some(Reason::Failed),
-            GroupPhase::Starting | GroupPhase::Serving if local.carrier != Carrier::Up => {
-                Some(Reason::NoCarrier)
+            GroupPhase::Starting | GroupPhase::Serving if local.lack.is_some() => {
+                local.lack.map(|lack| LeaseReason::from(lack).into())
             }
             GroupPhase::Stopped if !self.lease.exclusive.might_run.is_empty() => {
                 Some(Reason::MightRunElsewhere)

@@ -9,7 +9,7 @@ use core::time::Duration;
 
 use agent_common::{Claim, Progress};
 
-use crate::base::{ActionQueue, Carrier, Change, Instant, SplitBrain};
+use crate::base::{Access, ActionQueue, Change, Instant, SplitBrain};
 use crate::votes::Cluster;
 
 use super::GroupContext;
@@ -94,7 +94,7 @@ impl SplitBrainDetector {
 
     fn track_carrier(&mut self, context: &GroupContext<'_>) {
         let now = context.cluster.now;
-        if context.local.carrier == Carrier::Up || !context.group.has_single_path {
+        if context.local.access == Access::Open || !context.group.has_single_path {
             self.offline_until = self.offline_until.min(now.after(context.cluster.deadtime()));
             return;
         }

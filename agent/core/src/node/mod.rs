@@ -18,7 +18,7 @@ mod tests;
 
 use core::time::Duration;
 
-use agent_common::{Beat, GroupSet, LinkSet, NodeId};
+use agent_common::{Beat, LinkSet, NodeId};
 
 use crate::base::{
     Action, ActionQueue, Change, Config, Event, GateKind, Instant, Lifecycle, LifecycleEvent, NodeView,
@@ -138,7 +138,9 @@ impl Node {
             // A lost carrier needs no action: link failures are detected from receive times alone.
             Event::Carrier { link: _, up: false } => return,
             Event::Carrier { link, up: true } => return self.pacer.link_came_up(link, now),
-            Event::NoCarrier { groups } => self.set_unreachable_groups(groups, now),
+            Event::Access(inaccessible) => self
+                .groups
+                .access_changed(inaccessible, now.after(self.cluster.settings.timing.deadtime)),
             Event::Gateway { group, status } => self.groups.set_gateway(group, status, &self.cluster.peers),
             Event::Probed {
                 group,
@@ -210,11 +212,6 @@ impl Node {
             two_node.detect_return([sent, now], deadtime, self.cluster.settings.timing.initdead);
         }
         two_node.pinged(reached, now);
-    }
-
-    fn set_unreachable_groups(&mut self, groups: GroupSet, now: Instant) {
-        let until = now.after(self.cluster.settings.timing.deadtime);
-        self.groups.carriers_changed(groups, until);
     }
 
     /// *Clocks*: handles a new slew rate.

@@ -6,7 +6,7 @@ use core::time::Duration;
 use agent_common::{Beat, Fault, GroupId, GroupSet, Progress};
 
 use crate::base::{
-    Action, ActionQueue, Addable, Carrier, CommandReply, GroupPhase, Instant, Lifecycle, OperatorOverride,
+    Access, Action, ActionQueue, Addable, CommandReply, GroupPhase, Instant, Lifecycle, OperatorOverride,
     PENDING_MAX, Refusal, ServicesKind,
 };
 use crate::claims::Holder;
@@ -435,7 +435,7 @@ fn takeover_failure(entry: &GroupEntry, cluster: &Cluster) -> Option<Refusal> {
     let would_lose_it = local.addable == Addable::None || local.addable == Addable::Some && serves_all;
     let holder_weight = entry.claims.holder.map(|holder| holder.health.failed_weight());
     let fails_more_checks = holder_weight.is_some_and(|weight| local.health().failed_weight() > weight);
-    let is_offline = local.carrier != Carrier::Up && serves_all;
+    let is_offline = local.access != Access::Open && serves_all;
     if local.has_major_failure() || is_offline || fails_more_checks || would_lose_it {
         return Some(Refusal::Failed);
     }

@@ -5,7 +5,7 @@ use core::time::Duration;
 
 use agent_common::Fault;
 
-use crate::base::{Carrier, Instant};
+use crate::base::{Access, Instant};
 use crate::claims::GroupContext;
 
 use super::rank::{Difference, Rank, Ranks};
@@ -20,8 +20,8 @@ const CHECKS_SETTLE: Duration = Duration::from_secs(10);
 pub(super) struct CommonFault {
     /// True while this node lacks the clients' network, and so do the others.
     is_shared: bool,
-    /// True if carriers are the evidence for that, and not heartbeats.
-    is_by_carrier: bool,
+    /// True if the nodes' carriers or BGP sessions are the evidence for that, and not heartbeats.
+    is_by_access: bool,
     /// The time by which the last port has followed the first.
     switch_settles_at: Instant,
 }
@@ -29,21 +29,21 @@ pub(super) struct CommonFault {
 impl CommonFault {
     pub(super) fn observe(&mut self, context: &GroupContext<'_>) {
         let local = context.local;
-        let lacks_carrier = local.carrier != Carrier::Up;
+        let lacks_access = local.access != Access::Open;
         // Peers that are still heard tell whether they have a carrier.
-        let is_by_carrier = lacks_carrier && !context.claims.available.is_empty();
-        let is_shared = if is_by_carrier {
+        let is_by_access = lacks_access && !context.claims.available.is_empty();
+        let is_shared = if is_by_access {
             is_peer_down(context) && context.successors().next().is_none()
         } else {
             local.reachability.is_shared
         };
-        if self.is_shared && !is_shared && is_by_carrier == self.is_by_carrier {
+        if self.is_shared && !is_shared && is_by_access == self.is_by_access {
             self.switch_settles_at = context.cluster.now.after(SWITCH_SETTLE);
         }
         self.is_shared = is_shared;
-        self.is_by_carrier = is_by_carrier;
+        self.is_by_access = is_by_access;
         // Once every port is up again, the next fault has a cause of its own.
-        if !lacks_carrier && !local.reachability.is_suspect && !is_peer_down(context) {
+        if !lacks_access && !local.reachability.is_suspect && !is_peer_down(context) {
             self.switch_settles_at = Instant::ZERO;
         }
     }

@@ -12,7 +12,7 @@
 
 use core::time::Duration;
 
-use crate::base::{Carrier, GroupPhase, Instant, LeaseReason};
+use crate::base::{Access, GroupPhase, Instant, LeaseReason};
 use crate::claims::GroupContext;
 
 use super::rank::Difference;
@@ -40,15 +40,15 @@ pub(super) fn release(
     } else {
         Duration::ZERO
     };
-    let for_network = match local.carrier {
+    let for_network = match local.access {
         _ if is_stateful => stateful(context),
-        Carrier::Lost => Duration::ZERO,
+        Access::Lost => Duration::ZERO,
         // A successor that has the same fault reports it within this time.
-        Carrier::Up | Carrier::Missing { .. } => context.cluster.settings.timing.deadtime / 2,
+        Access::Open | Access::Missing { .. } => context.cluster.settings.timing.deadtime / 2,
     };
     let (reason, delay) = match difference {
         Difference::Down if local.has_major_failure() => (LeaseReason::Unhealthy, Duration::ZERO),
-        Difference::Down => return without_carrier(context),
+        Difference::Down => return without_access(context),
         Difference::Checks | Difference::MinorChecks => (LeaseReason::Unhealthy, for_local_fault),
         Difference::MissingVip => (LeaseReason::Failed, for_local_fault),
         Difference::Unreachable | Difference::PartlyUnreachable => (LeaseReason::Unreachable, for_network),
@@ -60,13 +60,14 @@ pub(super) fn release(
 }
 
 /// *Carrier*: the holder advertises its loss at once, and each eligible node answers with a new version of its claim
-/// table. An answer shows that another link works, and whether that node still has a carrier.
-fn without_carrier(context: &GroupContext<'_>) -> Option<(LeaseReason, Instant)> {
+/// table. An answer shows that another link works, and whether that node still has a carrier, a BGP session and
+/// its probe port.
+fn without_access(context: &GroupContext<'_>) -> Option<(LeaseReason, Instant)> {
     let cluster = context.cluster;
-    let due_at = match context.local.carrier {
-        Carrier::Up => return None,
-        Carrier::Lost => Instant::ZERO,
-        Carrier::Missing { until } => {
+    let due_at = match context.local.access {
+        Access::Open => return None,
+        Access::Lost => Instant::ZERO,
+        Access::Missing { until } => {
             let since = until.before(cluster.settings.timing.deadtime);
             // A service that is starting may reset the link itself, and would do so again on the next node.
             let may_hurry = !context.group.awaits_stop() && context.local.phase == GroupPhase::Serving;
@@ -79,7 +80,7 @@ fn without_carrier(context: &GroupContext<'_>) -> Option<(LeaseReason, Instant)>
             }
         }
     };
-    Some((LeaseReason::NoCarrier, due_at))
+    Some((context.local.lack?.into(), due_at))
 }
 
 /// Returns the time that it must be worth to restart a database or exclusive services.

@@ -3,7 +3,7 @@
 use agent_common::{Fault, Health, NodeId, NodeSet};
 
 use crate::base::{
-    Addable, Advice, CampaignRank, Carrier, GroupPhase, Instant, LeaseReason, Lifecycle, LocalStatus,
+    Access, Addable, Advice, CampaignRank, GroupPhase, Instant, LeaseReason, Lifecycle, LocalStatus,
     OperatorOverride, Reason, Role,
 };
 use crate::claims::{GroupContext, Holder, Intent};
@@ -54,7 +54,7 @@ impl Waiting {
         let has_recovered = self
             .ready_since
             .is_some_and(|since| since.after(settings.reachtime) <= now);
-        let is_cut_off = local.carrier != Carrier::Up || local.reachability.is_unreachable;
+        let is_cut_off = local.access != Access::Open || local.reachability.is_unreachable;
         self.was_cut_off =
             is_cut_off || lag == Some(Some(Difference::PingGroups)) || self.was_cut_off && !has_recovered;
         self.ready_since = is_ready.then(|| self.ready_since.unwrap_or(now));
@@ -177,7 +177,7 @@ fn reason_to_abstain(context: &GroupContext<'_>) -> Option<LeaseReason> {
 /// Returns the worst fault of this node, as the reason why it does not serve.
 fn worst_fault(health: Health, local: LocalStatus) -> Option<Reason> {
     Some(match health.faults().next()? {
-        Fault::Down if local.carrier != Carrier::Up => Reason::NoCarrier,
+        Fault::Down if local.lack.is_some() => LeaseReason::from(local.lack?).into(),
         Fault::Down if local.is_unhealthy => Reason::Unhealthy,
         Fault::Down | Fault::MissingVip => Reason::Failed,
         Fault::Checks => Reason::Unhealthy,
@@ -202,7 +202,7 @@ fn can_take(local: LocalStatus) -> bool {
     let is_healthy = !local.start_failed && !local.has_major_failure();
     // Evidence that has not lasted yet would soon send the group back.
     let is_in_doubt = local.reachability.is_suspect && local.health().without_network() == local.health();
-    is_healthy && !is_in_doubt && local.carrier == Carrier::Up && local.addable == Addable::All
+    is_healthy && !is_in_doubt && local.access == Access::Open && local.addable == Addable::All
 }
 
 /// Returns whether this node could campaign as soon as the holder has released the group.

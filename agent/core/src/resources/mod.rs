@@ -18,8 +18,8 @@
 //!   (all released leads back to Stopped; a stray VIP leads from Failed to Failing)
 //! ```
 
+mod access;
 mod address;
-mod carrier;
 mod services;
 
 use alloc::vec::Vec;
@@ -28,8 +28,8 @@ use core::time::Duration;
 use agent_common::GroupId;
 
 use crate::base::{
-    Action, ActionQueue, Addable, AddressRef, Carrier, Change, Failure, GateKind, GroupConfig, GroupPhase,
-    GroupState, HandoverServices, Instant, LocalStatus, Reachability, ResourceCommand, ServicesCommand,
+    Access, Action, ActionQueue, Addable, AddressRef, Change, Failure, GateKind, GroupConfig, GroupPhase,
+    GroupState, HandoverServices, Instant, Lack, LocalStatus, Reachability, ResourceCommand, ServicesCommand,
     ServicesKind, ServicesReport, UnsettledChecks,
 };
 
@@ -116,8 +116,8 @@ pub(crate) struct Resources {
     addable: Addable,
     services: Services,
     gate: GateKind,
-    /// The carrier state of the interfaces that have the group's VIPs.
-    carrier: Carrier,
+    access: Access,
+    lack: Option<Lack>,
     /// The number of consecutive failed starts.
     failures: u32,
     failed_at: Instant,
@@ -146,7 +146,8 @@ impl Resources {
             addable: Addable::All,
             services: Services::new(services, config.has_required_check, handover),
             gate,
-            carrier: Carrier::Up,
+            access: Access::Open,
+            lack: None,
             failures: 0,
             failed_at: Instant::ZERO,
             retry_at: Instant::NEVER,
@@ -156,7 +157,8 @@ impl Resources {
     pub(crate) fn status(&self) -> LocalStatus {
         LocalStatus {
             phase: self.phase,
-            carrier: self.carrier,
+            access: self.access,
+            lack: self.lack,
             reachability: Reachability::default(),
             addable: self.addable,
             start_failed: self.failures > 0,
@@ -226,12 +228,13 @@ impl Resources {
         })
     }
 
-    /// Updates the carrier state. A new loss becomes [`Carrier::Lost`] at `until`.
-    pub(crate) fn carrier_changed(&mut self, is_up: bool, until: Instant) {
-        if is_up && self.carrier != Carrier::Up {
+    /// Records what clients lack here. A new loss becomes [`Access::Lost`] at `until`.
+    pub(crate) fn access_changed(&mut self, lack: Option<Lack>, until: Instant) {
+        if lack.is_none() && self.lack.is_some() {
             self.failures = 0;
         }
-        self.carrier.change(is_up, until);
+        self.lack = lack;
+        self.access.change(lack.is_none(), until);
     }
 
     /// Handles the result of adding or removing a VIP.
@@ -325,7 +328,7 @@ impl Resources {
         if now >= self.retry_at {
             self.enter(PhaseEvent::BackoffOver);
         }
-        self.carrier.tick(now);
+        self.access.tick(now);
     }
 
     /// Ends the backoff now, since an operator who requests the group may have fixed the cause.
@@ -545,7 +548,7 @@ impl Resources {
         self.addresses
             .iter()
             .map(|address| address.next_wakeup(may_retry))
-            .fold(retry_at.min(self.carrier.next_wakeup()), Instant::min)
+            .fold(retry_at.min(self.access.next_wakeup()), Instant::min)
     }
 
     /// Returns the state to show to the operator.

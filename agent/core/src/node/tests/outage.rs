@@ -107,7 +107,8 @@ fn holder_counts_a_lost_carrier_as_an_outage_if_the_group_stays() {
     config.groups[0].prefer.truncate(1);
     let mut lab = Lab::holding(&config, &[1, 2]);
     for groups in [GroupSet::from_iter([GroupId::FIRST]), GroupSet::EMPTY] {
-        lab.node.handle(Event::NoCarrier { groups }, at(lab.now));
+        lab.node
+            .handle(Event::Access(Inaccessible::without_carrier(groups)), at(lab.now));
         lab.run_for(500, &[1, 2]);
     }
     assert!(

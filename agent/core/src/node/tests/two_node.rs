@@ -378,14 +378,12 @@ fn time_without_a_carrier_is_no_split_brain() {
         config.groups[0].has_single_path = has_single_path;
         let mut lab = Lab::holding(&config, &[1]);
         lab.run(unplugged_ms, &[]);
-        lab.feed(Event::NoCarrier { groups: GroupSet(1) });
+        lab.feed(Event::Access(Inaccessible::without_carrier(GroupSet(1))));
         for _ in 0..20 {
             lab.run_for(100, &[]);
             lab.complete_ops();
         }
-        lab.feed(Event::NoCarrier {
-            groups: GroupSet::EMPTY,
-        });
+        lab.feed(Event::Access(Inaccessible::without_carrier(GroupSet::EMPTY)));
         lab.run_for(healed_after_ms, &[]);
         let own = lab.own_claim();
         assert!(own.held(), "{case}");

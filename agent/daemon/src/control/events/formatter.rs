@@ -491,6 +491,8 @@ const fn is_unplanned(reason: LeaseReason) -> bool {
         | LeaseReason::Preempted
         | LeaseReason::PingLost
         | LeaseReason::NoCarrier
+        | LeaseReason::NoBgpSession
+        | LeaseReason::NoProbePort
         | LeaseReason::Unreachable
         | LeaseReason::Lossy
         | LeaseReason::Duplicate

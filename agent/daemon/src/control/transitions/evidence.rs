@@ -317,12 +317,14 @@ impl Evidence {
             LeaseReason::Connectivity => CauseDetails::new(Cause::Connectivity),
             LeaseReason::Leaving => CauseDetails::new(Cause::Stopped),
             LeaseReason::NotEligible => CauseDetails::new(Cause::Configuration),
-            LeaseReason::NoCarrier => match self.sessions.outage_at(name, at, context.settings) {
-                Some(outage) => outage.cause.clone(),
-                None => self
-                    .carrier_loss_cause(at, context)
-                    .unwrap_or_else(|| unreachable_cause(group, context.settings)),
-            },
+            LeaseReason::NoCarrier => self.access_cause(name, at, context).unwrap_or_else(|| failed("")),
+            LeaseReason::NoBgpSession => self
+                .access_cause(name, at, context)
+                .unwrap_or_else(|| failed("BGP: no session could announce its virtual IPs")),
+            LeaseReason::NoProbePort => {
+                let port = context.settings.groups.get(group.index()).and_then(|group| group.probe_port);
+                failed(&format!("probe port {}: it could not be opened", port.unwrap_or_default()))
+            }
             LeaseReason::Unreachable => self
                 .carrier_loss_cause(at, context)
                 .unwrap_or_else(|| failed("the clients' network: it was cut off from the other nodes")),
@@ -340,6 +342,12 @@ impl Evidence {
             }
             LeaseReason::Majority | LeaseReason::TieBreak | LeaseReason::Resumed => CauseDetails::default(),
         }
+    }
+
+    /// Returns the lost BGP session or carrier that kept clients from `group`.
+    fn access_cause(&self, group: &str, at: Instant, context: &NodeContext<'_>) -> Option<CauseDetails> {
+        let outage = self.sessions.outage_at(group, at, context.settings);
+        outage.map(|outage| outage.cause.clone()).or_else(|| self.carrier_loss_cause(at, context))
     }
 
     fn failure_cause(&self, group: &str) -> CauseDetails {
@@ -533,15 +541,4 @@ fn failed(detail: &str) -> CauseDetails {
 fn interface_cause(name: &str, is_set_down: bool) -> CauseDetails {
     let number = if is_set_down { ADMIN_DOWN } else { 0 };
     CauseDetails { cause: Cause::Interface, number, detail: name.to_owned() }
-}
-
-/// Returns why clients could not reach a group, if neither a carrier nor all BGP sessions were lost.
-fn unreachable_cause(group: GroupId, settings: &Settings) -> CauseDetails {
-    let detail = match settings.groups.get(group.index()).map(|group| (group.is_routed(), group.probe_port)) {
-        Some((true, None)) => "BGP: no session could announce its virtual IPs".to_owned(),
-        Some((true, Some(port))) => format!("BGP or probe port {port}"),
-        Some((false, Some(port))) => format!("probe port {port}: it could not be opened"),
-        Some((false, None)) | None => String::new(),
-    };
-    failed(&detail)
 }

@@ -513,7 +513,7 @@ fn a_routed_vip_counts_from_its_last_session_until_a_peer_reaches_it() {
         error,
     });
     cluster.wait(ALL, 2000);
-    cluster.switch_over(LeaseReason::NoCarrier);
+    cluster.switch_over(LeaseReason::NoBgpSession);
     assert_eq!(cluster.history(ALL), ["alpha > beta, failed, 2003 ms or more"]);
     assert_eq!(cluster.nodes[GAMMA].last().why, "BGP failed on alpha: the hold timer expired");
 

@@ -17,7 +17,7 @@ use std::sync::{Arc, OnceLock};
 
 use agent_common::{GroupId, GroupSet, NodeId};
 use agent_core::config::{HandoverServices, Start};
-use agent_core::{CommandReply, Config, Event, Instant, Node, OperatorCommand, Snapshot};
+use agent_core::{CommandReply, Config, Event, Inaccessible, Instant, Node, OperatorCommand, Snapshot};
 use agent_kernel::clock;
 use agent_kernel::slew::Slew;
 use agent_kernel::waker::Waker;
@@ -137,10 +137,7 @@ pub struct Rt {
     command_offset: u32,
     /// The reason why the last watchdog kick failed.
     watchdog_error: Option<Unguarded>,
-    /// The groups with an address on an interface without a carrier.
-    no_carrier: GroupSet,
-    /// The groups whose probe port cannot be opened. The core treats them like those without a carrier.
-    no_probe_port: GroupSet,
+    inaccessible: Inaccessible,
     /// The ticket and reason of a pause that the peers have not agreed to yet.
     pausing: Option<(u32, PauseReason)>,
     /// The reason of a pause that they have agreed to.
@@ -174,8 +171,7 @@ impl Rt {
             finished: false,
             command_offset: 0,
             watchdog_error: None,
-            no_carrier: GroupSet::EMPTY,
-            no_probe_port: GroupSet::EMPTY,
+            inaccessible: Inaccessible::default(),
             pausing: None,
             paused: None,
             drill: Drill::new(),
@@ -214,8 +210,8 @@ impl Rt {
     fn read_probe_ports(&mut self, now: Instant) {
         let Some(probe_ports) = &self.parts.probe_ports else { return };
         let unavailable = probe_ports.unavailable();
-        if unavailable != self.no_probe_port {
-            self.no_probe_port = unavailable;
+        if unavailable != self.inaccessible.no_probe_port {
+            self.inaccessible.no_probe_port = unavailable;
             self.update_reachability(now);
         }
     }
@@ -365,15 +361,13 @@ impl Rt {
         }
     }
 
-    /// Passes the groups that clients cannot reach here to the core, for which a missing BGP session or
-    /// probe port is like a missing carrier.
+    /// Passes the groups that clients cannot reach here to the core.
     fn update_reachability(&mut self, now: Instant) {
-        let mut groups = self.no_carrier | self.no_probe_port;
         if let Some(report) = self.parts.routes.as_mut().map(|routes| *routes.reports.read()) {
-            groups = groups | report.unroutable;
+            self.inaccessible.no_bgp_session = report.unroutable;
             self.node.handle(Event::RouteBids(report.bids), now);
         }
-        self.node.handle(Event::NoCarrier { groups }, now);
+        self.node.handle(Event::Access(self.inaccessible), now);
     }
 
     fn take_commands(&mut self, now: Instant) {
@@ -413,7 +407,7 @@ impl Rt {
         while let Some(change) = self.parts.queues.links.changes.take() {
             match change {
                 LinkChange::NoCarrier { groups } => {
-                    self.no_carrier = groups;
+                    self.inaccessible.no_carrier = groups;
                     self.update_reachability(now);
                 }
                 LinkChange::Carrier { link, up } => self.handle(Event::Carrier { link, up }, now),
