@@ -638,6 +638,11 @@ pub const MUTATIONS: &[Rule] = &[
         &[("base/probation.rs", "!self.duration.is_zero() &&", "!BROKEN && OLD")],
     ),
     rule(
+        "no-common-fault",
+        "the first port of a switch to come up gets the group",
+        &[("placement/common_fault.rs", "self.is_shared && !is_shared", "!BROKEN && OLD")],
+    ),
+    rule(
         "hasty-carrier",
         "a peer gets no time to notice its own carrier loss",
         &[("placement/delays.rs", "since.after(NOTICE_TIME)", "if BROKEN { since } else { OLD }")],
@@ -735,6 +740,30 @@ pub const REGRESSIONS: &[Rule] = &[
             "claims/mod.rs",
             "self.group.eligible_nodes | voters",
             "self.group.eligible_nodes | if BROKEN { NodeSet::EMPTY } else { voters }",
+        )],
+    ),
+    rule(
+        "penalty-blocks-rescue",
+        "a node whose service failed in the last hour is not tried when the holder's fails",
+        &[("placement/mod.rs", "self.probation.is_suspended() ||", "!BROKEN && OLD")],
+    ),
+    rule(
+        "minor-check-over-gateway",
+        "a minor check moves a group to a node that clients cannot reach",
+        &[("placement/rank.rs", "self.has_partial_outage &&", "!BROKEN && OLD")],
+    ),
+    rule(
+        "hidden-successor-sleeps",
+        "a successor that cannot reach the holder misses its release",
+        &[("lease/preconditions.rs", "peer.claim(group).inquiry.is_in_doubt", "!BROKEN && OLD")],
+    ),
+    rule(
+        "failback-to-deaf-node",
+        "a node that is cut off takes its group back when the witness stops",
+        &[(
+            "peers/paths.rs",
+            "has_evidence || self.was_cut_off",
+            "has_evidence || !BROKEN && self.was_cut_off",
         )],
     ),
     rule(

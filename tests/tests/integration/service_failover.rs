@@ -156,3 +156,19 @@ fn a_web_server_that_does_not_recover_fails_over() -> Result<()> {
     pair.machines.get(BETA)?.signal("nginx", Signal::SIGSTOP)?;
     pair.wait_served(BETA)
 }
+
+#[test]
+fn a_node_whose_service_failed_before_rescues_the_group_without_a_cleanup() -> Result<()> {
+    if privileged::skip() {
+        return Ok(());
+    }
+    let pair = Pair::boot()?;
+    pair.make_holder(ALPHA)?;
+    for (failing, rescuer) in [(ALPHA, BETA), (BETA, ALPHA)] {
+        pair.machines.sh(rescuer, &format!("rm -f {TYPO}"))?;
+        pair.machines.get(failing)?.write(TYPO, "lisen 80;\n")?;
+        ensure!(pair.machines.sh(failing, "systemctl restart nginx").is_err(), "nginx starts with a typo");
+        pair.wait_served(rescuer)?;
+    }
+    Ok(())
+}

@@ -233,6 +233,25 @@ fn stop_ends_the_backoff_but_the_penalty_lasts_an_hour() {
 }
 
 #[test]
+fn failures_are_past_from_the_stop_until_the_next_one() {
+    let mut world = World::new(1, false);
+    let are_past = |world: &World| world.services.are_failures_past(world.now);
+    world.ordered(ServicesCommand::Run);
+    for _ in 0..4 {
+        world.dies(0);
+        world.settle();
+    }
+    assert!(!are_past(&world));
+    for command in [ServicesCommand::Stop, ServicesCommand::Run] {
+        world.ordered(command);
+        assert!(are_past(&world), "{command:?}");
+    }
+    world.dies(0);
+    world.settle();
+    assert!(!are_past(&world));
+}
+
+#[test]
 fn a_new_configuration_stops_only_what_it_must() {
     use Action::{Probe, Start, Stop};
     let mut world = World::new(3, false);

@@ -23,11 +23,11 @@ pub(super) fn is_cut_off(group: &GroupStatus, node: &str) -> bool {
 
 fn details(health: &NodeHealth) -> Option<Details> {
     let has = |fault| health.faults.contains(&Known(fault));
-    if health.probation {
-        Some(Details::GroupOnProbation {})
-    } else if has(Fault::Down) {
-        // The node reports the cause itself, such as a lost carrier.
+    if has(Fault::Down) {
+        // The node reports the cause itself, such as a lost carrier or a failed service.
         None
+    } else if health.probation {
+        Some(Details::GroupOnProbation {})
     } else if has(Fault::Unreachable) || has(Fault::PartlyUnreachable) {
         Some(Details::ClientNetworkLost {})
     } else {
