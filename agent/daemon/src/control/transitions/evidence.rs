@@ -87,9 +87,8 @@ impl OperatorCommand {
 
     /// Returns the details of the switchover that this command has caused.
     fn to_cause(&self, cause: Cause) -> CauseDetails {
-        let origin = match self.request {
-            Request::Standby { origin, .. } | Request::Takeover { origin, .. } => origin,
-            _ => None,
+        let (Request::Standby { origin, .. } | Request::Takeover { origin, .. }) = self.request else {
+            return CauseDetails::new(cause);
         };
         CauseDetails { cause, number: origin.map_or(0, |origin| origin as u32), detail: self.user.clone() }
     }
