@@ -12,6 +12,7 @@
 //! | `clients`, `tcp`, `outages` | what clients get |
 //! | `recording` | injects a fault, reverts it, and records |
 //! | `rules` | judges a recording |
+//! | `sequences`, `random` | generates random sequences of faults; runs and judges one |
 //! | `expected` | known failures and deliberate exceptions |
 //! | `page` | generates the table in docs/failures.md |
 //! | `differential` | compares imported configurations with their originals, outside the matrix |
@@ -25,9 +26,11 @@ mod keepalived;
 mod manual;
 mod outages;
 mod page;
+mod random;
 mod recording;
 mod rules;
 mod runner;
+mod sequences;
 mod setups;
 mod tcp;
 mod testbed;

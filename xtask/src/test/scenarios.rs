@@ -9,10 +9,11 @@ use anyhow::{Context as _, Result, ensure};
 use test_support::{CELL_MARKER, FINDING_MARKER};
 
 use super::{
-    FIXED_SEED, Plan,
+    Plan,
     junit::{Case, Outcome},
     prepare::prepare,
     report::Strictness,
+    seed,
 };
 use crate::{
     old_releases,
@@ -21,11 +22,14 @@ use crate::{
     workspace::Workspace,
 };
 
-/// The name of a cell's test continues with `SETUP::FAULT`.
+/// The name of a cell's test continues with `SETUP::FAULT`, or with `SETUP::random::sequence`.
 const PREFIX: &str = "scenarios::cells::";
+/// The row of the random sequences, which is no function of `faults.rs`.
+const RANDOM: &str = "random";
 const DIRECTORY: &str = "tests/tests/integration/scenarios";
 const LEGEND: &str = "\
 Seconds without service, as xbeat/keepalived; `down` if it had not returned when the step ended.
+The row `random` adds up the steps after which service was owed.
 Broken rules follow F (failure), K (known failure), E (documented exception) or S (explained by a stall).
 `!` marks a cell that fails the run. Rules: 1 service, 2 split brain, 3 status, 4 why, 5 keepalived.";
 
@@ -59,7 +63,7 @@ pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
         environment: Vec::from_iter(
             args.watch.map(|watch| ("XBEAT_WATCH_SECONDS", watch.to_string().into())),
         ),
-        seed: FIXED_SEED,
+        seed: seed(false)?,
         is_recorded: false,
     };
     if args.last_release {
@@ -74,9 +78,9 @@ pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
 impl Args {
     /// Returns the nextest expression for the chosen cells.
     fn filter(&self, workspace: &Workspace) -> Result<String> {
-        let setups = pattern(workspace, &self.setups, "setups.rs")?;
-        let faults = pattern(workspace, &self.faults, "faults.rs")?;
-        let mut filter = format!("test(/^{PREFIX}({setups})::({faults})$/)");
+        let setups = pattern(workspace, &self.setups, "setups.rs", &[])?;
+        let faults = pattern(workspace, &self.faults, "faults.rs", &[RANDOM])?;
+        let mut filter = format!("test(/^{PREFIX}({setups})::({faults})(::|$)/)");
         if self.known_failures {
             let list = read(workspace, "known-failures.txt")?;
             let cells = list.lines().filter(|line| !line.starts_with('#'));
@@ -88,11 +92,11 @@ impl Args {
     }
 }
 
-/// Returns a regular expression for these functions of `file`, or for all if there are no names.
-fn pattern(workspace: &Workspace, names: &[String], file: &str) -> Result<String> {
+/// Returns a regular expression for these functions of `file` or `others`, or for all if there are no names.
+fn pattern(workspace: &Workspace, names: &[String], file: &str, others: &[&str]) -> Result<String> {
     let source = read(workspace, file)?;
     let known = source.lines().filter_map(|line| line.strip_prefix("pub(super) fn ")?.split_once("()"));
-    let known = Vec::from_iter(known.map(|(name, _)| name));
+    let known = Vec::from_iter(known.map(|(name, _)| name).chain(others.iter().copied()));
     for name in names {
         ensure!(known.contains(&name.as_str()), "{name:?} is not one of {}", known.join(", "));
     }
@@ -116,7 +120,8 @@ fn findings(cases: &[Case]) -> String {
 fn matrix(cases: &[Case]) -> String {
     let mut columns: BTreeMap<&str, BTreeMap<&str, String>> = BTreeMap::new();
     for case in cases {
-        let Some((setup, fault)) = case.name.trim_start_matches(PREFIX).split_once("::") else { continue };
+        let mut parts = case.name.trim_start_matches(PREFIX).split("::");
+        let Some((setup, fault)) = parts.next().zip(parts.next()) else { continue };
         let summary = case.stdout.lines().find_map(|line| line.strip_prefix(CELL_MARKER)).unwrap_or("error");
         let text = match case.outcome {
             Outcome::Passed => summary.to_owned(),
@@ -163,7 +168,7 @@ mod tests {
     #[test]
     fn a_misspelt_name_is_refused_with_the_choices() {
         let names = ["pair".to_owned(), "witnes".to_owned()];
-        let error = pattern(&Workspace::locate().unwrap(), &names, "setups.rs").unwrap_err();
+        let error = pattern(&Workspace::locate().unwrap(), &names, "setups.rs", &[]).unwrap_err();
         assert!(error.to_string().starts_with("\"witnes\" is not one of witness, pair"), "{error}");
     }
 }

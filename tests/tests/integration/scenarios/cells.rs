@@ -1,4 +1,4 @@
-//! The table. Each name is that of a function in `setups` or `faults`.
+//! The table. Each name is that of a function in `setups` or `faults`. `[random]` adds a random sequence.
 
 use super::faults::{self, Fault};
 use super::setups::{self, Setup};
@@ -11,7 +11,7 @@ pub(super) struct Cell {
 }
 
 macro_rules! cells {
-    ($($setup:ident: $($fault:ident)+;)+) => {
+    ($($setup:ident: $($fault:ident)+ $([$random:ident])?;)+) => {
         pub(super) const CELLS: &[Cell] = &[$($(Cell {
             name: concat!(stringify!($setup), "::", stringify!($fault)),
             setup: setups::$setup,
@@ -26,6 +26,16 @@ macro_rules! cells {
                 let name = concat!(stringify!($setup), "::", stringify!($fault));
                 runner::run(name, &setups::$setup(), &faults::$fault())
             })+
+
+            // A module of its own, so that it can be in another suite.
+            $(mod $random {
+                use super::super::super::{random, setups};
+
+                #[test]
+                fn sequence() -> anyhow::Result<()> {
+                    random::run(stringify!($setup), &setups::$setup())
+                }
+            })?
         })+
     };
 }
@@ -40,11 +50,14 @@ cells! {
         none power_loss standby_lost majority_lost agent_killed agent_crashed agent_hung
         carrier_lost link_dead lossy_port partition switchover reboot restarts;
     two_links:
-        none power_loss carrier_lost link_dead second_link_dead restarts;
+        none power_loss carrier_lost link_dead second_link_dead restarts [random];
+    two_switches:
+        none power_loss carrier_lost link_dead trunk_dead trunk_dead_far_side [random];
     uneven_links:
         carrier_lost;
     haproxy:
-        none power_loss agent_killed service_dead service_dead_everywhere switchover slow_reboot restarts;
+        none power_loss agent_killed service_dead service_dead_everywhere switchover slow_reboot restarts
+        [random];
     drain:
         none power_loss standby_lost agent_killed agent_crashed agent_hung carrier_lost link_dead partition
         service_dead switchover reboot slow_reboot restarts;

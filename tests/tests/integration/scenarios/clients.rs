@@ -39,9 +39,7 @@ enum ServerObserver {
 }
 
 impl Clients {
-    pub(super) fn start(bed: &mut Testbed<'_>) -> Result<Self> {
-        // On the clients' host, the replies to the observers would correct the ARP cache.
-        let observer = bed.machines.add_host("observer")?;
+    pub(super) fn start(bed: &Testbed<'_>) -> Result<Self> {
         let host = bed.machines.client()?;
         let server = match bed.setup.service {
             Service::Postgresql => Server::Postgresql(SocketAddr::new(bed.address, 5432)),
@@ -53,7 +51,7 @@ impl Clients {
         Ok(Self {
             observers: SERVERS
                 .iter()
-                .map(|node| ServerObserver::start(bed, observer, *node))
+                .map(|node| ServerObserver::start(bed, bed.observer, *node))
                 .collect::<Result<_>>()?,
             probe: has_vip.then(|| Client::start(host, bed.address, SLOW)).transpose()?,
             new: TcpClient::with_new_connections(host, server)?,

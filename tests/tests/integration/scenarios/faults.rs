@@ -86,7 +86,7 @@ pub(super) fn majority_lost() -> Fault {
 /// systemd restarts the agent.
 pub(super) fn agent_crashed() -> Fault {
     Fault {
-        inject: Some(|bed| signal(bed, Signal::SIGKILL)),
+        inject: Some(|bed| bed.signal(bed.holder, Signal::SIGKILL)),
         downtime: |setup| {
             let kernel_serves = setup.access == Access::Vip && !setup.service.is_managed();
             Some(if kernel_serves { KEEPALIVE } else { DEADTIME })
@@ -100,7 +100,7 @@ pub(super) fn agent_killed() -> Fault {
     Fault {
         inject: Some(|bed| {
             override_unit(bed, "Restart=no")?;
-            signal(bed, Signal::SIGKILL)
+            bed.signal(bed.holder, Signal::SIGKILL)
         }),
         repair: Some(|bed| {
             override_unit(bed, "")?;
@@ -114,11 +114,11 @@ pub(super) fn agent_hung() -> Fault {
     Fault {
         inject: Some(|bed| {
             bed.hung = Some(bed.holder);
-            signal(bed, Signal::SIGSTOP)
+            bed.signal(bed.holder, Signal::SIGSTOP)
         }),
         repair: Some(|bed| {
             bed.hung = None;
-            signal(bed, Signal::SIGCONT)
+            bed.signal(bed.holder, Signal::SIGCONT)
         }),
         downtime: |setup| Some(if setup.service.is_managed() { DEADTIME } else { KEEPALIVE }),
         ..none()
@@ -152,6 +152,25 @@ pub(super) fn link_dead() -> Fault {
         downtime: |setup| Some(if setup.has_second_link { DEADTIME * 2 } else { DEADTIME }),
         detection: PROBED,
         ..none()
+    }
+}
+
+/// The holder is left alone with the clients and the gateway.
+pub(super) fn trunk_dead() -> Fault {
+    Fault {
+        inject: Some(|bed| cut_trunk(bed, bed.holder)),
+        repair: Some(|bed| bed.cut_off(&[])),
+        downtime: |_| None,
+        ..link_dead()
+    }
+}
+
+/// The standby is left alone with the clients and the gateway.
+pub(super) fn trunk_dead_far_side() -> Fault {
+    Fault {
+        inject: Some(|bed| cut_trunk(bed, bed.standby())),
+        downtime: link_dead().downtime,
+        ..trunk_dead()
     }
 }
 
@@ -335,10 +354,6 @@ pub(super) fn restarts() -> Fault {
     }
 }
 
-fn signal(bed: &Testbed<'_>, signal: Signal) -> Result<()> {
-    bed.machines.get(bed.holder)?.signal(bed.unit(), signal).map(drop)
-}
-
 fn systemctl(bed: &Testbed<'_>, node: usize, verb: &str) -> Result<()> {
     bed.sh(node, &format!("systemctl {verb} {}", bed.unit()))
 }
@@ -360,6 +375,11 @@ fn shut_down(bed: &mut Testbed<'_>) -> Result<()> {
 fn drop_frames(bed: &Testbed<'_>, port: Port, expression: &str) -> Result<()> {
     let [from, to] = ["iifname", "oifname"].map(|side| format!("{side} {} {expression} drop", port.name()));
     bed.machines.network().filter(&[&from, &to])
+}
+
+/// Separates all nodes but `near` from the clients' switch.
+fn cut_trunk(bed: &Testbed<'_>, near: usize) -> Result<()> {
+    bed.cut_off(&[(0..bed.nodes).filter(|node| *node != near).map(front_port).collect()])
 }
 
 /// Repairs the holder's port in a fixed order: the carrier, the standby, and the host at `last`. Otherwise the
@@ -406,13 +426,13 @@ fn kill_service(bed: &Testbed<'_>, node: usize) -> Result<()> {
     bed.sh(node, &format!("systemctl kill --signal KILL '{}'", bed.setup.service.unit_and_file().0))
 }
 
-fn break_service(bed: &Testbed<'_>, node: usize) -> Result<()> {
+pub(super) fn break_service(bed: &Testbed<'_>, node: usize) -> Result<()> {
     bed.sh(node, &format!("sed -i '1i mistake' {}", bed.setup.service.unit_and_file().1))?;
     let is_running = node == bed.holder || !bed.setup.service.is_managed();
     if is_running { kill_service(bed, node) } else { Ok(()) }
 }
 
-fn fix_service(bed: &Testbed<'_>, node: usize) -> Result<()> {
+pub(super) fn fix_service(bed: &Testbed<'_>, node: usize) -> Result<()> {
     let (unit, file) = bed.setup.service.unit_and_file();
     bed.sh(node, &format!("sed -i 1d {file}"))?;
     if bed.setup.service.is_managed() {

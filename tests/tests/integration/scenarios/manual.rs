@@ -31,6 +31,14 @@ pub(super) fn retime(config: &str) -> Result<String> {
     Ok(config.to_string())
 }
 
+/// Gives a setting that only concerns one node a value for each `version`, so that a reload has something to do.
+pub(super) fn change_harmlessly(config: &str, version: usize) -> Result<String> {
+    let mut config: toml::Table = config.parse()?;
+    let runtime = config.entry("runtime").or_insert_with(|| toml::Table::new().into());
+    set(runtime, "announce_refresh", Duration::from_secs(100 + version as u64))?;
+    Ok(config.to_string())
+}
+
 fn set(table: &mut toml::Value, key: &str, time: Duration) -> Result<()> {
     let table = table.as_table_mut().context("not a table")?;
     table.insert(key.to_owned(), format!("{}ms", time.as_millis()).into());

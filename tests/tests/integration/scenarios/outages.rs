@@ -80,6 +80,12 @@ pub(super) fn split_brain(answers: &[(usize, Period)]) -> Vec<u64> {
     returns.map(|three| three[2].1).collect()
 }
 
+/// Keeps those times of [`split_brain`] at which the answers have alternated for the second time in a row. With
+/// overlapping faults, one alternation may be a holder that fails just after its election.
+pub(super) fn repeated(times: &[u64]) -> Vec<u64> {
+    times.windows(2).filter(|two| two[1] - two[0] < ns(ALTERNATION)).map(|two| two[1]).collect()
+}
+
 mod tests {
     use super::*;
 
@@ -111,6 +117,13 @@ mod tests {
         assert_eq!(Vec::from_iter(samples("..   ..").stalls().iter().map(length)), [STEADY]);
         assert_eq!(samples("xx.xxxxx").unserved_for(), STEADY);
         assert_eq!(samples("xxxxxxx.").unserved_for(), Duration::ZERO);
+    }
+
+    #[test]
+    fn one_short_tenure_is_no_repeated_alternation() {
+        let answers = [(0, 0..1), (1, 3..4), (0, 5..6), (1, 7..8)];
+        assert_eq!(repeated(&split_brain(&answers[..3])), [0; 0]);
+        assert_eq!(repeated(&split_brain(&answers)), [8]);
     }
 
     #[test]

@@ -19,6 +19,8 @@ const ROWS: &[(&str, &[&str])] = &[
     ("the agent hangs", &["agent_hung"]),
     ("carrier loss", &["carrier_lost", "carrier_gateway_first"]),
     ("the clients' link fails, with the carrier up", &["link_dead"]),
+    ("the trunk fails, and the holder is on the clients' side", &["trunk_dead"]),
+    ("the trunk fails, and the holder is on the far side", &["trunk_dead_far_side"]),
     ("the second link fails", &["second_link_dead"]),
     ("30 % packet loss", &["lossy_port"]),
     ("a partition between the nodes", &["partition"]),

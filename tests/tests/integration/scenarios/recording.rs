@@ -11,7 +11,7 @@ use agent_tests::lab::{Nodes as _, TIMEOUT};
 use anyhow::{Context as _, Result};
 
 use super::clients::Clients;
-use super::faults::{Action, Fault, PROBED};
+use super::faults::{self, Action, Fault, PROBED};
 use super::outages::{self, STEADY, length};
 use super::rules::{NodeReport, Phase, Recording, Step};
 use super::setups::{Service, Setup};
@@ -31,10 +31,10 @@ const REJOIN: Duration = Duration::from_secs(100);
 const BASELINE: Duration = Duration::from_secs(3);
 const POLL: Duration = Duration::from_secs(1);
 
-struct Recorder<'s> {
+struct Recorder<'s, 'f> {
     clients: Clients,
     bed: Testbed<'s>,
-    fault: &'s Fault,
+    fault: &'f Fault,
     watch: Duration,
 }
 
@@ -43,8 +43,8 @@ pub(super) fn record(setup: &Setup, fault: &Fault, product: Product) -> Result<R
         Ok(text) => Duration::from_secs(text.parse().context(WATCH_VARIABLE)?),
         Err(_) => WATCH,
     };
-    let mut bed = Testbed::start(setup, product)?;
-    let mut recorder = Recorder { clients: Clients::start(&mut bed)?, bed, fault, watch };
+    let bed = Testbed::start(setup, product)?;
+    let mut recorder = Recorder { clients: Clients::start(&bed)?, bed, fault, watch };
     recorder.wait_started()?;
     let reported_before = recorder.reported_downtimes()?;
     let mut steps = vec![recorder.baseline()?];
@@ -64,7 +64,15 @@ pub(super) fn record(setup: &Setup, fault: &Fault, product: Product) -> Result<R
     recorder.finish(steps, &reported_before)
 }
 
-impl Recorder<'_> {
+/// Starts xbeat, and returns once it serves the clients from alpha.
+pub(super) fn start_serving(setup: &Setup) -> Result<(Testbed<'_>, Clients)> {
+    let bed = Testbed::start(setup, Product::Xbeat)?;
+    let recorder = Recorder { clients: Clients::start(&bed)?, bed, fault: &faults::none(), watch: WATCH };
+    recorder.wait_started()?;
+    Ok((recorder.bed, recorder.clients))
+}
+
+impl Recorder<'_, '_> {
     /// Waits until clients are served, a standby is ready, and the problems of a start are over.
     fn wait_started(&self) -> Result<()> {
         if self.bed.product == Product::Xbeat {

@@ -18,7 +18,7 @@ const IN_FLIGHT: Duration = Duration::from_millis(500);
 const RECOVERED: Duration = Duration::from_secs(5);
 /// Time after a repair in which a service that was still down must return: `initdead`, the `rise` of a check,
 /// or a BGP session between the routers.
-const RETURN_TIME: Duration = CHECK_TIME.saturating_mul(2);
+pub(super) const RETURN_TIME: Duration = CHECK_TIME.saturating_mul(2);
 const ALL_IS_WELL: &str = "all is well";
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

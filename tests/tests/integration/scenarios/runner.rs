@@ -56,13 +56,18 @@ pub(super) fn run(cell: &str, setup: &Setup, fault: &Fault) -> Result<()> {
             .map(|entry| format!("{} holds now: remove it from its list ({})", entry.key, entry.text)),
     );
 
-    let mut summary = Vec::from_iter([&xbeat].into_iter().chain(&keepalived).map(downtime)).join("/");
-    for (mark, rules) in marks {
-        summary += &format!(" {mark}{}", rules.iter().map(u8::to_string).collect::<String>());
-    }
-    println!("{CELL_MARKER}{summary}");
+    let downtimes = Vec::from_iter([&xbeat].into_iter().chain(&keepalived).map(downtime)).join("/");
+    println!("{CELL_MARKER}{downtimes}{}", format_marks(&marks));
     ensure!(errors.is_empty(), "{}", errors.join("\n"));
     Ok(())
+}
+
+/// Formats each mark with the numbers of its rules, such as ` F13`.
+pub(super) fn format_marks(marks: &BTreeMap<char, BTreeSet<u8>>) -> String {
+    let texts = marks
+        .iter()
+        .map(|(mark, rules)| format!(" {mark}{}", String::from_iter(rules.iter().map(u8::to_string))));
+    texts.collect()
 }
 
 fn downtime(recording: &Recording) -> String {

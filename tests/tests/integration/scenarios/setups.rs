@@ -37,6 +37,8 @@ pub(super) struct Setup {
     pub(super) has_uneven_links: bool,
     /// Set if the second link leads through a second router.
     pub(super) has_second_uplink: bool,
+    /// Set if a trunk joins one server, the clients and the gateway with the other nodes.
+    pub(super) has_trunk: bool,
     pub(super) fails_back: bool,
     pub(super) drain: Option<Duration>,
     pub(super) access: Access,
@@ -107,6 +109,7 @@ pub(super) fn witness() -> Setup {
         has_second_link: false,
         has_uneven_links: false,
         has_second_uplink: false,
+        has_trunk: false,
         fails_back: false,
         drain: None,
         access: Access::Vip,
@@ -141,6 +144,19 @@ pub(super) fn two_links() -> Setup {
         },
         has_second_link: true,
         ..witness()
+    }
+}
+
+/// One server shares a switch with the gateway and the clients, and the other one with the witness. A direct cable
+/// joins the servers.
+pub(super) fn two_switches() -> Setup {
+    Setup {
+        configure: |machines| {
+            machines.network().unplug(Port { host: 2, bridge: 1 })?;
+            Ok(init_with_witness(machines)? + &MANAGEMENT_LINK.replace("10.77.1.3", "none"))
+        },
+        has_trunk: true,
+        ..two_links()
     }
 }
 

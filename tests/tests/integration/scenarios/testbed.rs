@@ -8,6 +8,7 @@ use agent_tests::lab::routed::{self, Routing};
 use agent_tests::lab::systemd::{Disk, Systemd};
 use agent_tests::lab::{LinkSpec, Port, Spec, installation, postgresql};
 use anyhow::{Context as _, Result};
+use nix::sys::signal::Signal;
 
 use super::setups::{Access, CLOUD, CONFIG, LOAD_BALANCER, Service, Setup};
 use super::{keepalived, manual};
@@ -31,6 +32,8 @@ pub(super) struct Testbed<'s> {
     /// The address to which clients connect.
     pub(super) address: IpAddr,
     pub(super) gateway: Port,
+    /// The observers' host. On the clients' host, the replies to them would correct the ARP cache.
+    pub(super) observer: usize,
     pub(super) nodes: usize,
     /// The machines outside the cluster: backends, or a balancer.
     others: Vec<Systemd>,
@@ -55,6 +58,7 @@ impl<'s> Testbed<'s> {
             hung: None,
             address: postgresql::ADDRESS.into(),
             gateway: front_port(machines.add_host("gateway")?),
+            observer: machines.add_host("observer")?,
             nodes: spec.nodes,
             others: Vec::new(),
             machines,
@@ -167,33 +171,56 @@ impl<'s> Testbed<'s> {
 
     /// Cuts a node's power. Its ports stay down, or the shared kernel would answer in its place.
     pub(super) fn power_off(&mut self, node: usize) -> Result<()> {
+        self.cut_ports(node)?;
         self.machines.cut_power(node)?;
-        let network = self.machines.network();
-        network.ports(node)?.into_iter().try_for_each(|port| network.cut(port))
+        self.cut_ports(node)
     }
 
-    /// Boots the nodes that are off, and starts their enabled units in one transaction.
+    /// Cuts the clients' port last. Otherwise the node has time to hand over through its second link.
+    fn cut_ports(&self, node: usize) -> Result<()> {
+        let network = self.machines.network();
+        network.ports(node)?.into_iter().rev().try_for_each(|port| network.cut(port))
+    }
+
+    /// Boots the nodes that are off.
     pub(super) fn power_on(&mut self) -> Result<()> {
-        for node in 0..self.nodes {
-            if self.machines.is_on(node) {
-                continue;
-            }
-            self.machines.boot(node)?;
-            let network = self.machines.network();
-            network.ports(node)?.into_iter().try_for_each(|port| network.heal(port))?;
-            self.add_default_route(node)?;
-            let service = match self.setup.service {
-                Service::Nginx => "nginx.service",
-                Service::Haproxy => "haproxy.service",
-                Service::Postgresql => "postgresql.service",
-                Service::ManagedNginx => "",
-            };
-            let service = if SERVERS.contains(&node) { service } else { "" };
-            let target = format!("[Unit]\nWants={}.service {service}\n", self.unit());
-            self.machines.get(node)?.write("/run/systemd/system/enabled.target", &target)?;
-            self.sh(node, "systemctl start enabled.target")?;
+        let off = Vec::from_iter((0..self.nodes).filter(|node| !self.machines.is_on(*node)));
+        off.into_iter().try_for_each(|node| self.boot(node))
+    }
+
+    /// Boots a node, and starts its enabled units in one transaction.
+    pub(super) fn boot(&mut self, node: usize) -> Result<()> {
+        self.machines.boot(node)?;
+        let network = self.machines.network();
+        network.ports(node)?.into_iter().try_for_each(|port| network.heal(port))?;
+        self.add_default_route(node)?;
+        let service = match self.setup.service {
+            Service::Nginx => "nginx.service",
+            Service::Haproxy => "haproxy.service",
+            Service::Postgresql => "postgresql.service",
+            Service::ManagedNginx => "",
+        };
+        let service = if SERVERS.contains(&node) { service } else { "" };
+        let target = format!("[Unit]\nWants={}.service {service}\n", self.unit());
+        self.machines.get(node)?.write("/run/systemd/system/enabled.target", &target)?;
+        self.sh(node, "systemctl start enabled.target")
+    }
+
+    pub(super) fn signal(&self, node: usize, signal: Signal) -> Result<()> {
+        self.machines.get(node)?.signal(self.unit(), signal).map(drop)
+    }
+
+    /// Separates each set of ports from the rest of its network, and undoes earlier separations. The ports keep their
+    /// carrier. The observer still reaches them all, so that it sees a split brain.
+    pub(super) fn cut_off(&self, islands: &[Vec<Port>]) -> Result<()> {
+        let observer = front_port(self.observer).name();
+        let mut rules = vec![format!("iifname {observer} accept"), format!("oifname {observer} accept")];
+        for island in islands.iter().filter(|island| !island.is_empty()) {
+            let ports = Vec::from_iter(island.iter().map(|port| port.name())).join(", ");
+            rules.push(format!("iifname {{ {ports} }} oifname != {{ {ports} }} drop"));
+            rules.push(format!("oifname {{ {ports} }} iifname != {{ {ports} }} drop"));
         }
-        Ok(())
+        self.machines.network().filter(&Vec::from_iter(rules.iter().map(String::as_str)))
     }
 }
 
