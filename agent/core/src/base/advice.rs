@@ -57,7 +57,23 @@ impl LeaseReason {
             // One VIP is missing, but the others work.
             Self::Failed => (true, false, false),
             Self::Leaving => (false, false, true),
-            _ => (false, false, false),
+            Self::Majority
+            | Self::TieBreak
+            | Self::Resumed
+            | Self::Expired
+            | Self::NoCarrier
+            | Self::NoBgpSession
+            | Self::NoProbePort
+            | Self::Unreachable
+            | Self::Lossy
+            | Self::Superseded
+            | Self::Unhealthy
+            | Self::Preempted
+            | Self::PingLost
+            | Self::FencingFailed
+            | Self::SendFailed
+            | Self::NotStopped
+            | Self::NotEligible => (false, false, false),
         };
         MovePlan {
             prepares,

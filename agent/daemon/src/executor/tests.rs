@@ -129,6 +129,7 @@ fn report(phase: Phase, failure: Option<(&str, u64)>) -> GroupReport {
         is_last_resort: false,
         healthy_until: None,
         failed_checks: None,
+        has_only_failed_before: false,
         has_unsettled_check: false,
         unsettled_checks: agent_core::UnsettledChecks::NONE,
         unresponsive_since: None,

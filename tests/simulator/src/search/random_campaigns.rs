@@ -88,18 +88,15 @@ impl Campaign {
             let at = self.rng.below(span);
             self.add(at, Fault::Restart { nodes, down: 20 * MS, handover: Handover::Kept, longer: 0 });
         }
-        match self.theme {
-            Theme::Mixed if self.plan.checks != 0 && self.rng.chance(100) => {
-                self.for_span(span, |is_broken| Fault::Service { nodes: node, is_broken, is_minor: true });
-            }
-            Theme::Mixed if self.plan.links > 1 && self.rng.chance(60) => {
-                self.for_span(span, |is_down| Fault::Cable { nodes: node, is_up: !is_down });
-            }
-            Theme::Mixed => {
-                let theme = self.rng.pick(&SINGLE_THEMES);
-                self.draw_fault(theme, node, span);
-            }
-            theme => self.draw_fault(theme, node, span),
+        if self.theme != Theme::Mixed {
+            self.draw_fault(self.theme, node, span);
+        } else if self.plan.checks != 0 && self.rng.chance(100) {
+            self.for_span(span, |is_broken| Fault::Service { nodes: node, is_broken, is_minor: true });
+        } else if self.plan.links > 1 && self.rng.chance(60) {
+            self.for_span(span, |is_down| Fault::Cable { nodes: node, is_up: !is_down });
+        } else {
+            let theme = self.rng.pick(&SINGLE_THEMES);
+            self.draw_fault(theme, node, span);
         }
     }
 

@@ -261,6 +261,7 @@ fn services() -> ExecutorView {
         ],
         is_last_resort: true,
         failed_checks: None,
+        has_only_failed_before: false,
         has_unsettled_check: false,
         unsettled_checks: agent_core::UnsettledChecks::NONE,
         healthy_until: None,
