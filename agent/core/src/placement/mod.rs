@@ -128,7 +128,7 @@ impl Placement {
 
     /// Discounts the services' past failures while this node is being given another try.
     pub(crate) fn discount_past(&self, local: &mut LocalStatus) {
-        let is_tried = self.probation.is_suspended() || !matches!(self.role, Role::Standby);
+        let is_tried = self.probation.is_suspended() || matches!(self.role, Role::Candidate | Role::Holder);
         if is_tried {
             *local = local.without_past();
         }

@@ -358,6 +358,26 @@ fn required_health_check_limits_the_lease() {
     assert_eq!((lab.lost(), lab.is_open()), (vec![LeaseReason::Unhealthy], false));
 }
 
+/// The peers would otherwise take the holder for recovered, and never find that the fault follows the group.
+#[test]
+fn a_holder_stays_down_while_its_failed_services_stop() {
+    let mut lab = Lab::running(&config(ServicesKind::Exclusive));
+    for (state, has_only_failed_before) in [(ServicesState::Failed, false), (ServicesState::Stopping, true)] {
+        lab.report_with(ServicesReport {
+            state,
+            is_last_resort: true,
+            has_only_failed_before,
+            ..ServicesReport::default()
+        });
+        lab.run_for(10, &[1, 2]);
+        let claim = lab.own_claim();
+        assert!(
+            claim.held() && claim.health.has(agent_common::Fault::Down),
+            "{claim:?}"
+        );
+    }
+}
+
 #[test]
 fn a_group_leaves_an_unhealthy_node_only_for_a_healthy_one() {
     let unhealthy = ServicesReport {
