@@ -81,6 +81,15 @@ impl Sequence {
                 self.failures.clear_penalty();
             }
         }
+        let are_running = self.services.iter().all(|service| service.phase == Phase::Running);
+        if command == ServicesCommand::Stop
+            && self.command == ServicesCommand::Run
+            && are_running
+            && self.failures.is_inherited
+        {
+            // A whole tenure without a failure shows that the earlier fault is gone.
+            self.failures.clear_penalty();
+        }
         if command == ServicesCommand::Kill {
             self.services
                 .iter_mut()

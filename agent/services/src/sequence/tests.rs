@@ -252,6 +252,15 @@ fn failures_are_past_from_the_stop_until_the_next_one() {
 }
 
 #[test]
+fn a_tenure_without_a_failure_ends_the_penalty() {
+    let mut world = World::new(1, false);
+    world.services.failures.penalize(world.now);
+    world.ordered(ServicesCommand::Run);
+    world.ordered(ServicesCommand::Stop);
+    assert!(!world.services.is_last_resort(world.now));
+}
+
+#[test]
 fn a_new_configuration_stops_only_what_it_must() {
     use Action::{Probe, Start, Stop};
     let mut world = World::new(3, false);
