@@ -51,6 +51,7 @@ pub(super) fn fill_in(status: &mut Status, observed: Vec<Problem>, reported: Vec
     let mut all = merge(own.clone(), reported);
     let refuted = subjects(&all, Code::PortsAdmitOnlyClients);
     all.retain(|problem| problem.code() != Code::PortUnreachable || !refuted.contains(&problem.subject));
+    all.retain(|problem| !health::is_probe_from_cut_off(problem, status));
     // A holder counts as failed as soon as one of its interfaces is down.
     let partly_served = subjects(&all, Code::VipOffline);
     all.retain(|problem| problem.code() != Code::GroupFailed || !partly_served.contains(&problem.subject));
