@@ -209,6 +209,12 @@ fn the_operator_overrules_the_evidence() {
     assert_eq!(world.served_by(), [1]);
 
     let mut world = start(plan(3), 1, |_| {});
+    cut(&mut world, 1, 0);
+    world.advance(5 * SECOND);
+    world.command_and_wait(0, OperatorCommand::Standby(WEB));
+    assert_eq!(world.served_by(), [1]);
+
+    let mut world = start(plan(3), 1, |_| {});
     set_loss(&mut world, 1, HEAVY_LOSS);
     world.advance(15 * SECOND);
     world.command_and_wait(0, OperatorCommand::Standby(WEB));

@@ -152,9 +152,13 @@ impl Placement {
             (is_requesting, _) => is_requesting,
         };
         let ahead: NodeSet = claims.available.iter().filter(comes_first).collect();
+        // `xbeat standby` overrules the network faults of a successor.
+        let is_overruled =
+            |rank: Rank| rank.health.has(Fault::Standby) && own.health.without_network().is_good();
+        let mut rivals = ahead.iter().map(|node| ranks.peer(node));
+        let has_healthier = rivals.any(|rank| rank.is_healthier_than(own) && !is_overruled(rank));
         // The successor may have faults of its own, and learns of the release later than this node.
-        let is_last_resort = self.is_unrelieved && has_successor(context)
-            || ahead.iter().any(|node| ranks.peer(node).is_healthier_than(own));
+        let is_last_resort = has_healthier || self.is_unrelieved && has_successor(context);
         let for_fault = worst_fault(own.health, context.local).filter(|_| is_last_resort);
         let for_request = (!claims.requesting.is_empty()).then_some(Reason::OtherPreferred);
         CampaignRank {
