@@ -1,11 +1,10 @@
 //! Simulates the health checks of the first group, which the executor runs on every eligible node.
 
-use agent_common::GroupId;
 use agent_core::{FailedChecks, ServicesReport, UnsettledChecks};
 
-use super::machine::Message;
+use test_support::rng::Rng;
+
 use super::plan::SECOND;
-use super::world::World;
 
 const RISE: u8 = 2;
 
@@ -52,7 +51,30 @@ impl HealthChecks {
         CHECKS.iter().zip(&self.0).filter(|(_, state)| predicate(state)).map(|(check, _)| check.weight).sum()
     }
 
-    fn add_to(&self, report: ServicesReport) -> ServicesReport {
+    /// Runs those that are due of the first `count` checks of the service, and of the minor one.
+    pub(super) fn run(
+        &mut self,
+        count: u8,
+        [service_works, minor_works]: [bool; 2],
+        now: u64,
+        rng: &mut Rng,
+    ) {
+        for number in (0..usize::from(count)).chain((count != 0).then_some(MINOR)) {
+            let passes = if number == MINOR { minor_works } else { service_works };
+            let (check, state) = (&CHECKS[number], &mut self.0[number]);
+            if state.due_at == 0 {
+                state.due_at = now + 1 + rng.below(check.interval);
+            } else if state.due_at <= now {
+                state.due_at += check.interval;
+                state.streak = if passes == state.is_failed { state.streak + 1 } else { 0 };
+                if state.streak >= if state.is_failed { RISE } else { check.fall } {
+                    *state = State { is_failed: !passes, streak: 0, ..*state };
+                }
+            }
+        }
+    }
+
+    pub(super) fn add_to(&self, report: ServicesReport) -> ServicesReport {
         let weight = self.weight(|state| state.is_failed);
         ServicesReport {
             is_last_resort: weight != 0,
@@ -63,45 +85,6 @@ impl HealthChecks {
                 rising: self.weight(|state| state.is_failed && state.streak != 0),
             },
             ..report
-        }
-    }
-}
-
-impl World {
-    /// Runs the checks that are due, and reports what has changed.
-    pub(super) fn run_health_checks(&mut self) {
-        let configured = (0..usize::from(self.plan.checks)).chain((self.plan.checks != 0).then_some(MINOR));
-        for node in self.eligible() {
-            let index = usize::from(node);
-            for number in configured.clone() {
-                let passes = if number == MINOR {
-                    !self.windows.minor_faults[index]
-                } else {
-                    self.does_service_work(node)
-                };
-                let (check, state) = (&CHECKS[number], &mut self.health_checks[index].0[number]);
-                if state.due_at == 0 {
-                    state.due_at = self.now + 1 + self.noise.services.below(check.interval);
-                } else if state.due_at <= self.now {
-                    state.due_at += check.interval;
-                    state.streak = if passes == state.is_failed { state.streak + 1 } else { 0 };
-                    if state.streak >= if state.is_failed { RISE } else { check.fall } {
-                        *state = State { is_failed: !passes, streak: 0, ..*state };
-                    }
-                }
-            }
-            self.report_health_checks(node, false);
-        }
-    }
-
-    /// Sends the results to the agent, if they have changed or it `is_new`.
-    pub(super) fn report_health_checks(&mut self, node: u8, is_new: bool) {
-        let machine = &mut self.machines[usize::from(node)];
-        let report = self.health_checks[usize::from(node)].add_to(machine.services[0].report);
-        if self.plan.checks != 0 && (is_new || report != machine.services[0].report) {
-            machine.services[0].report = report;
-            machine.send(Message::Services { group: GroupId::FIRST, report });
-            self.wake(node);
         }
     }
 }

@@ -13,7 +13,7 @@
 //! | `agent_loop`, `lifecycle` | an agent's main loop; its start and exit |
 //! | `run`, `scenario` | the course of a run, and the liveness checks after the faults end |
 //! | `faults`, `clock_faults`, `connectivity`, `lan`, `rolling_restart`, `stalls`, `switch`, `windows` | fault injection |
-//! | `clients`, `health_checks` | what clients lose, the evidence that the nodes get, and the checks of the moves against it |
+//! | `clients`, `client_records`, `health_checks` | what clients lose, the evidence that the nodes get, and the checks of the moves against it |
 //! | `clones`, `snapshots` | a second host with a node's ID; a host that is reverted to a memory snapshot |
 //! | `drains` | drains |
 //! | `voters`, `third_node` | changing the voters, and adding a third node to a two-node cluster |
@@ -47,6 +47,7 @@ mod carrier_tests;
 pub mod catalog;
 #[cfg(test)]
 mod catalog_tests;
+mod client_records;
 mod clients;
 mod clock;
 mod clock_faults;

@@ -70,6 +70,27 @@ impl World {
         }
     }
 
+    /// Runs the health checks that are due, and reports what has changed.
+    pub(super) fn run_health_checks(&mut self) {
+        for node in self.eligible() {
+            let index = usize::from(node);
+            let works = [self.does_service_work(node), !self.windows.minor_faults[index]];
+            self.health_checks[index].run(self.plan.checks, works, self.now, &mut self.noise.services);
+            self.report_health_checks(node, false);
+        }
+    }
+
+    /// Sends the results to the agent, if they have changed or it `is_new`.
+    pub(super) fn report_health_checks(&mut self, node: u8, is_new: bool) {
+        let machine = &mut self.machines[usize::from(node)];
+        let report = self.health_checks[usize::from(node)].add_to(machine.services[0].report);
+        if self.plan.checks != 0 && (is_new || report != machine.services[0].report) {
+            machine.services[0].report = report;
+            machine.send(Message::Services { group: GroupId::FIRST, report });
+            self.wake(node);
+        }
+    }
+
     pub(super) fn schedule_services(&mut self, node: u8, group: GroupId, number: u32, deadtimes: u64) {
         let wait = 1 + self.noise.services.below(deadtimes * nanos(self.plan.timing.deadtime));
         self.queue.schedule(self.now + wait, SimEvent::Services { node, group: group.raw(), number });

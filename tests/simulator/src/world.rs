@@ -6,7 +6,7 @@ use agent_common::{LinkId, LinkSet};
 use agent_core::etcd_vote::{Entry, EtcdResponse};
 use agent_core::{Config, ORDER_PER_LINK, break_rule, is_broken};
 
-use super::clients::Clients;
+use super::client_records::Clients;
 use super::clock::Clock;
 use super::event_queue::{Queue, SimEvent};
 use super::health_checks::HealthChecks;

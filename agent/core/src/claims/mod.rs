@@ -77,6 +77,17 @@ impl GroupContext<'_> {
             .filter(|(_, health)| !health.has(Fault::Down))
     }
 
+    /// Returns whether a peer still receives an eligible node on the clients' network that this node cannot reach at
+    /// all. Such a node could get neither the latest data nor the confirmation that exclusive services have stopped.
+    pub(crate) fn has_hidden_successor(&self) -> bool {
+        let is_hidden = |node: NodeId| self.cluster.peer(node).is_some_and(|peer| !peer.is_reachable());
+        !self.group.awaits_stop() && self.local.reachability.connected.iter().any(is_hidden)
+    }
+
+    pub(crate) fn has_successor(&self) -> bool {
+        self.successors().next().is_some() || self.has_hidden_successor()
+    }
+
     /// Returns the successors that are no less healthy than this node, apart from their network.
     pub(crate) fn equals(&self) -> NodeSet {
         let own = self.local.health().without_network().without(Fault::Standby);

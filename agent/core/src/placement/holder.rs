@@ -108,7 +108,7 @@ impl Placement {
             self.tenure.since = Some(now);
         }
         // A successor that has yet to appear has not failed to take the group.
-        self.is_unrelieved = self.is_unrelieved && has_successor(context);
+        self.is_unrelieved = self.is_unrelieved && context.has_successor();
         let own = self.rank_as_holder(ranks);
         let is_outscored = |(_, rank): (NodeId, Rank)| rank.score > own.score && own.behind(rank).is_some();
         let has_outscored = ranks.successors().any(is_outscored);
@@ -157,7 +157,7 @@ impl Placement {
             return None;
         }
         let differences = ranks.successors().filter_map(|(_, rank)| own.behind(rank));
-        let is_hidden = own.health.has(Fault::Unreachable) && has_hidden_successor(context);
+        let is_hidden = own.health.has(Fault::Unreachable) && context.has_hidden_successor();
         let difference = differences
             .chain(is_hidden.then_some(Difference::Unreachable))
             .min()?;
@@ -219,20 +219,4 @@ impl Placement {
         };
         (is_allowed && self.is_due(due_at, cluster.now)).then_some(reason)
     }
-}
-
-pub(super) fn has_successor(context: &GroupContext<'_>) -> bool {
-    context.successors().next().is_some() || has_hidden_successor(context)
-}
-
-/// Returns whether a peer still receives an eligible node on the clients' network that this node cannot reach at
-/// all. Such a node could get neither the latest data nor the confirmation that exclusive services have stopped.
-fn has_hidden_successor(context: &GroupContext<'_>) -> bool {
-    let is_hidden = |node: NodeId| {
-        context
-            .cluster
-            .peer(node)
-            .is_some_and(|peer| !peer.is_reachable())
-    };
-    !context.group.awaits_stop() && context.local.reachability.connected.iter().any(is_hidden)
 }

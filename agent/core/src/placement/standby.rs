@@ -8,7 +8,6 @@ use crate::base::{
 };
 use crate::claims::{GroupContext, Holder, Intent};
 
-use super::holder::has_successor;
 use super::rank::{Difference, Rank, Ranks};
 use super::{Placement, delays};
 
@@ -158,7 +157,7 @@ impl Placement {
         let mut rivals = ahead.iter().map(|node| ranks.peer(node));
         let has_healthier = rivals.any(|rank| rank.is_healthier_than(own) && !is_overruled(rank));
         // The successor may have faults of its own, and learns of the release later than this node.
-        let is_last_resort = has_healthier || self.is_unrelieved && has_successor(context);
+        let is_last_resort = has_healthier || self.is_unrelieved && context.has_successor();
         let for_fault = worst_fault(own.health, context.local).filter(|_| is_last_resort);
         let for_request = (!claims.requesting.is_empty()).then_some(Reason::OtherPreferred);
         CampaignRank {

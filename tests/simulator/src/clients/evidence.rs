@@ -1,100 +1,15 @@
-//! Records what the simulator has delivered to the nodes, and derives from that what they can know.
+//! Derives what the nodes can know from what the simulator has delivered to them.
 
 use agent_core::config::Policy;
 
-use crate::packet::{LINKS, NODES};
+use crate::client_records::{Record, Since};
 use crate::plan::{SECOND, nanos};
-use crate::script::fault::Operation;
 use crate::world::World;
 
 /// The keepalives after which a path is silent.
 const SILENT_KEEPALIVES: u64 = 3;
 /// The probes that a silent gateway has missed in a row.
 const SILENT_PROBES: u32 = 10;
-
-/// The time since which a condition has held.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Since(pub(super) Option<u64>);
-
-impl Since {
-    fn update(&mut self, holds: bool, now: u64) {
-        self.0 = holds.then(|| self.0.unwrap_or(now));
-    }
-
-    pub(super) fn is_before(self, at: u64) -> bool {
-        self.0.is_some_and(|since| since <= at)
-    }
-}
-
-/// The record of one node.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Record {
-    /// By peer and link: the arrival of its last heartbeat.
-    heard_at: [[Option<u64>; LINKS]; NODES],
-    /// By peer: heartbeats pass in both directions, on some link.
-    pub(super) in_contact: [Since; NODES],
-    /// Its agent runs, and is not paused.
-    pub(super) running: Since,
-    pub(super) without_carrier: Since,
-    /// It has a failed check that stands for its clients.
-    pub(super) failing: Since,
-    /// It exchanges no heartbeats on the clients' network, while two other nodes do, and one tells it so.
-    pub(super) isolated: Since,
-    /// Its gateway would answer every probe, and would answer none.
-    pub(super) reaching: Since,
-    pub(super) unreaching: Since,
-    /// The probes that it has sent in a row without an answer, and whether its agent ever got one.
-    missed_probes: u32,
-    was_answered: bool,
-    pub(super) silent_gateway: Since,
-    /// The time of the last command, and whether that was a takeover.
-    pub(super) commanded_at: Option<u64>,
-    pub(super) is_pinned: bool,
-}
-
-#[derive(Debug, Default)]
-pub(crate) struct Evidence {
-    pub(super) nodes: [Record; NODES],
-    /// The last time at which a part of the clients' network was repaired, and at which one broke.
-    pub(super) repaired_at: u64,
-    pub(super) broken_at: u64,
-    /// The last start of an agent.
-    pub(super) started_at: u64,
-}
-
-impl Evidence {
-    pub(crate) const fn record_heartbeat(&mut self, from: u8, to: u8, link: u8, now: u64) {
-        self.nodes[to as usize].heard_at[from as usize][link as usize] = Some(now);
-    }
-
-    pub(crate) const fn record_probe(&mut self, node: u8, is_answered: bool) {
-        let record = &mut self.nodes[node as usize];
-        record.was_answered |= is_answered;
-        record.missed_probes = if is_answered { 0 } else { record.missed_probes + 1 };
-    }
-
-    pub(crate) fn record_start(&mut self, node: u8, keeps_state: bool, now: u64) {
-        let record = &mut self.nodes[usize::from(node)];
-        self.started_at = now;
-        record.running = Since(None);
-        record.missed_probes = 0;
-        record.was_answered &= keeps_state;
-        // A path that has never worked for this process is no evidence.
-        if !keeps_state {
-            record.heard_at = Default::default();
-        }
-    }
-
-    pub(crate) fn record_command(&mut self, node: u8, operation: Operation, now: u64) {
-        let record = &mut self.nodes[usize::from(node)];
-        record.commanded_at = Some(now);
-        record.is_pinned |= operation == Operation::Takeover;
-    }
-
-    pub(crate) const fn record_change(&mut self, is_repair: bool, now: u64) {
-        *if is_repair { &mut self.repaired_at } else { &mut self.broken_at } = now;
-    }
-}
 
 impl World {
     pub(super) fn evidence_of(&self, node: u8) -> &Record {

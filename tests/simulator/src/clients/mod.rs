@@ -7,49 +7,16 @@
 mod evidence;
 mod rules;
 
+use super::client_records::Tenure;
 use super::event_queue::SimEvent;
-use super::packet::NODES;
 use super::plan::{MS, SECOND};
-use super::report::Violation;
 use super::world::World;
-
-use evidence::Evidence;
 
 const SAMPLE_INTERVAL: u64 = 10 * MS;
 /// The share of requests that a node without a fault answers, in permille.
 const ALL_REQUESTS: u64 = 1000;
 /// The time that an overloaded service needs to recover, once its clients are gone.
 const OVERLOAD_RECOVERY: u64 = SECOND;
-
-/// The time of one node as the holder.
-#[derive(Clone, Copy, Debug)]
-struct Tenure {
-    node: u8,
-    since: u64,
-    /// The last sample at which its gate was open.
-    until: u64,
-    /// Whether it could have gone on serving then.
-    had_clients: bool,
-    /// The nodes to which a move would then have been against the evidence.
-    vetoed: [bool; NODES],
-    /// Whether it has ever failed its clients, or a check.
-    had_fault: bool,
-}
-
-#[derive(Debug, Default)]
-pub(super) struct Clients {
-    pub(super) evidence: Evidence,
-    /// All tenures, the latest last.
-    tenures: Vec<Tenure>,
-    /// The time for which a holder serves until its clients overload it.
-    pub(super) overloads_after: Option<u64>,
-    /// By node: the time until which its service is overloaded.
-    overloaded_until: [u64; NODES],
-    /// By node: since when the evidence has called for it to rescue the clients.
-    called_since: [Option<u64>; NODES],
-    /// The first violation. It does not end the run, so that all runs of two policies can be compared.
-    violation: Option<Violation>,
-}
 
 impl World {
     pub(super) fn sample_clients(&mut self) {

@@ -1,8 +1,7 @@
 //! Checks the two promises of placement, with the times of docs/failures.md: no move makes things worse (I15), and a
 //! healthy standby does not idle (I14).
 
-use super::Tenure;
-use super::evidence::Since;
+use crate::client_records::{Since, Tenure};
 use crate::packet::NODES;
 use crate::plan::{SECOND, nanos};
 use crate::report::{Invariant, Violation};
