@@ -12,6 +12,7 @@ use super::{GroupContext, Lease, LeaseEvent, LeasePhase};
 impl Lease {
     /// Renews the lease: the fast path for rounds in which only promises were extended. Returns false if a
     /// full evaluation is needed.
+    #[inline]
     pub(crate) fn renew(&mut self, group: &Group, cluster: &Cluster, out: &mut ActionQueue) -> bool {
         match self.phase {
             // In these phases promises change nothing.
@@ -23,6 +24,7 @@ impl Lease {
     }
 
     /// Extends the lease in the Holding phase. Returns false if that is not enough.
+    #[inline]
     fn extend(&mut self, group: &Group, cluster: &Cluster, out: &mut ActionQueue) -> bool {
         // Promises also decide when a lease gets an expiry again, and whose lists of writers count.
         let awaits_promises = self.until == Instant::NEVER || !self.exclusive.might_run.is_empty();
@@ -144,6 +146,7 @@ impl Lease {
     }
 
     /// Sets the expiry of the lease, and updates the gate.
+    #[inline]
     fn hold_until(&mut self, until: Instant, group: &Group, cluster: &Cluster, out: &mut ActionQueue) {
         self.until = until;
         self.write_gate(GateActor::Agent, group.id, cluster.now, out);
