@@ -121,7 +121,9 @@ impl CampaignTimer {
 
     fn due_at(&self, rank: CampaignRank, context: &GroupContext<'_>) -> Instant {
         let cluster = context.cluster;
-        let keepalives = (2 * rank.position).saturating_add(self.stagger);
+        // The others defer to an invited node for only a deadtime, which the stagger may exceed.
+        let stagger = if rank.is_invited { 0 } else { self.stagger };
+        let keepalives = (2 * rank.position).saturating_add(stagger);
         let mut due_at = context.after_keepalives(self.running_since.unwrap_or(cluster.now), keepalives);
         if rank.defers_for.is_some() {
             due_at = due_at.after(cluster.deadtime());
