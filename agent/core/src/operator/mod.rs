@@ -6,8 +6,8 @@ use core::time::Duration;
 use agent_common::{Beat, Fault, GroupId, GroupSet, Progress};
 
 use crate::base::{
-    Access, Action, ActionQueue, Addable, CommandReply, GroupPhase, Instant, Lifecycle, OperatorOverride,
-    PENDING_MAX, Refusal, ServicesKind,
+    Access, Action, ActionQueue, Addable, CommandReply, GroupPhase, Instant, Lifecycle, LocalStatus,
+    OperatorOverride, PENDING_MAX, Refusal, ServicesKind,
 };
 use crate::claims::Holder;
 use crate::groups::{GroupEntry, Groups};
@@ -429,14 +429,7 @@ fn takeover_failure(entry: &GroupEntry, cluster: &Cluster) -> Option<Refusal> {
     if entry.lease.held_until().is_some() {
         return None;
     }
-    // The holder would get the group back at once if it can add all VIPs and this node cannot.
-    let holder = entry.claims.holder.map(|holder| holder.node);
-    let serves_all = holder.is_some_and(|holder| !entry.claims.last_resort.contains(holder));
-    let would_lose_it = local.addable == Addable::None || local.addable == Addable::Some && serves_all;
-    let holder_weight = entry.claims.holder.map(|holder| holder.health.failed_weight());
-    let fails_more_checks = holder_weight.is_some_and(|weight| local.health().failed_weight() > weight);
-    let is_offline = local.access != Access::Open && serves_all;
-    if local.has_major_failure() || is_offline || fails_more_checks || would_lose_it {
+    if local.has_major_failure() || is_outranked_by_holder(entry, local) {
         return Some(Refusal::Failed);
     }
     let is_reserved = !entry
@@ -447,6 +440,20 @@ fn takeover_failure(entry: &GroupEntry, cluster: &Cluster) -> Option<Refusal> {
     }
     let failed_on_holder = entry.claims.holder.is_some_and(|holder| holder.switchover_failed);
     failed_on_holder.then_some(Refusal::NotStoppedOnHolder)
+}
+
+/// Returns whether the holder would get the group back at once, because it serves more VIPs or passes more checks.
+fn is_outranked_by_holder(entry: &GroupEntry, local: LocalStatus) -> bool {
+    if local.addable == Addable::None {
+        return true;
+    }
+    let Some(holder) = entry.claims.holder else {
+        return false;
+    };
+    let holder_serves_all = !entry.claims.last_resort.contains(holder.node);
+    let serves_fewer = local.addable == Addable::Some || local.access != Access::Open;
+    let fails_more_checks = local.health().failed_weight() > holder.health.failed_weight();
+    fails_more_checks || holder_serves_all && serves_fewer
 }
 
 impl Pending {

@@ -175,9 +175,7 @@ impl Port {
         if paths.must_be_reported() {
             self.reports_left = FINAL_REPORTS;
         }
-        self.isolated_since =
-            (!is_resuming && paths.is_isolated()).then(|| self.isolated_since.unwrap_or(now));
-        let connected = self.isolated_since.map_or(NodeSet::EMPTY, |_| paths.connected());
+        let connected = self.track_isolation(paths, is_resuming);
         let with_evidence = self.isolated_since.filter(|_| !connected.is_empty());
         let delay = settings.timing.deadtime / 2;
         self.cut_off_at = with_evidence.map(|_| self.cut_off_at.unwrap_or(now.after(delay)));
@@ -198,15 +196,7 @@ impl Port {
                 && connected.is_empty()
                 && self.is_isolated_for(settings.timing.deadtime, now),
             is_silent: self.is_isolated_for(SILENT_TIME, now),
-            lossy_since: self
-                .losing_since
-                .filter(|since| since.after(LOSS_TIME) <= now)
-                .map(|since| {
-                    // Older gaps had left the window, even if half of the heartbeats were lost.
-                    let window = settings.timing.keepalive * 2 * u32::from(Reception::WINDOW);
-                    let first_gap = self.gaps_since.unwrap_or(since).max(since.before(window));
-                    first_gap.before(settings.timing.keepalive * HEARTBEATS_BEFORE_GAP)
-                }),
+            lossy_since: self.lossy_since(settings.timing.keepalive, now),
             not_reporting: if has_evidence {
                 paths.not_reporting()
             } else {
@@ -214,6 +204,25 @@ impl Port {
             },
             connected: if is_cut_off { connected } else { NodeSet::EMPTY },
         };
+    }
+
+    /// Returns the peers that still reach each other while this node reaches none.
+    fn track_isolation(&mut self, paths: &LinkPaths<'_>, is_resuming: bool) -> NodeSet {
+        if is_resuming || !paths.is_isolated() {
+            self.isolated_since = None;
+            return NodeSet::EMPTY;
+        }
+        self.isolated_since.get_or_insert(paths.now);
+        paths.connected()
+    }
+
+    /// Estimates when the loss began, once it has lasted.
+    fn lossy_since(&self, keepalive: Duration, now: Instant) -> Option<Instant> {
+        let since = self.losing_since.filter(|since| since.after(LOSS_TIME) <= now)?;
+        // Older gaps had left the window, even if half of the heartbeats were lost.
+        let window = keepalive * 2 * u32::from(Reception::WINDOW);
+        let first_gap = self.gaps_since.unwrap_or(since).max(since.before(window));
+        Some(first_gap.before(keepalive * HEARTBEATS_BEFORE_GAP))
     }
 
     fn is_isolated_for(&self, span: Duration, now: Instant) -> bool {

@@ -128,34 +128,45 @@ impl Placement {
                 Instant::NEVER
             };
         }
-        let for_ping_groups = self.waiting.outscores.map_or(Instant::NEVER, |(_, since)| {
-            let is_better = |rank: Rank| rank.score > theirs.score && own.behind(rank).is_some();
-            let better = ranks.successors().filter(|(_, rank)| is_better(*rank));
-            since.after(delays::ping_groups(better.map(|_| 1).sum(), context))
-        });
+        let for_failback = self.failback_at(own, holder, theirs, difference, context);
+        for_failback.min(self.ping_group_request_at(own, theirs, ranks))
+    }
+
+    /// Returns when this node has reached more ping groups than the holder for long enough.
+    fn ping_group_request_at(&self, own: Rank, theirs: Rank, ranks: Ranks<'_>) -> Instant {
+        let Some((_, since)) = self.waiting.outscores else {
+            return Instant::NEVER;
+        };
+        let better = ranks
+            .successors()
+            .filter(|(_, rank)| rank.score > theirs.score && own.behind(*rank).is_some());
+        since.after(delays::ping_groups(better.map(|_| 1).sum(), ranks.context))
+    }
+
+    /// Returns when this node, which is ahead of the holder by `difference`, has been ready for long enough.
+    fn failback_at(
+        &self,
+        own: Rank,
+        holder: Holder,
+        theirs: Rank,
+        difference: Difference,
+        context: &GroupContext<'_>,
+    ) -> Instant {
         let is_better = own.is_preferred_to(theirs) || difference == Difference::Standby;
         let may_move = context.group.auto_failback && !holder.is_pinned() && !holder.switchover_failed;
         // On probation, this node would tie with a holder that has the same fault, and win by `prefer`.
         let fails_back = is_better && may_move && !self.probation.is_active();
         let ready_since = self.waiting.ready_since.filter(|_| fails_back);
         let delay = delays::failback(self.waiting.was_cut_off, !theirs.health.is_good(), context);
-        for_ping_groups.min(ready_since.map_or(Instant::NEVER, |since| since.after(delay)))
+        ready_since.map_or(Instant::NEVER, |since| since.after(delay))
     }
 
     fn campaign_rank(&self, own: Rank, requests: bool, ranks: Ranks<'_>) -> CampaignRank {
         let context = ranks.context;
         let claims = context.claims;
         let is_invited = requests || self.operator_override == OperatorOverride::Takeover;
-        let comes_first = |node: &NodeId| match (claims.requesting.contains(*node), is_invited) {
-            (true, true) | (false, false) => ranks.peer(*node).precedes(own),
-            (is_requesting, _) => is_requesting,
-        };
-        let ahead: NodeSet = claims.available.iter().filter(comes_first).collect();
-        // `xbeat standby` overrules the network faults of a successor.
-        let is_overruled =
-            |rank: Rank| rank.health.has(Fault::Standby) && own.health.without_network().is_good();
-        let mut rivals = ahead.iter().map(|node| ranks.peer(node));
-        let has_healthier = rivals.any(|rank| rank.is_healthier_than(own) && !is_overruled(rank));
+        let ahead = nodes_ahead(own, is_invited, ranks);
+        let has_healthier = ahead.iter().any(|node| is_healthier_rival(ranks.peer(node), own));
         // The successor may have faults of its own, and learns of the release later than this node.
         let is_last_resort = has_healthier || self.is_unrelieved && context.has_successor();
         let for_fault = worst_fault(own.health, context.local).filter(|_| is_last_resort);
@@ -166,6 +177,24 @@ impl Placement {
             defers_for: for_fault.or(for_request).filter(|_| !is_invited),
         }
     }
+}
+
+/// Returns the nodes that campaign before this one: those that request the group, then those of a higher rank.
+fn nodes_ahead(own: Rank, is_invited: bool, ranks: Ranks<'_>) -> NodeSet {
+    let claims = ranks.context.claims;
+    let available = claims.available.iter();
+    available
+        .filter(|node| match (claims.requesting.contains(*node), is_invited) {
+            (true, true) | (false, false) => ranks.peer(*node).precedes(own),
+            (is_requesting, _) => is_requesting,
+        })
+        .collect()
+}
+
+fn is_healthier_rival(rival: Rank, own: Rank) -> bool {
+    // `xbeat standby` overrules the network faults of a successor.
+    let is_overruled = rival.health.has(Fault::Standby) && own.health.without_network().is_good();
+    rival.is_healthier_than(own) && !is_overruled
 }
 
 /// Returns why this node should leave an election to the others, since it would release the group at once.

@@ -39,12 +39,8 @@ pub(in crate::control) fn offline(
     group: GroupId,
     settings: &GroupSettings,
 ) -> Option<Details> {
-    let me = inputs.agent.settings.me;
     let view = inputs.snapshot.groups.get(group.index())?;
-    let is_failing_here =
-        view.holder == Some(me) && view.state == GroupState::Serving && view.progress == Progress::Failed;
-    let may_be_unreachable = settings.needs_agent() || view.health_of(me).has(Fault::Unreachable);
-    if !is_failing_here || may_be_unreachable || !are_services_up(inputs, settings) {
+    if !fails_for_its_addresses(inputs, view, settings) {
         return None;
     }
     let (online, offline): (Vec<_>, Vec<_>) = (0..64).zip(&settings.addresses).partition(|(_, vip)| {
@@ -56,6 +52,15 @@ pub(in crate::control) fn offline(
         addresses: offline.iter().map(|(_, vip)| vip.address.to_string()).collect(),
         interfaces: interfaces.into_iter().collect(),
     })
+}
+
+/// Returns whether this node holds the group, which has failed although its network and its services work.
+fn fails_for_its_addresses(inputs: &StatusInputs<'_>, view: &GroupView, settings: &GroupSettings) -> bool {
+    let me = inputs.agent.settings.me;
+    let is_failing_here =
+        view.holder == Some(me) && view.state == GroupState::Serving && view.progress == Progress::Failed;
+    let may_be_unreachable = settings.needs_agent() || view.health_of(me).has(Fault::Unreachable);
+    is_failing_here && !may_be_unreachable && are_services_up(inputs, settings)
 }
 
 fn are_services_up(inputs: &StatusInputs<'_>, settings: &GroupSettings) -> bool {
