@@ -279,8 +279,9 @@ fn becomes_a_port(cluster: &Cluster, node: usize) -> Result<()> {
         "link add br0 type bridge forward_delay 0\nlink set br0 up\nlink set eth0 master br0\n\
          addr del {own}/24 dev eth0\naddr add {own}/24 broadcast + dev br0\n"
     ))?;
-    // The neighbour cache entries would expire half a minute later.
-    cluster.host(node)?.ip("neigh flush all\n")
+    // The neighbour cache entries would expire half a minute later. This drops them atomically, while
+    // `ip neigh flush` fails if one disappears meanwhile, as when the agent removes the VIP.
+    cluster.host(node)?.ip("link set eth0 arp off\nlink set eth0 arp on\n")
 }
 
 #[test]
