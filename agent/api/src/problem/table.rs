@@ -573,6 +573,12 @@ problems! {
         warning("<{group} on {node}: >a new base backup is needed, because the WAL archive may have a gap that ends at {file}.")
         .remedy("Take one. If you take it from a replica, then run $({dismiss})< on {node}>.").shared().notifies();
 
+    /// The server runs in a systemd unit that xbeat does not control. That unit may start an old primary at boot,
+    /// which then accepts writes.
+    DatabaseUnitUnknown = "database_unit_unknown" { unit: String } =>
+        warning("<{group} on {node}: >the server runs in {unit}, which xbeat does not know, and cannot keep from starting an old primary at boot.")
+        .remedy("If that is the server's unit, add unit = \"{unit}\" to its resource.").shared();
+
     /// An option breaks replication, or loses rows in a failover.
     MysqlOptionHarmful = "mysql_option_harmful" { option: String, harm: String, unit: String } =>
         warning("<{group} on {node}: >`{option}` {harm}.")

@@ -107,6 +107,9 @@ fn diagnose(database: &Postgresql, examination: &Inspection) -> Vec<Diagnostic> 
             .iter()
             .map(|problem| Diagnostic::new(Kind::Warning, "directory", problem)),
     );
+    diagnostics.extend(
+        examination.unknown_unit.iter().map(|problem| Diagnostic::new(Kind::Warning, "directory", problem)),
+    );
     diagnostics.extend(examination.is_port_only_in_data.then(|| port_warning(examination.commands.port)));
     diagnostics.extend(
         examination
@@ -272,6 +275,7 @@ mod tests {
                 unit: Some("pg.service".to_owned()),
             },
             is_user_guessed: false,
+            unknown_unit: None,
             has_data: server.is_some(),
             is_port_only_in_data: false,
             running_servers: Vec::new(),

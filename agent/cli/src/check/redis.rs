@@ -1,7 +1,7 @@
 //! Checks that the local Redis server is set up for replication.
 
 use agent_config::services::Redis;
-use agent_services::databases::RedisConf;
+use agent_services::databases::{RedisConf, unknown_redis_unit};
 
 use super::diagnostic::{Diagnostic, Kind, missing};
 use super::postgresql::inferred_user_warning;
@@ -19,5 +19,7 @@ pub(super) fn check(database: &Redis, me: &str) -> Vec<Diagnostic> {
     let problem =
         conf.problem(database, address).map(|problem| Diagnostic::new(Kind::Warning, "config", &problem));
     let user = conf.guessed_user().map(|user| inferred_user_warning(&database.config, user));
-    user.into_iter().chain(problem).collect()
+    let unit =
+        unknown_redis_unit(database, &conf).map(|problem| Diagnostic::new(Kind::Warning, "config", &problem));
+    user.into_iter().chain(problem).chain(unit).collect()
 }

@@ -4,11 +4,14 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
+use agent_api::problem::{Details, Problem};
 use agent_core::replication::Hold;
 use agent_kernel::cgroup::Cgroup;
 use agent_kernel::clock;
+use nix::unistd::Pid;
 use tokio::task::{JoinHandle, spawn_local};
 
+use super::owner::system;
 use crate::resources::systemd::Systemd;
 use crate::sequence::{ExternalStop, Outcome, StopGrace};
 use crate::util::blocking::Limiter;
@@ -106,6 +109,15 @@ impl Host {
     pub(super) fn mark_running(&self) {
         self.halted.set(None);
     }
+}
+
+/// Returns the problem of a server `process` that runs in a systemd service other than `unit`. xbeat could not keep
+/// that service from starting an old primary at boot.
+pub(super) fn unknown_unit(process: Pid, unit: Option<&str>) -> Option<Problem> {
+    // Without cgroup v2, a server that has no unit stays in the executor's.
+    let found = system::service(process).filter(|found| !found.starts_with("xbeat-executor"))?;
+    let is_known = unit.is_some_and(|unit| system::is_same_unit(unit, &found));
+    (!is_known).then(|| Details::DatabaseUnitUnknown { unit: found }.into())
 }
 
 /// A task that is aborted when it is dropped.

@@ -64,7 +64,9 @@ pub use postgresql::hba::{HbaRule, is_allowed};
 pub use postgresql::inspection::{Inspection, LocalServer, PeerDatabase, inspect};
 pub use postgresql::prerequisites::{AdminCommands, Prerequisites, RoleState};
 pub(crate) use redis::resolve_package_defaults;
-pub use redis::{Conf as RedisConf, with_package_defaults as installed_redis};
+pub use redis::{
+    Conf as RedisConf, unknown_unit as unknown_redis_unit, with_package_defaults as installed_redis,
+};
 use runner::Channel;
 pub use shell::{move_aside_command, quote_path};
 pub(crate) use status::Status;

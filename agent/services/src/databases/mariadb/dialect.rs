@@ -23,6 +23,8 @@ pub(super) struct DialectSyntax {
     pub(super) option_dirs: &'static [&'static str],
     /// The `CREATE USER` clause for Unix socket authentication.
     pub(super) socket_auth: &'static str,
+    /// The variable that limits the duration of a statement.
+    pub(super) statement_timeout: &'static str,
 }
 
 pub(super) const fn syntax(dialect: Dialect) -> &'static DialectSyntax {
@@ -39,6 +41,7 @@ pub(super) const fn syntax(dialect: Dialect) -> &'static DialectSyntax {
             groups: &["--mysqld"],
             option_dirs: &["/etc/mysql/mariadb.conf.d", "/etc/my.cnf.d"],
             socket_auth: "IDENTIFIED VIA unix_socket",
+            statement_timeout: "max_statement_time",
         },
         Dialect::Mysql => &DialectSyntax {
             source: "source",
@@ -52,6 +55,7 @@ pub(super) const fn syntax(dialect: Dialect) -> &'static DialectSyntax {
             groups: &["mysqld", "server"],
             option_dirs: &["/etc/mysql/mysql.conf.d", "/etc/my.cnf.d", "/etc/mysql/conf.d"],
             socket_auth: "IDENTIFIED WITH auth_socket",
+            statement_timeout: "max_execution_time",
         },
     }
 }

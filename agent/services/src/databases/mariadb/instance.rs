@@ -26,8 +26,9 @@ pub(super) const NODE_OPTION_FILE: &str = "/var/lib/mysql.xbeat.cnf";
 /// The file with the credentials for the other node's server.
 const LOGIN_FILE: &str = "/etc/mysql/xbeat.cnf";
 const DEFAULT_PORT: u16 = 3306;
-/// The default socket paths of Debian and Red Hat.
-const SOCKETS: [&str; 2] = ["/run/mysqld/mysqld.sock", "/var/lib/mysql/mysql.sock"];
+/// The arguments with which the server prints its compiled-in defaults. With the user's options, it would open
+/// files of the running server.
+const PRINT_DEFAULTS: [&str; 4] = ["--no-defaults", "--datadir=/nonexistent", "--help", "--verbose"];
 /// Options that move some data out of the data directory. The temporary server of a clone would then share
 /// those files with the regular server.
 const DIRECTORY_OPTIONS: [&str; 4] =
@@ -77,13 +78,15 @@ impl Instance {
         let xbeat_options = blocking::run(move || read_xbeat_options(&reader, &file)).await?;
         let options = ServerOptions::parse(&listed, &xbeat_options);
         check_directory(database, &options, &owner).await?;
-        let default_socket =
-            SOCKETS.into_iter().find(|socket| system::exists(Path::new(socket))).unwrap_or(SOCKETS[0]);
+        let socket = match options.get("socket") {
+            Some(socket) => socket.to_owned(),
+            None => default_socket(&owner, dialect).await?,
+        };
         Ok(Self {
             dialect,
             is_synchronous: database.synchronous,
             directory: database.directory.clone(),
-            socket: options.get("socket").unwrap_or(default_socket).into(),
+            socket: database.directory.join(socket),
             port: options.get("port").and_then(|port| port.parse().ok()).unwrap_or(DEFAULT_PORT),
             unit: database.unit.clone(),
             owner,
@@ -185,6 +188,19 @@ async fn check_directory(
         return Err(EngineError::NeedsOperator("the database `xbeat` conflicts with xbeat's state file: move its tables to another database, and drop it".to_owned()));
     }
     Ok(())
+}
+
+/// Asks the server for the socket that it uses if no option names one. That differs between packages.
+async fn default_socket(owner: &Owner, dialect: Dialect) -> Result<String, EngineError> {
+    let program = dialect::syntax(dialect).server;
+    let help = program_output(owner, program, &PRINT_DEFAULTS).await?;
+    let socket =
+        help.lines().find_map(|line| line.strip_prefix("socket ")).map(|path| path.trim().to_owned());
+    socket.ok_or_else(|| {
+        EngineError::NeedsOperator(format!(
+            "{program} does not name its default socket: set `socket` in an option file"
+        ))
+    })
 }
 
 /// Returns the text of xbeat's option file, followed by that of the file it includes.

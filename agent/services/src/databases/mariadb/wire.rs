@@ -17,6 +17,7 @@ use tokio::time::timeout;
 use tracing::debug;
 
 use super::auth::AuthPlugin;
+use super::dialect;
 use super::error_code::ErrorCode;
 use crate::databases::engine::EngineError;
 use crate::databases::read_limit::{LimitedStream, ReadBudget};
@@ -51,10 +52,10 @@ const VALUES_MAX: usize = 200_000;
 pub(super) const UTF8MB4_GENERAL_CI: u8 = 45;
 const COM_QUIT: u8 = 1;
 const COM_QUERY: u8 = 3;
-/// Overrides the global settings that would change the meaning of xbeat's statements, or close a session that
-/// is still needed.
-const SESSION_SETTINGS: &str =
-    "SET SESSION sql_mode = '', autocommit = 1, sql_select_limit = 18446744073709551615, wait_timeout = 3600";
+/// Overrides the global settings that would change the meaning of xbeat's statements, refuse or interrupt them,
+/// or close a session that is still needed.
+const SESSION_SETTINGS: &str = "sql_mode = '', autocommit = 1, sql_select_limit = 18446744073709551615, \
+     max_join_size = 18446744073709551615, sql_safe_updates = 0, completion_type = 0, lock_wait_timeout = 86400, wait_timeout = 3600";
 
 /// Packet header bytes. `0xfb` also encodes NULL in a row, and `0xfe` an authentication switch request.
 const OK_PACKET: u8 = 0;
@@ -199,7 +200,13 @@ impl Session {
         let mut session = timeout(QUERY_TIMEOUT, session.log_in(greeting, account))
             .await
             .map_err(|_| WireError::Timeout)??;
-        session.run(SESSION_SETTINGS).await?;
+        let statement_timeout = dialect::syntax(dialect).statement_timeout;
+        let settings = format!("SET NAMES utf8mb4, SESSION {SESSION_SETTINGS}, {statement_timeout} = 0");
+        for reply in
+            session.pipeline(QUERY_TIMEOUT, [&settings, "SET SESSION TRANSACTION READ WRITE"]).await?
+        {
+            reply?;
+        }
         Ok(session)
     }
 
@@ -605,8 +612,18 @@ mod tests {
         let ok = vec![OK_PACKET, 0, 0, 2, 0, 0, 0];
         let end = vec![EOF_PACKET, 0, 0, 2, 0];
         let row = vec![1, b'1', LOCAL_INFILE_OR_NULL];
-        let response =
-            vec![greeting(), ok.clone(), ok, vec![2], column("one"), column("none"), end.clone(), row, end];
+        let response = vec![
+            greeting(),
+            ok.clone(),
+            ok.clone(),
+            ok,
+            vec![2],
+            column("one"),
+            column("none"),
+            end.clone(),
+            row,
+            end,
+        ];
         let mut session = open(response, "x").await.unwrap();
         let row = session.row("SELECT 1 AS one, NULL AS none").await.unwrap();
         assert_eq!((session.id, row.number("One"), row.text("none")), (7, Some(1), ""));
@@ -620,7 +637,7 @@ mod tests {
         let mut huge = [&[1, b'1', 0xfe][..], &20_000_000_u64.to_le_bytes()].concat();
         huge.resize(PACKET_MAX as usize - 1, b'x');
         let rows = [huge, vec![b'x'; 99], vec![1, b'2', 1, b'y'], end.clone()];
-        let header = [greeting(), ok.clone(), ok, vec![2], column("pos"), column("info"), end];
+        let header = [greeting(), ok.clone(), ok.clone(), ok, vec![2], column("pos"), column("info"), end];
         let mut session = open(header.into_iter().chain(rows).collect(), "x").await.unwrap();
         let mut found = Vec::new();
         let visit = |row: Row| found.push((row.number::<u8>("pos"), row.text("info").len()));
@@ -632,7 +649,7 @@ mod tests {
     async fn a_small_reply_cannot_take_much_memory() {
         let ok = vec![OK_PACKET, 0, 0, 2, 0, 0, 0];
         let end = vec![EOF_PACKET, 0, 0, 2, 0];
-        let header = vec![greeting(), ok.clone(), ok, vec![200]];
+        let header = vec![greeting(), ok.clone(), ok.clone(), ok, vec![200]];
         let columns = [header, vec![column(&"x".repeat(250)); 200], vec![end.clone()]].concat();
         let rows = async |count: usize| {
             let reply =
@@ -685,7 +702,7 @@ mod tests {
             [low, high] => vec![0xfc, low, high],
         };
         let row = [&length, value.as_bytes()].concat();
-        vec![greeting(), ok.clone(), ok, vec![1], column("name"), end.clone(), row, end]
+        vec![greeting(), ok.clone(), ok.clone(), ok, vec![1], column("name"), end.clone(), row, end]
     }
 
     fn query(packets: Vec<Vec<u8>>) -> Result<Vec<Row>> {

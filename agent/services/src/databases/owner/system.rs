@@ -67,6 +67,24 @@ pub(in crate::databases) fn arguments(process: Pid) -> Vec<String> {
     String::from_utf8_lossy(&text).split_terminator('\0').map(str::to_owned).collect()
 }
 
+/// Returns the systemd service whose own cgroup has a process.
+pub(in crate::databases) fn service(process: Pid) -> Option<String> {
+    let cgroups = fs::read_to_string(format!("/proc/{process}/cgroup")).ok()?;
+    let paths =
+        cgroups.lines().filter_map(|line| line.split_once("::").or(line.split_once(":name=systemd:")));
+    let mut names = paths.filter_map(|(_, path)| path.rsplit('/').next());
+    names.find(|name| name.ends_with(".service")).map(str::to_owned)
+}
+
+/// Returns whether two names are those of one unit. An alias is a symbolic link to the unit's file.
+pub(in crate::databases) fn is_same_unit(one: &str, other: &str) -> bool {
+    one == other || unit_file(one).is_some_and(|file| Some(file) == unit_file(other))
+}
+
+fn unit_file(name: &str) -> Option<PathBuf> {
+    UNIT_DIRECTORIES.iter().find_map(|directory| Path::new(directory).join(name).canonicalize().ok())
+}
+
 /// Returns the name and text of each unit whose name satisfies `is_wanted`.
 pub(in crate::databases) fn units(is_wanted: impl Fn(&str) -> bool) -> Vec<(String, String)> {
     let files = UNIT_DIRECTORIES.iter().flat_map(|directory| entries(Path::new(directory)));

@@ -49,7 +49,8 @@ pub(super) struct ControlFile {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Postmaster {
     pub(super) process: Pid,
-    pub(super) port: u16,
+    /// 0 until the server has written it to the file.
+    port: u16,
     /// The directory of the server's Unix socket. Empty if it has none.
     pub(super) socket_directory: PathBuf,
     /// The canonical data directory, which is always the server's working directory.
@@ -201,6 +202,10 @@ impl Postmaster {
     pub(super) fn is_running(&self) -> bool {
         system::working_directory(self.process).is_some_and(|directory| directory == self.directory)
             && system::effective_uid(self.process) == Some(self.user)
+    }
+
+    pub(super) fn known_port(&self) -> Option<u16> {
+        (self.port != 0).then_some(self.port)
     }
 
     pub(super) fn socket(&self) -> PathBuf {

@@ -173,17 +173,14 @@ async fn raise(instance: &Instance, low: Vec<LowSetting>) -> Result<(), EngineEr
 
 /// Returns the settings that are lower than on the primary.
 async fn find_low_settings(instance: &Instance, programs: &Programs) -> Result<Vec<LowSetting>, EngineError> {
-    let directory = path_string(&instance.directory);
-    let config = format!("config_file={}", path_string(&instance.config));
     let control_data = control_data(instance, programs).await?;
     let mut low = Vec::new();
     for (name, label) in LIMITS {
-        let arguments = ["-C", name, "-D", &directory, "-c", &config];
-        let local_value = programs.output("postgres", arguments, CAPTURE_TIMEOUT).await?;
+        let local_value = programs.setting(instance, name).await?;
         low.extend(
             primary_value(&control_data, label)
                 .filter(|primary_value| {
-                    local_value.trim().parse().is_ok_and(|local_value: u64| local_value < *primary_value)
+                    local_value.parse().is_ok_and(|local_value: u64| local_value < *primary_value)
                 })
                 .map(|value| (name, value)),
         );

@@ -18,6 +18,7 @@ use super::programs::Programs;
 use super::session::{Row, Session, SessionError};
 use super::settings::Settings;
 use super::upstream::Upstream;
+use crate::databases::host::unknown_unit;
 
 /// The state of the local server, and whether it could replicate from the other nodes.
 #[derive(Debug)]
@@ -25,6 +26,8 @@ pub struct Inspection {
     pub commands: AdminCommands,
     /// Set if the server's OS user was inferred from file ownership.
     pub is_user_guessed: bool,
+    /// The problem of a server that runs in another unit than xbeat would use.
+    pub unknown_unit: Option<Problem>,
     pub has_data: bool,
     /// Set if a non-default port is configured only inside the data directory, so that a node without data
     /// cannot know it.
@@ -75,9 +78,11 @@ const RULES: &str = "SELECT type, array_to_string(database, ' ') AS databases, a
 /// Inspects the server of this node, whose name is `local_node`. Errors state what is missing, and the
 /// remedy.
 pub fn inspect(settings: &Postgresql, local_node: &str) -> io::Result<Inspection> {
-    let instance = Instance::find(settings)?;
+    let mut instance = Instance::find(settings)?;
     let files = DiskState::read(&instance)?;
     let runtime = Builder::new_current_thread().enable_all().build()?;
+    let programs = Programs::new(&instance, &Cgroup::NONE);
+    instance.port = runtime.block_on(programs.port(&instance, files.postmaster.as_ref()));
     let (local, (peers, channel_binding_problems)) = LocalSet::new().block_on(&runtime, async {
         let local = match &files.postmaster {
             Some(postmaster) => Some(LocalServer::query(postmaster, &instance, settings).await),
@@ -88,6 +93,9 @@ pub fn inspect(settings: &Postgresql, local_node: &str) -> io::Result<Inspection
     Ok(Inspection {
         commands: AdminCommands::new(&instance),
         is_user_guessed: instance.owner.is_guessed,
+        unknown_unit: files
+            .postmaster
+            .and_then(|server| unknown_unit(server.process, instance.unit.as_deref())),
         has_data: files.control.is_some(),
         is_port_only_in_data: settings.port.is_none()
             && !instance.has_external_config()

@@ -35,6 +35,7 @@ pub(super) struct Instance {
     /// The systemd unit that runs the server, if any.
     pub(super) unit: Option<String>,
     pub(super) owner: Owner,
+    /// xbeat's `port`, or the default, until [`super::programs::Programs::port`] has been asked.
     pub(super) port: u16,
 }
 
@@ -62,8 +63,7 @@ impl Instance {
             discovery.owner.trust(config.with_file_name(XBEAT_CONF));
         }
         let owner = discovery.owner;
-        let port =
-            port(&read_config_files(&owner, &config, directory)?).or(settings.port).unwrap_or(DEFAULT_PORT);
+        let port = settings.port.unwrap_or(DEFAULT_PORT);
         Ok(Self { directory: directory.clone(), bin_directory: programs, config, log, unit, owner, port })
     }
 
@@ -294,22 +294,8 @@ fn sets_pgdata(text: &str, directory: &Path) -> bool {
     })
 }
 
-/// Returns the concatenated configuration files, in the order in which the server reads them. Other included
-/// files are omitted.
-pub(super) fn read_config_files(owner: &Owner, config: &Path, directory: &Path) -> io::Result<String> {
-    let included = owner.entries(&config.with_file_name("conf.d"))?;
-    let files = [config.to_owned()].into_iter().chain(included);
-    let files = files.chain([directory.join("postgresql.auto.conf")]);
-    let texts =
-        files.filter_map(|file| owner.try_read(&file).transpose()).collect::<io::Result<Vec<String>>>()?;
-    Ok(texts.join("\n"))
-}
-
-fn port(text: &str) -> Option<u16> {
-    parse_setting(text, "port")?.parse().ok()
-}
-
-/// Returns the last value of a parameter in configuration text. Includes are not followed.
+/// Returns the last value of a parameter in the text of one file. The value in effect comes from
+/// [`super::programs::Programs::setting`].
 pub(super) fn parse_setting(text: &str, name: &str) -> Option<String> {
     text.lines().filter_map(|line| line_value(line, name)).next_back()
 }
@@ -327,8 +313,6 @@ fn line_value(line: &str, name: &str) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use std::fs;
-
     use super::*;
 
     #[test]
@@ -357,24 +341,8 @@ mod tests {
     #[test]
     fn settings_are_read_as_the_server_does() {
         let text = "#port = 1\nport = 5433 # two\nports = 7\n data_directory '/srv/x y'\nport=5434\n";
-        assert_eq!(port(text), Some(5434));
+        assert_eq!(parse_setting(text, "port").as_deref(), Some("5434"));
         assert_eq!(parse_setting(text, "data_directory").as_deref(), Some("/srv/x y"));
         assert_eq!(parse_setting(text, "listen_addresses"), None);
-
-        let owner = Owner::current();
-        let home = tempfile::tempdir().unwrap();
-        let config = home.path().join("postgresql.conf");
-        let data = home.path().join("data");
-        assert_eq!(port(&read_config_files(&owner, &config, &data).unwrap()), None);
-        fs::create_dir_all(home.path().join("conf.d")).unwrap();
-        fs::create_dir(&data).unwrap();
-        for (file, expected) in [
-            (&config, 5433),
-            (&home.path().join("conf.d/own.conf"), 5434),
-            (&data.join("postgresql.auto.conf"), 5435),
-        ] {
-            fs::write(file, format!("port = {expected}")).unwrap();
-            assert_eq!(port(&read_config_files(&owner, &config, &data).unwrap()), Some(expected));
-        }
     }
 }

@@ -38,13 +38,16 @@ impl PostgresqlEngine {
         &mut self,
         context: Context<Postgresql>,
     ) -> Result<(Snapshot, Observation), EngineError> {
-        let server = self.locate(&context.settings).await?;
+        let mut server = self.locate(&context.settings).await?;
         let instance = server.instance.clone();
         let (files, on_disk) = self
             .host
             .reads
             .run(move || io::Result::Ok((DiskState::read(&instance)?, Settings::read(&instance)?)))
             .await?;
+        if let Some(port) = files.postmaster.as_ref().and_then(Postmaster::known_port) {
+            server.instance.port = port;
+        }
         let is_known = files.control.is_some_and(|control| control.system_id == on_disk.system_id);
         let stored = is_known.then(|| on_disk.state.clone());
         self.adopt_settings(on_disk);

@@ -97,7 +97,10 @@ impl Prerequisites {
             RoleState::Missing => Details::PostgresqlRoleMissing {
                 role,
                 create: Shell(commands.psql(&role_statements("CREATE", name))),
-                password: Shell(commands.psql(&[format!("\\password {name}")])),
+                password: Shell(commands.psql(&[
+                    "SET password_encryption = 'scram-sha-256'".to_owned(),
+                    format!("\\password {name}"),
+                ])),
                 passfile: commands.passfile(),
                 user: commands.user.clone(),
             },

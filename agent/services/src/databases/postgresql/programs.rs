@@ -1,12 +1,13 @@
 //! Runs PostgreSQL's command-line programs as the server's OS user.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
 use agent_kernel::cgroup::Cgroup;
 
+use super::data_directory::Postmaster;
 use super::instance::Instance;
 use crate::databases::engine::EngineError;
 use crate::util::describe::failure_reason;
@@ -60,6 +61,28 @@ impl Programs {
             .ok_or_else(|| EngineError::Other(format!("postgres printed no version: {output}")))
     }
 
+    /// Returns the value with which the server would start. It need not run, or have data.
+    pub(super) async fn setting(&self, instance: &Instance, name: &str) -> Result<String, EngineError> {
+        let config = format!("config_file={}", instance.config.display());
+        let data = format!("data_directory={}", instance.directory.display());
+        // The directory of `-D` must exist.
+        let directory = instance.config.parent().unwrap_or(Path::new("/")).to_string_lossy();
+        let arguments = ["-C", name, "-D", &directory, "-c", &config, "-c", &data];
+        let mut value = self.raw_output("postgres", arguments, CAPTURE_TIMEOUT).await?;
+        value.pop_if(|end| *end == b'\n');
+        Ok(String::from_utf8_lossy(&value).into_owned())
+    }
+
+    /// Returns the port of the running server, or else that of its next start. A node may have no usable
+    /// configuration before its first clone.
+    pub(super) async fn port(&self, instance: &Instance, postmaster: Option<&Postmaster>) -> u16 {
+        if let Some(port) = postmaster.and_then(Postmaster::known_port) {
+            return port;
+        }
+        let configured = self.setting(instance, "port").await;
+        configured.ok().and_then(|port| port.parse().ok()).unwrap_or(instance.port)
+    }
+
     /// Returns the standard output of a program, without the warnings that a server sends at login. If the
     /// program fails, the error is its last message.
     pub(super) async fn output(
@@ -68,9 +91,18 @@ impl Programs {
         arguments: impl IntoIterator<Item = &str>,
         timeout: Duration,
     ) -> Result<String, EngineError> {
+        Ok(sanitize(&self.raw_output(program, arguments, timeout).await?))
+    }
+
+    async fn raw_output(
+        &self,
+        program: &str,
+        arguments: impl IntoIterator<Item = &str>,
+        timeout: Duration,
+    ) -> Result<Vec<u8>, EngineError> {
         let result = async { capture_output(self.command(program, arguments).await?, timeout).await };
         match result.await {
-            Ok(ended) if ended.status.success() => Ok(sanitize(&ended.stdout)),
+            Ok(ended) if ended.status.success() => Ok(ended.stdout),
             Ok(ended) => Err(EngineError::Other(failure_cause(&ProgramExit {
                 code: ended.status.code(),
                 output: sanitize(&ended.stderr),

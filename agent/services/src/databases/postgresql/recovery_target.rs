@@ -9,8 +9,9 @@ use tracing::info;
 
 use super::auto_conf;
 use super::info::quote_literal;
-use super::instance::{self, Instance, parse_setting};
-use super::server::ShutdownMode;
+use super::instance::Instance;
+use super::programs::Programs;
+use super::server::{Server, ShutdownMode};
 use super::session::{Session, SessionError};
 use super::{PostgresqlEngine, Snapshot};
 use crate::databases::engine::EngineError;
@@ -70,18 +71,24 @@ async fn active_targets(session: &Session) -> Result<Vec<Target>, SessionError> 
     Ok(targets.collect())
 }
 
-/// Removes the recovery targets of a stopped server, so that it replays all WAL as a replica. This may block.
-pub(super) fn remove_all(instance: &Instance) -> io::Result<()> {
-    if instance.owner.exists(&instance.directory.join(RECOVERY_SIGNAL))? {
+/// Removes the recovery targets of a stopped server, so that it replays all WAL as a replica.
+pub(super) async fn remove_all(server: &Server, programs: &Programs) -> Result<(), EngineError> {
+    let Instance { owner, directory, .. } = server.instance.clone();
+    if server.host.reads.run(move || owner.exists(&directory.join(RECOVERY_SIGNAL))).await? {
         return Ok(());
     }
     for (name, default) in SETTINGS {
         // Both `postgresql.auto.conf` and an earlier file may have the setting. The first pass removes it
         // from the former, and the second overrides the latter.
         for _ in 0..2 {
-            if differs_from_default(instance, name, default)? {
-                remove(instance, name)?;
+            match programs.setting(&server.instance, name).await {
+                Ok(value) if value != default => {}
+                Err(timeout @ EngineError::Unreachable(_)) => return Err(timeout),
+                // The start reports an error in the files.
+                Ok(_) | Err(_) => break,
             }
+            let instance = server.instance.clone();
+            server.host.writes.run(move || remove(&instance, name)).await?;
         }
     }
     Ok(())
@@ -109,9 +116,4 @@ pub(super) async fn unpin_timeline(snapshot: &Snapshot) -> io::Result<()> {
 fn remove(instance: &Instance, name: &str) -> io::Result<()> {
     let default = SETTINGS.iter().find(|(known, _)| *known == name).map_or("", |(_, value)| *value);
     auto_conf::remove(instance, name, default)
-}
-
-fn differs_from_default(instance: &Instance, name: &str, default: &str) -> io::Result<bool> {
-    let text = instance::read_config_files(&instance.owner, &instance.config, &instance.directory)?;
-    Ok(parse_setting(&text, name).is_some_and(|value| value != default))
 }

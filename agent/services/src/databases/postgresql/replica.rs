@@ -52,13 +52,15 @@ impl PostgresqlEngine {
         let server = snapshot.server.clone();
         let programs = self.programs(snapshot);
         Box::pin(async move {
+            if role == Role::Replica {
+                recovery_target::remove_all(&server, &programs).await?;
+            }
             let instance = server.instance.clone();
             let prepared = server.host.writes.run(move || {
                 settings.write(&instance)?;
                 if role == Role::Replica {
                     let wal = WalDirectory::new(&instance);
                     wal.become_replica(wal.final_progress()?)?;
-                    recovery_target::remove_all(&instance)?;
                     if settings.state.is_ahead {
                         recovery_target::pin_timeline(&instance)?;
                     }

@@ -21,8 +21,14 @@ use crate::util::blocking;
 
 /// Timeout for a response, after which the server is considered hung.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
-/// Options of the session. xbeat's own writes must not wait for replicas, and a lock must not look like a hang.
-const OPTIONS: &str = "-c synchronous_commit=local -c statement_timeout=0 -c lock_timeout=1s";
+/// Options of every session, which override the defaults of the server, the database and the role. xbeat's own
+/// writes must not wait for replicas, a lock must not look like a hang, and a replica refuses `serializable`.
+pub(super) const OPTIONS: &str = "-c synchronous_commit=local -c statement_timeout=0 -c lock_timeout=1s -c role=none \
+     -c search_path=pg_catalog -c default_transaction_isolation=read\\ committed -c default_transaction_read_only=off \
+     -c standard_conforming_strings=on -c transform_null_equals=off -c client_encoding=UTF8 -c client_min_messages=error";
+/// Turns off the timeouts that older versions would reject as options. It returns no row.
+pub(super) const DISABLE_TIMEOUTS: &str = "SELECT FROM unnest(ARRAY['idle_session_timeout', 'transaction_timeout']) name \
+     WHERE CASE WHEN current_setting(name, true) <> '0' THEN set_config(name, '0', false) IS NULL END";
 /// The databases to connect to. The second is used if the first was dropped.
 const DATABASES: [&str; 2] = ["postgres", "template1"];
 /// The errors for failed authentication and missing privileges.
@@ -117,9 +123,10 @@ impl From<SessionError> for EngineError {
 
 impl Session {
     pub(super) async fn open(server: &Postmaster, owner: &Owner) -> Result<Self, SessionError> {
-        timeout(QUERY_TIMEOUT, Self::open_as("xbeat", server, owner))
-            .await
-            .map_err(|_| SessionError::Timeout)?
+        let login = timeout(QUERY_TIMEOUT, Self::open_as("xbeat", server, owner));
+        let session = login.await.map_err(|_| SessionError::Timeout)??;
+        session.rows(DISABLE_TIMEOUTS).await?;
+        Ok(session)
     }
 
     pub(super) async fn open_in(

@@ -11,6 +11,7 @@ use super::channel_binding::{self, BindingPolicy, BindingResult, REQUIRE_OPTION}
 use super::instance::Instance;
 use super::prerequisites::AdminCommands;
 use super::programs::Programs;
+use super::session::{DISABLE_TIMEOUTS, OPTIONS};
 use super::slots::slot_name;
 use super::wal::{FIRST_TIMELINE, Timelines};
 use crate::databases::engine::EngineError;
@@ -254,8 +255,10 @@ impl Upstream {
         timeout: Duration,
     ) -> Result<String, EngineError> {
         // A replication connection succeeds even if clients have used up `max_connections`.
-        let conninfo = format!("{} {DATABASE} replication=database", self.conninfo);
-        match programs.output("psql", ["-XAtq", "-F", "|", "-d", &conninfo, "-c", statement], timeout).await {
+        let conninfo =
+            format!("{} {DATABASE} replication=database options={}", self.conninfo, quoted(OPTIONS));
+        let arguments = ["-XAtq", "-F", "|", "-d", &conninfo, "-c", DISABLE_TIMEOUTS, "-c", statement];
+        match programs.output("psql", arguments, timeout).await {
             // psql has the same exit status for a dead server and for a wrong password.
             Err(EngineError::Other(message)) => {
                 let status = programs.status("pg_isready", ["-q", "-d", &conninfo]).await;

@@ -76,6 +76,9 @@ impl PostgresqlEngine {
     }
 
     pub(super) async fn compare(&mut self, snapshot: &mut Snapshot, node: &str) -> replication::Upstream {
+        let postmaster = snapshot.files.postmaster.as_ref();
+        snapshot.server.instance.port =
+            self.programs(snapshot).port(&snapshot.server.instance, postmaster).await;
         let Some(mut upstream) = self.upstream(snapshot, node) else { return replication::Upstream::Unknown };
         if snapshot.info.as_ref().is_some_and(|info| info.is_streaming) {
             self.upstream_check.failing = None;

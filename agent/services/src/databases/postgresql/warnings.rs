@@ -17,12 +17,16 @@ use super::{PostgresqlEngine, Snapshot};
 const CHECK_INTERVAL: Duration = Duration::from_secs(600);
 /// Maximum number of databases whose extensions are checked.
 const DATABASES_MAX: usize = 20;
-/// Queries `synchronous_commit`. The last file that sets it wins, and `ALTER DATABASE` and `ALTER ROLE`
-/// override all files.
+/// Queries the defaults of `synchronous_commit` and `default_transaction_read_only`, which xbeat's own session
+/// overrides. The last file that sets one wins, and `ALTER DATABASE` and `ALTER ROLE` override all files.
 const COMMIT_LEVEL: &str = "SELECT coalesce((SELECT setting FROM pg_file_settings WHERE name = 'synchronous_commit' AND applied \
      ORDER BY seqno DESC LIMIT 1), 'on') AS level, \
      EXISTS (SELECT FROM pg_db_role_setting, unnest(setconfig) AS it WHERE it IN ('synchronous_commit=off', 'synchronous_commit=local')) \
-     AS some, current_setting('default_transaction_read_only') = 'on' AS readonly";
+     AS some, (SELECT setting::bool FROM (SELECT setting, 0 AS rank, seqno FROM pg_file_settings \
+     WHERE lower(name) = 'default_transaction_read_only' AND applied UNION ALL SELECT split_part(it, '=', 2), 1, 0 \
+     FROM pg_db_role_setting, unnest(setconfig) AS it WHERE it LIKE 'default_transaction_read_only=%' AND setrole = 0 \
+     AND setdatabase IN (0, (SELECT oid FROM pg_database WHERE datname = current_database()))) defaults \
+     ORDER BY rank DESC, seqno DESC LIMIT 1) AS readonly";
 const DATABASES: &str =
     "SELECT datname AS name FROM pg_database WHERE datallowconn AND NOT datistemplate ORDER BY 1";
 /// Finds databases with a collation version mismatch. The version is recorded since PostgreSQL 15.

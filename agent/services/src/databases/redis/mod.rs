@@ -21,6 +21,7 @@ mod tls;
 
 use std::rc::Rc;
 
+use agent_api::problem::Problem;
 use agent_config::services::{Redis, ServiceKind};
 use agent_core::Instant;
 use agent_core::replication::{
@@ -35,7 +36,7 @@ pub(crate) use self::packages::resolve_package_defaults;
 pub use self::packages::with_package_defaults;
 use self::session::{Info, Session};
 use super::engine::{ActionResult, Context, Description, Engine, EngineError, Job, Reason};
-use super::host::Host;
+use super::host::{self, Host};
 use super::owner::Owner;
 use super::state_file;
 use crate::sequence::{Action, Outcome};
@@ -226,4 +227,12 @@ impl Engine for RedisEngine {
         self.session = None;
         self.host.kill(&snapshot.context.settings.unit).await;
     }
+}
+
+/// Returns the problem of a local server that runs in another unit than the configured one, for `xbeat check`.
+pub fn unknown_unit(database: &Redis, conf: &Conf) -> Option<Problem> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?;
+    let query = async { Session::open_at(&conf.local_address().to_string(), conf).await?.info().await };
+    let info = tokio::task::LocalSet::new().block_on(&runtime, query).ok()?;
+    host::unknown_unit(info.process?, Some(&database.unit))
 }

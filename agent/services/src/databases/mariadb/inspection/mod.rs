@@ -25,7 +25,7 @@ use super::instance::Instance;
 use super::login;
 use super::wire::{QUERY_TIMEOUT, WireError};
 use crate::databases::engine::EngineError;
-use crate::databases::host::Task;
+use crate::databases::host::{Task, unknown_unit};
 use crate::util::blocking;
 
 const VARIABLES_INTERVAL: Duration = Duration::from_secs(2);
@@ -44,7 +44,8 @@ pub fn inspect(database: &Mariadb) -> io::Result<Vec<Problem>> {
         let mut findings =
             Findings { account: account::check(database, &instance).await, ..Findings::default() };
         findings.tables = check_files_and_tables(database).await?;
-        if let Ok((_, mut session)) = login::open(&instance).await {
+        if let Ok((process, mut session)) = login::open(&instance).await {
+            findings.account.extend(process.and_then(|process| unknown_unit(process, Some(&instance.unit))));
             findings.variables = Variables::query(&mut session, QUERY_TIMEOUT)
                 .await
                 .map(|variables| variables.check(&instance))

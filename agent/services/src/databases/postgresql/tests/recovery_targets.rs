@@ -67,10 +67,15 @@ async fn replica_paused_at_a_target_replays_everything_before_promotion() {
     LocalSet::new().run_until(work).await;
 }
 
-#[test]
-fn target_is_removed_except_during_point_in_time_recovery() {
+#[tokio::test]
+async fn target_is_removed_except_during_point_in_time_recovery() {
+    let Some(bin_directory) = installed() else { return };
     let home = tempfile::tempdir().unwrap();
-    let instance = instance(home.path());
+    fs::set_permissions(home.path(), fs::Permissions::from_mode(0o755)).unwrap();
+    let instance = Instance { bin_directory, ..instance(home.path()) };
+    let programs = programs::Programs::new(&instance, &cgroup::Cgroup::NONE);
+    let host = Rc::new(Host::new(Rc::default(), cgroup::Cgroup::NONE));
+    let server = Server { instance: instance.clone(), host };
     let [auto_conf_file, signal] =
         ["postgresql.auto.conf", "recovery.signal"].map(|name| instance.directory.join(name));
     fs::create_dir(&instance.directory).unwrap();
@@ -91,10 +96,10 @@ fn target_is_removed_except_during_point_in_time_recovery() {
         fs::write(&instance.config, settings).unwrap();
         fs::write(&auto_conf_file, &before).unwrap();
         fs::write(&signal, "").unwrap();
-        recovery_target::remove_all(&instance).unwrap();
+        recovery_target::remove_all(&server, &programs).await.unwrap();
         assert_eq!(fs::read_to_string(&auto_conf_file).unwrap(), before);
         fs::remove_file(&signal).unwrap();
-        recovery_target::remove_all(&instance).unwrap();
+        recovery_target::remove_all(&server, &programs).await.unwrap();
         assert_eq!(fs::read_to_string(&auto_conf_file).unwrap(), after);
     }
 }
