@@ -573,6 +573,11 @@ problems! {
         warning("<{group} on {node}: >a new base backup is needed, because the WAL archive may have a gap that ends at {file}.")
         .remedy("Take one. If you take it from a replica, then run $({dismiss})< on {node}>.").shared().notifies();
 
+    /// The primary's timeline history file names a position that the server has not reached.
+    PostgresqlHistoryDamaged = "postgresql_history_damaged" { file: String } =>
+        warning("<{group} on {node}: >{file} is damaged, so replicas and backups cannot rely on it.")
+        .remedy("Replace it with the copy of another node, or of the WAL archive.").shared().notifies();
+
     /// The server runs in a systemd unit that xbeat does not control. That unit may start an old primary at boot,
     /// which then accepts writes.
     DatabaseUnitUnknown = "database_unit_unknown" { unit: String } =>

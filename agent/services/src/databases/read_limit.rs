@@ -27,7 +27,11 @@ pub(super) struct ReadBudget(Arc<AtomicUsize>);
 impl ReadBudget {
     /// Resets the budget for the next query.
     pub(super) fn reset(&self) {
-        self.0.store(RESPONSE_MAX, Ordering::Relaxed);
+        self.reset_to(RESPONSE_MAX);
+    }
+
+    pub(super) fn reset_to(&self, bytes: usize) {
+        self.0.store(bytes, Ordering::Relaxed);
     }
 
     /// Removes the limit, for data that is forwarded instead of buffered.

@@ -54,6 +54,14 @@ pub(crate) fn mount_tmpfs(directory: &Path) -> bool {
     is_mounted
 }
 
+/// Runs `work`, and fails if it has allocated more than `bytes` at any time.
+pub(crate) fn with_memory_limit<T>(bytes: u64, work: impl FnOnce() -> T) -> T {
+    let mut result = None;
+    let peak = allocation_counter::measure(|| result = Some(work())).bytes_max;
+    assert!(peak <= bytes, "{peak} bytes were allocated, more than {bytes}");
+    result.unwrap()
+}
+
 /// Finds a path in cargo's target directory.
 fn built(name: &str) -> Option<PathBuf> {
     let program = std::env::current_exe().unwrap();

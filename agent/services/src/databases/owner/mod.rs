@@ -48,6 +48,10 @@ use operations::{ENTRIES_PER_PAGE, Operation, RawPath};
 
 /// Maximum number of entries in a directory listing. It bounds the memory used by a helper's responses.
 const ENTRIES_MAX: usize = 500_000;
+/// Limits for a set of files, such as a configuration with its includes. A system has about 150 CA certificates,
+/// with three names each.
+const SET_FILES_MAX: usize = 2000;
+const SET_BYTES_MAX: usize = 4_000_000;
 /// The kernel's limit on the length of a file name.
 const NAME_MAX: usize = 255;
 
@@ -62,6 +66,13 @@ pub(super) struct Owner {
     pub(super) is_guessed: bool,
     /// The paths that root has configured. All other paths come from files that the user can write.
     trusted_paths: Vec<PathBuf>,
+}
+
+/// The amount that was read of a set of files.
+#[derive(Default)]
+pub(super) struct FileBudget {
+    files: usize,
+    bytes: usize,
 }
 
 /// Information about the file system that contains a path.
@@ -201,6 +212,21 @@ impl Owner {
     /// Returns the contents of a regular file. Fails if it is larger than 1 MiB.
     pub(super) fn read(&self, path: &Path) -> io::Result<String> {
         self.execute(&Operation::Read(path.into()))
+    }
+
+    /// Like [`Self::read`], for one of a set of files, which share `budget`.
+    pub(super) fn read_within(&self, path: &Path, budget: &mut FileBudget) -> io::Result<String> {
+        let text = self.read(path)?;
+        budget.files += 1;
+        budget.bytes += text.len();
+        if budget.files > SET_FILES_MAX || budget.bytes > SET_BYTES_MAX {
+            return Err(io::Error::other(format!(
+                "{} and the files read with it are more than {SET_FILES_MAX}, or larger than {} MB: remove some",
+                path.display(),
+                SET_BYTES_MAX / 1_000_000
+            )));
+        }
+        Ok(text)
     }
 
     /// Reads up to `at_most` bytes, starting at offset `from`.

@@ -29,6 +29,7 @@ impl PostgresqlEngine {
                 .warning(snapshot)
                 .into_iter()
                 .chain(self.warnings.iter().flat_map(|warnings| warnings.problems.clone()))
+                .chain(snapshot.warning.clone().filter(|problem| !self.archive.problems.contains(problem)))
                 .chain(self.archive.problems.clone())
                 .chain(self.overrides.problems.clone())
                 .chain(self.rejoin_check.problem.clone())

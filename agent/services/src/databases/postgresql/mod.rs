@@ -87,6 +87,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use agent_api::executor::protocol::Lag;
+use agent_api::problem::Problem;
 use agent_config::services::{Postgresql, ServiceKind};
 use agent_core::Instant;
 use agent_core::replication::{
@@ -166,6 +167,7 @@ pub(super) struct Snapshot {
     upstream_position: Option<Position>,
     exit: Option<Outcome>,
     problem: Option<Reason>,
+    warning: Option<Problem>,
 }
 
 impl Engine for PostgresqlEngine {

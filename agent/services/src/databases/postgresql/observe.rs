@@ -62,6 +62,7 @@ impl PostgresqlEngine {
             upstream_position: None,
             exit: None,
             problem: None,
+            warning: None,
         };
         self.check_identity(&snapshot).await?;
 

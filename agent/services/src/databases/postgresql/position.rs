@@ -3,6 +3,7 @@
 use std::io;
 use std::path::Path;
 
+use agent_api::problem::{Details, Problem};
 use agent_core::replication::Position;
 
 use super::info::ServerInfo;
@@ -26,7 +27,7 @@ impl PostgresqlEngine {
     /// Returns the position of a server that has answered. Files are read only if its timeline may have changed.
     pub(super) async fn local_position(
         &mut self,
-        snapshot: &Snapshot,
+        snapshot: &mut Snapshot,
         info: &ServerInfo,
     ) -> Option<Position> {
         let is_known = self.timelines.as_ref().is_some_and(|known| {
@@ -46,6 +47,13 @@ impl PostgresqlEngine {
             });
             let run_id = info.run_id.clone();
             self.timelines = found.await.map(|timelines| KnownTimelines { run_id, lsn, timelines });
+        }
+        if self
+            .timelines
+            .take_if(|known| !info.is_replica && !known.timelines.leads_to(info.position))
+            .is_some()
+        {
+            snapshot.warning = Some(damaged_history(snapshot, info.timeline));
         }
         // A replica that holds its replay back after a restart does not know how much WAL it has.
         let is_held_back = (info.is_delayed || info.is_paused) && !info.has_received_wal;
@@ -79,6 +87,13 @@ impl PostgresqlEngine {
         });
         Ok(written.await?)
     }
+}
+
+/// Returns the problem of a history file that does not lead to the primary's position.
+pub(super) fn damaged_history(snapshot: &Snapshot, timeline: u32) -> Problem {
+    let file =
+        snapshot.server.instance.directory.join("pg_wal").join(WalFile::from_timeline(timeline).to_string());
+    Details::PostgresqlHistoryDamaged { file: file.display().to_string() }.into()
 }
 
 /// Returns the newest timeline that has a segment with the last byte before `lsn`.

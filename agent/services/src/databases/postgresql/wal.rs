@@ -1,7 +1,8 @@
 //! Names WAL files, and parses timeline histories. This module does no IO.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::ops::Range;
 
 /// The reason that a history file gives for a promotion. A point-in-time recovery names its target instead.
 const PROMOTION_REASON: &str = "no recovery target specified";
@@ -124,27 +125,63 @@ impl Timelines {
         &self.forks[first.unwrap_or(0)..]
     }
 
-    /// Returns the files of the ancestors that a recovery reads, beginning at `first`. The segment with a fork
-    /// is not among them, since the next timeline begins with a copy of it.
-    pub(super) fn ancestor_files(&self, first: WalFile, segment_size: u64) -> Vec<WalFile> {
-        let mut files = Vec::new();
+    /// Returns whether a server at `position` can be on the newest timeline. Earlier forks may be later: a recovery
+    /// that stops before its target timeline still names that as its parent.
+    pub(super) fn leads_to(&self, position: u64) -> bool {
+        self.forks.last().is_none_or(|fork| fork.parent < self.newest && fork.position <= position)
+    }
+
+    /// Returns the files of the ancestors that a recovery reads, from the bound that `first` gives for each
+    /// timeline. The segment with a fork is not among them, since the next timeline begins with a copy of it.
+    pub(super) fn ancestor_files(&self, first: impl Fn(u32) -> WalFile, segment_size: u64) -> AncestorFiles {
+        let mut timelines = BTreeMap::new();
         let mut begin = 0;
         for &Fork { parent: timeline, position: end, .. } in &self.forks {
+            let first = first(timeline);
             if timeline == first.timeline {
                 begin = first.start(segment_size).max(begin);
             }
             if timeline >= first.timeline {
-                files.extend((timeline > FIRST_TIMELINE).then_some(WalFile { timeline, segment: None }));
-                let numbers = begin / segment_size..end / segment_size;
-                files.extend(
-                    numbers
-                        .map(|number| WalFile::from_position(timeline, number * segment_size, segment_size)),
-                );
+                let has_history = timeline > FIRST_TIMELINE && WalFile::from_timeline(timeline) >= first;
+                timelines.insert(timeline, (has_history, begin / segment_size..end / segment_size));
             }
             begin = end;
         }
-        files.retain(|file| *file >= first);
-        files
+        AncestorFiles { timelines, segment_size }
+    }
+}
+
+/// A set of WAL files. It is never listed whole, because two numbers in a history file decide its size.
+pub(super) struct AncestorFiles {
+    /// For each timeline: whether its history file is included, and the numbers of its segments.
+    timelines: BTreeMap<u32, (bool, Range<u64>)>,
+    segment_size: u64,
+}
+
+impl AncestorFiles {
+    pub(super) fn contains(&self, file: WalFile) -> bool {
+        self.timelines.get(&file.timeline).is_some_and(|(has_history, numbers)| match file.segment {
+            None => *has_history,
+            Some(_) => numbers.contains(&(file.start(self.segment_size) / self.segment_size)),
+        })
+    }
+
+    pub(super) fn first(&self) -> Option<WalFile> {
+        self.iter().next()
+    }
+
+    /// Returns the last file that is not in `present`, after at most as many steps as that has files.
+    pub(super) fn last_missing(&self, present: &BTreeSet<WalFile>) -> Option<WalFile> {
+        self.iter().rfind(|file| !present.contains(file))
+    }
+
+    fn iter(&self) -> impl DoubleEndedIterator<Item = WalFile> {
+        let size = self.segment_size;
+        self.timelines.iter().flat_map(move |(&timeline, (has_history, numbers))| {
+            let segments =
+                numbers.clone().map(move |number| WalFile::from_position(timeline, number * size, size));
+            has_history.then_some(WalFile::from_timeline(timeline)).into_iter().chain(segments)
+        })
     }
 }
 
@@ -160,7 +197,11 @@ pub(super) fn format_lsn(position: u64) -> String {
 
 #[cfg(test)]
 mod tests {
+    use proptest::collection::{btree_set, vec};
+    use proptest::prelude::*;
+
     use super::*;
+    use crate::util::testing::with_memory_limit;
 
     const SIZE: u64 = 16 << 20;
     const HISTORY: &str =
@@ -210,8 +251,46 @@ mod tests {
             ("000000030000000100000002", String::new()),
             ("00000004.history", String::new()),
         ] {
-            let files = Timelines::parse(HISTORY, 4).ancestor_files(WalFile::parse(first).unwrap(), SIZE);
-            assert_eq!(Vec::from_iter(files.iter().map(WalFile::to_string)).join(" "), expected, "{first}");
+            let files = Timelines::parse(HISTORY, 4).ancestor_files(|_| WalFile::parse(first).unwrap(), SIZE);
+            assert!(files.iter().all(|file| files.contains(file)), "{first}");
+            assert_eq!(
+                Vec::from_iter(files.iter().map(|file| file.to_string())).join(" "),
+                expected,
+                "{first}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_history_cannot_fork_after_the_server_s_position() {
+        for (history, expected) in
+            [("", true), ("1 0/90", true), ("1 0/91", false), ("2 0/9", false), ("1 9/0\n1 0/9", true)]
+        {
+            assert_eq!(Timelines::parse(history, 2).leads_to(0x90), expected, "{history}");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn any_history_takes_little_memory(
+            lines in vec("[0-4]\t(0|1|20000|FFFFFFFF)/(0|3000000|FFFFFFFF)|.{0,30}", 0..50),
+            present in btree_set((0..5_u32, 0..8_u64), 0..30),
+            size in prop_oneof![Just(1 << 20), Just(SIZE), Just(1 << 30)],
+            position in any::<u64>(),
+        ) {
+            let present: BTreeSet<WalFile> =
+                present.into_iter().map(|(timeline, number)| WalFile::from_position(timeline, number * size, size)).collect();
+            let history = lines.join("\n");
+            let (files, missing) = with_memory_limit(64 << 10, || {
+                let timelines = Timelines::parse(&history, 5);
+                timelines.ends(position);
+                timelines.forks_after(timelines.at(position));
+                let files = timelines.ancestor_files(|_| WalFile::MIN, size);
+                let missing = files.last_missing(&present);
+                (files, missing)
+            });
+            prop_assert!(missing.is_none_or(|file| files.contains(file) && !present.contains(&file)));
+            prop_assert!(missing.is_some() || files.iter().all(|file| present.contains(&file)));
         }
     }
 }

@@ -9,7 +9,7 @@ use agent_api::problem::{Details, Problem};
 use agent_config::services::Redis;
 
 use super::tls::{self, Tls};
-use crate::databases::owner::{Owner, OwnerLookup};
+use crate::databases::owner::{FileBudget, Owner, OwnerLookup};
 use crate::databases::state_file;
 
 const DEFAULT_PORT: u16 = 6379;
@@ -20,6 +20,8 @@ const DEFAULT_DIRECTORY: &str = "/var/lib/redis";
 const USERS: [&str; 3] = ["redis", "valkey", "nobody"];
 /// Maximum nesting depth of `include` directives.
 const DEPTH_MAX: usize = 8;
+/// Maximum number of words of a line that are read. `bind` takes the most: 16 addresses.
+const WORDS_MAX: usize = 17;
 /// A placeholder address on which no server listens. A replica of it is *detached*.
 pub(super) const NO_PRIMARY: (&str, u16) = ("127.0.0.1", 1);
 /// The line that makes a server start as a replica of [`NO_PRIMARY`].
@@ -74,7 +76,7 @@ impl Conf {
             program: if file.to_string_lossy().contains("valkey") { "valkey-cli" } else { "redis-cli" },
         };
         let mut tls = tls::TlsSettings::default();
-        if conf.parse_file(file, 0, &mut tls)? {
+        if conf.parse_file(file, 0, &mut tls, &mut FileBudget::default())? {
             conf.owner.trust(state_file::path(&conf.directory));
         }
         conf.choose_port(&tls)?;
@@ -100,19 +102,25 @@ impl Conf {
     }
 
     /// Parses a file and its includes. Returns whether only root can modify all of them.
-    fn parse_file(&mut self, file: &Path, depth: usize, tls: &mut tls::TlsSettings) -> io::Result<bool> {
+    fn parse_file(
+        &mut self,
+        file: &Path,
+        depth: usize,
+        tls: &mut tls::TlsSettings,
+        budget: &mut FileBudget,
+    ) -> io::Result<bool> {
         if depth > DEPTH_MAX {
             return Err(io::Error::other(format!("{} includes itself", file.display())));
         }
         let mut is_root_controlled = Owner::is_root_controlled(file);
-        for line in self.owner.read(file)?.lines() {
+        for line in self.owner.read_within(file, budget)?.lines() {
             let words = split_arguments(line);
             let Some((key, values)) = words.split_first() else { continue };
             let value = values.first().map(String::as_str).unwrap_or_default();
             match key.to_ascii_lowercase().as_str() {
                 "include" => {
                     for file in self.expand_include(Path::new(value))? {
-                        is_root_controlled &= self.parse_file(&file, depth + 1, tls)?;
+                        is_root_controlled &= self.parse_file(&file, depth + 1, tls, budget)?;
                     }
                 }
                 "port" => self.port = value.parse().unwrap_or(DEFAULT_PORT),
@@ -288,7 +296,10 @@ fn parse_bind(values: &[String]) -> Vec<IpAddr> {
 fn split_arguments(line: &str) -> Vec<String> {
     let mut words = Vec::new();
     let mut rest = line.trim();
-    while !(rest.is_empty() || words.is_empty() && rest.starts_with('#')) {
+    if rest.starts_with('#') {
+        return words;
+    }
+    while !rest.is_empty() && words.len() < WORDS_MAX {
         let quote = rest.chars().next().filter(|c| matches!(c, '"' | '\''));
         let (word, after) = match quote {
             Some(quote) => rest[1..].split_once(quote).unwrap_or((&rest[1..], "")),
@@ -304,7 +315,11 @@ fn split_arguments(line: &str) -> Vec<String> {
 mod tests {
     use std::fs;
 
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+
     use super::*;
+    use crate::util::testing::with_memory_limit;
 
     fn read(text: &str) -> Conf {
         let file = tempfile::NamedTempFile::new().unwrap();
@@ -391,6 +406,36 @@ mod tests {
         assert!(issue_for("rename-command CONFIG \"\"").contains("hides a command"));
         for text in ["protected-mode no", "requirepass x", "bind 0.0.0.0\nrequirepass x"] {
             assert_eq!(issue_for(text), "", "{text}");
+        }
+    }
+
+    #[test]
+    fn includes_and_certificates_have_a_total_limit() {
+        let home = tempfile::tempdir().unwrap();
+        let [config, large, many] = ["redis.conf", "large", "many"].map(|name| home.path().join(name));
+        fs::write(&large, "# ".repeat(500_000)).unwrap();
+        fs::create_dir(&many).unwrap();
+        for number in 0..600 {
+            std::os::unix::fs::symlink(&large, many.join(number.to_string())).unwrap();
+        }
+        for line in ["include MANY/*", "port 0\ntls-port 1\ntls-ca-cert-dir MANY"] {
+            fs::write(&config, line.replace("MANY", many.to_str().unwrap())).unwrap();
+            let error = with_memory_limit(10 << 20, || Conf::read_as(Owner::current(), &config)).unwrap_err();
+            assert!(error.to_string().contains("larger than 4 MB"), "{error}");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn any_configuration_takes_little_memory(
+            lines in vec(("(include|bind|port|replicaof|dir|requirepass|tls-port|#|)", "( [ \"'*-:0-9a.]{0,6}| SELF| .{0,6}){0,3}", 1..3000_usize), 0..6),
+        ) {
+            let file = tempfile::NamedTempFile::new().unwrap();
+            let lines = lines.iter().map(|(key, values, times)| format!("{key}{}\n", values.replace('/', "").repeat(*times)));
+            let text = lines.collect::<String>().replace("SELF", file.path().to_str().unwrap());
+            fs::write(&file, &text).unwrap();
+            // Each level of includes holds the text, and its longest line.
+            let _ = with_memory_limit((64 << 10) + 4 * (DEPTH_MAX + 1) as u64 * text.len() as u64, || read_file(&file));
         }
     }
 }

@@ -32,6 +32,9 @@ const RESPONSE_GRACE: Duration = Duration::from_millis(10);
 const REPLICATED_WRITE: [&str; 3] = ["PUBLISH", "xbeat", ""];
 /// A write command that changes neither data nor the replication offset: it removes zero members.
 const EMPTY_WRITE: [&str; 3] = ["SPOP", "xbeat", "0"];
+/// Maximum size of a reply, in bytes. Parsed, it takes up to fifty times as much memory. `INFO` has 5 kB, and 50
+/// bytes more for each database with keys.
+const REPLY_MAX: usize = 512 << 10;
 /// Timeout for a response, after which the server is considered hung.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -142,6 +145,7 @@ impl Session {
         login: &RedisConnectionInfo,
     ) -> RedisResult<Self> {
         let (stream, budget) = LimitedStream::new(stream);
+        budget.reset_to(REPLY_MAX);
         let limits = AsyncConnectionConfig::new().set_response_timeout(Some(COMMAND_TIMEOUT));
         let (connection, driver) = MultiplexedConnection::new_with_config(login, stream, limits).await?;
         // The task ends with the session.
@@ -160,7 +164,7 @@ impl Session {
 
     async fn command<T: FromRedisValue>(&mut self, words: &[&str]) -> RedisResult<T> {
         let (name, arguments) = words.split_first().unwrap_or((&"PING", &[]));
-        self.budget.reset();
+        self.budget.reset_to(REPLY_MAX);
         cmd(name).arg(arguments).query_async(&mut self.connection).await
     }
 
@@ -363,7 +367,13 @@ pub(super) fn explain(file: &Path, error: &RedisError) -> String {
 
 #[cfg(test)]
 mod tests {
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+    use tokio::io::AsyncWriteExt as _;
+    use tokio::task::LocalSet;
+
     use super::*;
+    use crate::util::testing::with_memory_limit;
 
     #[test]
     fn info_lists_replicas_and_their_offsets() {
@@ -388,5 +398,48 @@ mod tests {
         let full = "maxmemory:100\r\nused_memory:101\r\nmaxmemory_policy:noeviction\r\nrdb_last_bgsave_status:err\r\n";
         assert!(Info::parse(full).is_full && Info::parse(full).cannot_save);
         assert!(!Info::parse(&full.replace("noeviction", "allkeys-lru")).is_full);
+    }
+
+    /// Runs `INFO` on a server that sends `reply`, and then closes the connection.
+    fn query(reply: &[u8]) -> RedisResult<Info> {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
+        let (client, mut server) = tokio::io::duplex(4096);
+        LocalSet::new().block_on(&runtime.unwrap(), async {
+            let login = RedisConnectionInfo::default().set_skip_set_lib_name();
+            let mut session = Session::from_stream(client, &login).await?;
+            let send = async move {
+                tokio::time::sleep(Duration::from_millis(1)).await;
+                // The client may have given up.
+                let _ = server.write_all(reply).await;
+            };
+            tokio::join!(session.info(), send).0
+        })
+    }
+
+    #[test]
+    fn the_largest_replies_take_bounded_memory() {
+        let fields: String = (0..60_000).map(|number| format!("{number}:1\n")).collect();
+        for reply in [
+            format!("*1000000\r\n{}", "_\r\n".repeat(1_000_000)),
+            format!("${}\r\n{fields}\r\n", fields.len()),
+        ] {
+            let _ = with_memory_limit(50 * REPLY_MAX as u64, || query(reply.as_bytes()));
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn any_reply_takes_little_memory(parts in vec("[*$%~>|=!:+_,(-](-1|0|1|3|65536|4294967296|9223372036854775807|.{0,4})\r\n", 0..200)) {
+            let _ = with_memory_limit(4 << 20, || query(parts.concat().as_bytes()));
+        }
+
+        #[test]
+        fn any_info_takes_little_memory(
+            lines in vec("(slave[0-3]|role|process_id|maxmemory|master_[a-z_]{0,9}):(ip=a,offset=1,lag=)?(-1|18446744073709551615|.{0,9})", 0..100),
+        ) {
+            let text = lines.join("\r\n");
+            let reply = format!("${}\r\n{text}\r\n", text.len());
+            prop_assert!(with_memory_limit(256 << 10, || query(reply.as_bytes())).unwrap().replicas.len() <= 4);
+        }
     }
 }

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::databases::owner::Owner;
+use crate::databases::owner::{FileBudget, Owner};
 use crate::databases::tls::Certificates;
 
 /// The TLS settings in `redis.conf`.
@@ -34,7 +34,11 @@ impl Tls {
         } else {
             let inside = owner.entries(&settings.ca).unwrap_or_default();
             let all = if inside.is_empty() { vec![settings.ca.clone()] } else { inside };
-            all.iter().map(|file| owner.read(file)).collect::<io::Result<Vec<String>>>()?.join("\n")
+            let mut budget = FileBudget::default();
+            all.iter()
+                .map(|file| owner.read_within(file, &mut budget))
+                .collect::<io::Result<Vec<String>>>()?
+                .join("\n")
         };
         let options = [
             file_option("cacert", &settings.ca),

@@ -115,6 +115,13 @@ impl WalDirectory {
         Ok(())
     }
 
+    /// Reads the history of a primary's timeline. Returns `None` if it cannot be that of the server.
+    pub(super) fn timelines(&self, status: &ArchiverStatus) -> io::Result<Option<Timelines>> {
+        let file = status.next.history_file();
+        let timelines = Timelines::parse(&self.owner.read(&self.path.join(file.to_string()))?, file.timeline);
+        Ok(Some(timelines).filter(|timelines| timelines.leads_to(status.position)))
+    }
+
     /// Takes over the files that earlier primaries have not archived, and returns those that still wait.
     /// `stored` is this node's record, and `reports` are those of its peers. With `awaits_reports`, a file
     /// that is missing here is no gap yet.
@@ -123,38 +130,37 @@ impl WalDirectory {
         stored: Progress,
         reports: Vec<Progress>,
         awaits_reports: bool,
-        status: &ArchiverStatus,
+        (timelines, segment_size): (&Timelines, u64),
     ) -> io::Result<Vec<(WalFile, Mark)>> {
-        let history = status.next.history_file();
-        let timelines =
-            Timelines::parse(&self.owner.read(&self.path.join(history.to_string()))?, history.timeline);
         let is_new = stored.adopted_by != Some(timelines.newest);
-        let stored = stored.restrict(&timelines);
+        let stored = stored.restrict(timelines);
         let known = reports
             .into_iter()
-            .map(|report| report.restrict(&timelines))
+            .map(|report| report.restrict(timelines))
             .fold(stored.clone(), Progress::merge);
-        let names = self.names(&self.path)?;
+        let present: BTreeSet<WalFile> =
+            self.names(&self.path)?.iter().filter_map(|name| WalFile::parse(name)).collect();
         let marks = self.names(&self.status_directory())?;
         let mut pending = Vec::new();
-        let mut last_missing = (known.next == WalFile::MIN).then_some(history);
-        let first = last_missing.unwrap_or(if is_new { known.next } else { stored.next });
-        for file in timelines.ancestor_files(first, status.segment_size) {
+        let unknown = (known.next == WalFile::MIN).then_some(WalFile::from_timeline(timelines.newest));
+        let first = unknown.unwrap_or(if is_new { known.next } else { stored.next });
+        let inherited = timelines.ancestor_files(|_| first, segment_size);
+        for &file in present.iter().filter(|file| inherited.contains(**file)) {
             let name = file.to_string();
-            match (names.contains(&name), find_mark(&marks, &name)) {
-                (true, Mark::None | Mark::Ready) if known.is_archived(file) => {
-                    self.mark(&name, Mark::Done)?
-                }
-                _ if known.is_archived(file) => {}
-                (false, _) if is_new => last_missing = Some(file),
-                (true, Mark::Done) if is_new => {
+            match find_mark(&marks, &name) {
+                Mark::None | Mark::Ready if known.is_archived(file) => self.mark(&name, Mark::Done)?,
+                Mark::Done if is_new && !known.is_archived(file) => {
                     self.owner.remove(&self.status_directory().join(format!("{name}.done")))?;
                     pending.push((file, Mark::None));
                 }
-                (false, _) | (true, Mark::Done) => {}
-                (true, mark) => pending.push((file, mark)),
+                Mark::Done => {}
+                mark @ (Mark::None | Mark::Ready) => pending.push((file, mark)),
             }
         }
+        // Files that this primary has archived may have been removed since.
+        let unarchived =
+            is_new.then(|| timelines.ancestor_files(|timeline| known.bound(timeline), segment_size));
+        let last_missing = unknown.or_else(|| unarchived?.last_missing(&present));
         if last_missing.is_some() {
             if awaits_reports {
                 return Ok(pending);

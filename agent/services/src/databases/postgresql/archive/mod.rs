@@ -29,7 +29,7 @@ use tracing::{info, warn};
 use super::info::ServerInfo;
 use super::session::SessionError;
 use super::wal::WalFile;
-use super::{PostgresqlEngine, Snapshot};
+use super::{PostgresqlEngine, Snapshot, position};
 use crate::databases::engine::EngineError;
 use crate::databases::host::Task;
 use crate::databases::shell::quote_path;
@@ -189,9 +189,13 @@ impl PostgresqlEngine {
         let (reports, awaits_reports) = self.collect_reports(snapshot, status).await;
         let copy = status.clone();
         let pending = self.in_wal_directory(snapshot, move |directory| {
-            directory.inherit(progress, reports, awaits_reports, &copy)
+            let Some(timelines) = directory.timelines(&copy)? else { return Ok(None) };
+            directory.inherit(progress, reports, awaits_reports, (&timelines, copy.segment_size)).map(Some)
         });
-        let pending = pending.await?;
+        let Some(pending) = pending.await? else {
+            problems.push(position::damaged_history(snapshot, status.next.timeline));
+            return Ok(false);
+        };
         if awaits_reports {
             return Ok(false);
         }

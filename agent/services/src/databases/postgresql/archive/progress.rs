@@ -5,6 +5,10 @@ use std::fmt;
 
 use crate::databases::postgresql::wal::{Timelines, WalFile};
 
+/// Maximum number of timelines in a record: one for each promotion while the archive is dead. Files of further
+/// timelines are offered to the archiver again.
+const TIMELINES_MAX: usize = 150;
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::databases::postgresql) struct Progress {
     /// All earlier files are archived, or are covered by the gap.
@@ -26,13 +30,19 @@ impl Progress {
     /// Parses a record. Nothing is known from a damaged one.
     pub(super) fn parse(text: &str) -> Self {
         let (files, timeline) = text.split_once(';').unwrap_or((text, ""));
-        let mut files = files.split_whitespace().map_while(WalFile::parse).fuse();
+        let mut files = files.split_whitespace().map_while(WalFile::parse).take(TIMELINES_MAX).fuse();
         let next = files.next().unwrap_or(WalFile::MIN);
         Self { next, later: files.collect(), adopted_by: timeline.trim().parse().ok() }
     }
 
     pub(super) fn is_archived(&self, file: WalFile) -> bool {
-        file < self.next || self.later.iter().any(|bound| bound.timeline == file.timeline && file < *bound)
+        file < self.bound(file.timeline)
+    }
+
+    /// Returns the bound before which the files of a timeline are archived.
+    pub(super) fn bound(&self, timeline: u32) -> WalFile {
+        let later = self.later.iter().rfind(|bound| bound.timeline == timeline);
+        later.map_or(self.next, |bound| self.next.max(*bound))
     }
 
     /// Adds that the files before `bound` on its own timeline are archived.
@@ -73,7 +83,11 @@ impl fmt::Display for Progress {
 
 #[cfg(test)]
 mod tests {
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+
     use super::*;
+    use crate::util::testing::with_memory_limit;
 
     #[test]
     fn records_of_earlier_releases_are_read_whole() {
@@ -97,5 +111,20 @@ mod tests {
         assert_eq!(names.map(|name| merged.is_archived(WalFile::parse(name).unwrap())), [true, false, true]);
         assert_eq!(merged.restrict(&Timelines::parse("1 0/10 x", 4)), Progress::UNKNOWN);
         assert_eq!(Progress::parse("damaged 000000030000000000000010"), Progress::UNKNOWN);
+    }
+
+    proptest! {
+        #[test]
+        fn any_records_take_little_memory_and_merge_in_any_order(
+            words in vec("[0-9A-F]{24}|0000000[1-4](0{15}[0-9]|[.]history)", 0..2000),
+            tail in ".{0,30}",
+            split in 0..20_usize,
+        ) {
+            let (one, other) = words.split_at(split.min(words.len()));
+            let texts = [one.join(" "), other.join(" ") + &tail];
+            let [one, other] = with_memory_limit(16 << 10, || texts.each_ref().map(|text| Progress::parse(text)));
+            prop_assert_eq!(&Progress::parse(&other.to_string()), &other);
+            prop_assert_eq!(one.clone().merge(other.clone()), other.merge(one));
+        }
     }
 }

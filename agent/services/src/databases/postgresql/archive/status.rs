@@ -11,13 +11,17 @@ use crate::databases::postgresql::wal::WalFile;
 pub(super) const PROGRESS_FILE: &str = "xbeat_archive";
 /// Holds the name of the last file that the archive lacks for good.
 pub(super) const GAP_FILE: &str = "xbeat_backup_needed";
-/// Number of bytes of a record that are read: enough for 150 promotions while the archive is dead.
+/// Number of bytes of a record that are read: enough for the longest [`Progress`].
 const RECORD_MAX: u32 = 4096;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct ArchiverStatus {
     /// The first file of the primary's own timeline that is not archived.
     pub(super) next: WalFile,
+    /// Set if that file is complete, and waits for the archiver.
+    pub(super) is_waiting: bool,
+    /// The end of the WAL.
+    pub(super) position: u64,
     pub(super) progress: Option<Progress>,
     pub(super) gap: Option<WalFile>,
     pub(super) segment_size: u64,
@@ -56,9 +60,12 @@ impl ArchiverStatus {
         };
         let segment_size = size.parse().ok().filter(|size: &u64| (1 << 20..=1 << 30).contains(size))?;
         let timeline = u32::from_str_radix(timeline, 16).ok()?;
-        let current = WalFile::from_position(timeline, position.parse().ok()?, segment_size);
+        let position = position.parse().ok()?;
+        let current = WalFile::from_position(timeline, position, segment_size);
         Some(Self {
             next: WalFile::parse(ready).map_or(current, |ready| ready.min(current)),
+            is_waiting: !ready.is_empty(),
+            position,
             progress: (!progress.is_empty()).then(|| Progress::parse(progress)),
             gap: WalFile::parse(gap),
             segment_size,
@@ -79,4 +86,26 @@ impl ArchiverStatus {
 /// Returns an SQL expression for the text of one of xbeat's records. It is NULL if there is none.
 pub(super) fn read_expression(name: &str) -> String {
     format!("encode(pg_read_binary_file('pg_wal/{name}', 0, {RECORD_MAX}, true), 'escape')")
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::util::testing::with_memory_limit;
+
+    proptest! {
+        #[test]
+        fn any_status_takes_little_memory(
+            size in "16777216|1048576|0|-1|99999999999",
+            values in vec("[0-9]{1,19}|[0-9A-F]{24}|1e999|NaN|-1|[^|]{0,9}", 10),
+        ) {
+            let text = format!("{}|{size}|{}", values[..2].join("|"), values[2..].join("|"));
+            if let Some(status) = with_memory_limit(4 << 10, || ArchiverStatus::parse(&text)) {
+                prop_assert!(status.segment_size >= 1 << 20 && status.process.is_none_or(|pid| pid.as_raw() > 0));
+            }
+        }
+    }
 }
