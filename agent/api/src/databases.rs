@@ -5,6 +5,7 @@ use std::time::Duration;
 use crate::executor::protocol::Commits;
 use serde::{Deserialize, Serialize};
 
+use crate::size::format_size;
 use crate::states::InstanceState;
 use crate::states::Word::{self, Known, Other};
 use crate::time::{millis, span};
@@ -140,18 +141,6 @@ impl InstanceStatus {
             }
             (Some(done), _) => format!(": {} so far", format_size(done)),
         }
-    }
-}
-
-/// Formats a number of bytes with a decimal unit.
-fn format_size(bytes: u64) -> String {
-    let units = [(1_000_000_000_000, "TB"), (1_000_000_000, "GB"), (1_000_000, "MB"), (1_000, "kB")];
-    match units.iter().find(|(unit, _)| bytes >= *unit) {
-        None => format!("{bytes} bytes"),
-        Some((unit, name)) if bytes < 10 * unit => {
-            format!("{}.{} {name}", bytes / unit, bytes % unit / (unit / 10))
-        }
-        Some((unit, name)) => format!("{} {name}", bytes / unit),
     }
 }
 

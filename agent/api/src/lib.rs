@@ -20,6 +20,7 @@ pub mod problem_status;
 pub mod request;
 pub mod sentence;
 pub mod services;
+mod size;
 pub mod states;
 pub mod status;
 pub mod time;

@@ -4,6 +4,7 @@
 use std::io::{self, BufRead as _, IsTerminal as _};
 use std::path::{Path, PathBuf};
 
+use agent_api::problem::Code;
 use agent_api::states::Word::Known;
 use agent_api::status::{GroupStatus, NodeHealth, Status};
 use agent_api::verdict::Served;
@@ -11,6 +12,7 @@ use agent_common::Fault;
 use agent_config::settings::Settings;
 use agent_core::PeerState;
 use agent_core::config::Policy;
+use serde_json::Value;
 
 use crate::client::Agent;
 use crate::print::{self, Exit, Failure};
@@ -30,7 +32,10 @@ pub(super) fn before_standby(
         .filter(|group| group.holder.as_ref() == Some(&status.node) && group.ready.is_empty());
     let mut warnings = cut_off(stranded, |node| node != status.node);
     let held = selected(&status, group).filter(|group| group.holder.as_ref() == Some(&status.node));
-    warnings.extend(held.filter_map(|group| ends_drain(group, group.ready.first()?)));
+    for group in held {
+        warnings.extend(group.ready.first().and_then(|successor| ends_drain(group, successor)));
+        warnings.extend(lost_slots(&status, group, |_| true));
+    }
     warnings.extend(status.stop_warning);
     warn_and_confirm(&warnings, MOVE_PROMPT)
 }
@@ -43,8 +48,21 @@ pub(super) fn before_takeover(
 ) -> Result<(), Failure> {
     let Some(status) = status(config, socket) else { return Ok(()) };
     let mut warnings = cut_off(selected(&status, group), |node| node == status.node);
-    warnings.extend(selected(&status, group).filter_map(|group| ends_drain(group, &status.node)));
+    for group in selected(&status, group) {
+        warnings.extend(ends_drain(group, &status.node));
+        warnings.extend(lost_slots(&status, group, |replica| replica == status.node));
+    }
     warn_and_confirm(&warnings, MOVE_PROMPT)
+}
+
+/// Returns a warning for each possible successor that lacks failover slots of PostgreSQL.
+fn lost_slots(status: &Status, group: &GroupStatus, is_successor: impl Fn(&str) -> bool) -> Vec<String> {
+    let unready = status.problem_details.iter().filter(|problem| {
+        matches!(problem.code, Known(Code::PostgresqlSlotSyncing | Code::PostgresqlSlotUnready))
+            && problem.subject.group.as_ref() == Some(&group.name)
+            && problem.details.get("replica").and_then(Value::as_str).is_some_and(&is_successor)
+    });
+    unready.map(|problem| problem.message.clone()).collect()
 }
 
 /// Returns a warning if a running drain would fail, because `successor` is a third node.

@@ -1,5 +1,5 @@
-//! Parses and validates the values that TOML has no type for: durations, names, interface names, and
-//! addresses with a prefix length.
+//! Parses and validates the values that TOML has no type for: durations, sizes, names, interface names,
+//! and addresses with a prefix length.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
@@ -49,6 +49,21 @@ pub fn show_duration(span: Duration) -> String {
     } else {
         decimal(span.as_secs_f64() * 1e6, "us")
     }
+}
+
+/// Parses `64kB`, `16MB` or `1GB`. As in the databases' own settings, a unit is 1024 of the next smaller one, and a
+/// bare number is bytes.
+pub(crate) fn size(text: &str) -> Option<u64> {
+    let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
+    let shift = match unit.trim().to_lowercase().as_str() {
+        "" | "b" => 0,
+        "k" | "kb" | "kib" => 10,
+        "m" | "mb" | "mib" => 20,
+        "g" | "gb" | "gib" => 30,
+        "t" | "tb" | "tib" => 40,
+        _ => return None,
+    };
+    number.parse::<u64>().ok()?.checked_mul(1 << shift)
 }
 
 fn decimal(value: f64, unit: &str) -> String {

@@ -386,8 +386,8 @@ pub const MUTATIONS: &[Rule] = &[
         "a replica is promoted although it lacks the watermark",
         &[(
             "replication/revert.rs",
-            "if !desired.is_synchronous ||",
-            "if BROKEN || !desired.is_synchronous ||",
+            "if !(desired.is_synchronous ||",
+            "if BROKEN || !(desired.is_synchronous ||",
         )],
     ),
     rule(

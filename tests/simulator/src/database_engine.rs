@@ -132,6 +132,7 @@ impl World {
             watermarks: database.custody.watermarks.clone(),
             stall_timeout: Duration::from_secs(30),
             recovery_timeout: None,
+            max_lag: None,
             cluster: Some(ClusterView { can_commit_without_predecessor: true, ..database.view.clone() }),
         }
     }
@@ -353,7 +354,7 @@ impl World {
                 reads_settings: database.standbys.reload_at <= self.now && !is_busy,
                 connections: database.connections(&self.history),
                 waiting: None,
-                has_blocked_writer: false,
+                awaited_lock: None,
                 readiness: if database.prepared_at.is_some_and(|at| at <= self.now) {
                     Readiness::Ready
                 } else {
@@ -434,7 +435,7 @@ impl World {
             Action::StopWrites => database.is_read_only = true,
             Action::ResumeWrites => database.is_read_only = false,
             Action::Demote(shutdown) => self.demote(node, group, *shutdown, controller),
-            Action::Kill => database.stop(),
+            Action::Kill | Action::Restart => database.stop(),
             Action::Rewind { from } => self.begin_resync(node, group, from, false),
             Action::Clone { from } => self.begin_resync(node, group, from, true),
             Action::Install => {

@@ -222,6 +222,7 @@ impl Database {
                 // An unfinished clone has all new writes on disk, but not yet all older ones.
                 flushed: if is_clone { sent } else { depth(newest) },
                 replayed: if is_clone { None } else { depth(newest) },
+                lag: None,
             })
         };
         let newest = Some(u64::from(history.depth(self.newest)));
@@ -232,6 +233,7 @@ impl Database {
             sent: newest,
             flushed: newest,
             replayed: None,
+            lag: None,
         });
         (0..).zip(&self.links).filter_map(connection).chain(archive).collect()
     }

@@ -43,7 +43,7 @@ causes! {
     CommitsAwaitReplica = "commits_await_replica",
     /// The server refuses new clients, usually at its connection limit. There is no failover.
     ConnectionsRefused = "connections_refused",
-    /// Writes are paused, or a lock blocks writers or logins. End the session that holds it.
+    /// Writes are paused, or a lock blocks writers or logins. End the session that holds it. A locked row is only a warning.
     WritersLocked = "writers_locked",
     /// An operator has made the primary read-only.
     ReadOnly = "read_only",
@@ -61,6 +61,12 @@ causes! {
     PeerNewer = "peer_newer",
     /// A rewind or clone waits for the new primary's first checkpoint. No action is needed.
     AwaitsCheckpoint = "awaits_checkpoint",
+    /// A PostgreSQL replica needs WAL that only the archive can still have. It is cloned if the archive answers that it
+    /// has not. If the archive is lost, stop the server, and move its data directory aside.
+    AwaitsArchive = "awaits_archive",
+    /// A replica receives nothing from a live primary, for no known reason. xbeat restarts it, at growing intervals.
+    /// See the server's log.
+    ReplicaStarved = "replica_starved",
     /// The copies conflict. See `xbeat explain replica_ahead`.
     DataConflict = "data_conflict",
     /// Acknowledged commits are missing. See `xbeat explain data_reverted`.

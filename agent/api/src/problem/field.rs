@@ -5,6 +5,7 @@ use std::time::Duration;
 use serde_json::Value;
 
 use crate::sentence::Sentence;
+use crate::size::format_size;
 use crate::time::{saturating_u64, span};
 
 /// Limits for a field in a peer report: characters per text, items per list, and characters per command.
@@ -19,6 +20,10 @@ pub struct Shell(pub String);
 /// SQL statements, without their semicolons.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Statements(pub Vec<String>);
+
+/// A size. It is a number in JSON.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Bytes(pub u64);
 
 pub(super) trait Field {
     /// Returns the text for a message. With `None`, the optional template part that contains the field is
@@ -110,6 +115,20 @@ impl Field for Sentence {
     /// The text may end in a command, so it is never truncated.
     fn to_bounded_json(&self) -> Option<Value> {
         (self.chars().count() <= COMMAND_MAX).then(|| self.to_json())
+    }
+}
+
+impl Field for Bytes {
+    fn text(&self) -> Option<Sentence> {
+        Some(format_size(self.0).into())
+    }
+
+    fn to_json(&self) -> Value {
+        self.0.into()
+    }
+
+    fn from_json(json: &Value) -> Option<Self> {
+        json.as_u64().map(Self)
     }
 }
 

@@ -20,7 +20,7 @@ use std::fmt;
 
 pub use database_cause::DatabaseCause;
 pub use entry::{Entry, Impact, Notify, Severity};
-pub use field::{Shell, Statements, sanitize, sanitize_json};
+pub use field::{Bytes, Shell, Statements, sanitize, sanitize_json};
 pub use table::{Code, Details};
 
 use crate::sentence::Sentence;

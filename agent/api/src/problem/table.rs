@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::entry::Impact::{Membership, Service, Standby};
 use super::entry::{Entry, critical, info, problems, warning};
-use super::field::{Field, Shell, Statements};
+use super::field::{Bytes, Field, Shell, Statements};
 use crate::sentence::Sentence;
 
 /// The effects of a node that cannot send heartbeats.
@@ -573,6 +573,44 @@ problems! {
         warning("<{group} on {node}: >a new base backup is needed, because the WAL archive may have a gap that ends at {file}.")
         .remedy("Take one. If you take it from a replica, then run $({dismiss})< on {node}>.").shared().notifies();
 
+    /// The primary's archiver has completed no file for 30 s, although one waits. Backups cannot be recovered
+    /// beyond it, and WAL piles up.
+    PostgresqlArchiverFailing = "postgresql_archiver_failing" { file: String } =>
+        warning("<{group} on {node}: >WAL archiving makes no progress at {file}, so backups cannot be recovered beyond it.")
+        .remedy("Check the errors of `archive_command` in the server's log.").shared().notifies();
+
+    /// The WAL archive has not answered whether it already has the primary's timeline. A promotion waits 3 s for
+    /// that. xbeat keeps asking.
+    PostgresqlTimelineUnverified = "postgresql_timeline_unverified" { timeline: u64 } =>
+        warning("<{group} on {node}: >the WAL archive does not answer, so it may already have another timeline {timeline}.")
+        .remedy("Check `restore_command`, and the archive.").shared().notifies();
+
+    /// The WAL archive has another timeline with the primary's number, as from a test restore that archived.
+    PostgresqlTimelineReused = "postgresql_timeline_reused" { timeline: u64 } =>
+        warning("<{group} on {node}: >the WAL archive has another timeline {timeline}, so backups cannot be recovered into the primary's.")
+        .remedy("Remove the other timeline's files from the archive, and take a new base backup.").shared().notifies();
+
+    /// A replica has not synchronized a failover slot yet. A promotion would lose the slot, and its subscriber the
+    /// changes that it has not read.
+    PostgresqlSlotSyncing = "postgresql_slot_syncing" { slots: Vec<String>, replica: String } =>
+        info("<{group} on {node}: >{replica} is still synchronizing the failover slots {slots}, so a promotion would lose them.").shared();
+
+    /// The same for more than a minute. PostgreSQL synchronizes a slot only once its subscriber has caught up.
+    PostgresqlSlotUnready = "postgresql_slot_unready" { slots: Vec<String>, replica: String } =>
+        warning("<{group} on {node}: >the failover slots {slots} are not ready on {replica}, so a promotion would lose them.")
+        .remedy("Let their subscribers catch up. If they have, see the server's log on {replica}.").shared().notifies();
+
+    /// A replica has slots that no client uses, as from its time as primary. They are lost once they keep too much WAL.
+    PostgresqlSlotUnused = "postgresql_slot_unused" { slots: Vec<String> } =>
+        info("<{group} on {node}: >no client uses the replica's slots {slots}, which are lost once they keep too much WAL.")
+        .remedy("Drop those that you do not need, with `pg_drop_replication_slot`.").shared();
+
+    /// Slots on a replica keep half of the WAL at which they are lost: 1 GB, or your `max_slot_wal_keep_size`.
+    /// Synchronized failover slots have no default limit.
+    PostgresqlSlotExpiring = "postgresql_slot_expiring" { slots: Vec<String>, limit: Bytes } =>
+        warning("<{group} on {node}: >the replica's slots {slots} will soon keep {limit} of WAL, and are then lost.")
+        .remedy("Let their clients catch up, drop them, or set `max_slot_wal_keep_size`.").shared().notifies();
+
     /// The primary's timeline history file names a position that the server has not reached.
     PostgresqlHistoryDamaged = "postgresql_history_damaged" { file: String } =>
         warning("<{group} on {node}: >{file} is damaged, so replicas and backups cannot rely on it.")
@@ -719,6 +757,18 @@ problems! {
         .remedy("Start a node that has them. To give them up, run $(xbeat resync {group} --from {node}).")
         .shared().notifies().costs(Standby).explains(&[NOT_REPLICATING, CANNOT_RUN, &[Code::ServiceFailed]]);
 
+    /// The primary has failed while the replica exceeded `max_lag`. The group waits for the primary, unless you give
+    /// up the commits that only it has.
+    FailoverBlocked = "failover_blocked" { lag: Bytes, primary: String } =>
+        critical("{group} on {node}: the replica is not promoted, because it was {lag} behind {primary}, which exceeds `max_lag`.")
+        .remedy("Start {primary}. To promote the replica and lose those commits, run $(xbeat resync {group} --from {node}).")
+        .shared().notifies().explains(&[NOT_REPLICATING, CANNOT_RUN, &[Code::ServiceFailed, Code::DatabaseBlocked]]);
+
+    /// A failover would not promote this replica, until its lag is below half of `max_lag`. A switchover still does.
+    MaxLagExceeded = "max_lag_exceeded" { lag: Bytes } =>
+        warning("{group} on {node}: the replica is {lag} behind, so `max_lag` would block a failover.")
+        .remedy("Check the link to the primary, and the replica's disk.").shared().notifies().costs(Standby);
+
     /// The primary runs, but commits hang or fail. See its database cause.
     DatabaseUnwritable = "database_unwritable" { database: String, reason: Sentence, cause: Option<String> } =>
         critical("Database {database} of {group} on {node}< ({cause})>: {reason}.")
@@ -727,7 +777,7 @@ problems! {
     /// The primary has lost commits, as in a restore, or the replica was written to. Replication stops until
     /// you choose a copy.
     ReplicaAhead = "replica_ahead" { local: String, primary: String, holder: String } =>
-        critical("<{group} on {node}: >the replica may have transactions that the primary lacks, and does not replicate.< It has {local}.>< The primary has {primary}.>")
+        critical("<{group} on {node}: >the replica may have transactions that the primary lacks, and does not replicate.< It has {local}.>< The primary has {primary}, and all that clients have written since.>")
         .remedy("<To keep the primary's data, run $(xbeat resync {group} --from {holder}). ><To keep the replica's, run $(xbeat resync {group} --from {node}).>")
         .shared().notifies().costs(Standby).explains(&[NOT_REPLICATING, &[Code::NoRedundancy]]);
 

@@ -228,6 +228,7 @@ mod tests {
         Postgresql {
             stall_timeout: None,
             recovery_timeout: None,
+            max_lag: None,
             directory: "/srv/pg".into(),
             synchronous: false,
             role: "xbeat".to_owned(),

@@ -51,5 +51,6 @@ pub(super) fn mariadb(
             .and_then(|port| u16::try_from(port.value).ok()),
         stall_timeout: replication::stall_timeout(section),
         recovery_timeout: replication::recovery_timeout(section, synchronous),
+        max_lag: replication::max_lag(section, eligible, synchronous),
     })
 }

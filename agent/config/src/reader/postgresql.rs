@@ -28,6 +28,7 @@ pub(super) fn postgresql(section: &Section<'_>, eligible: &EligibleNodes<'_>) ->
         user: replication::user(section, "postgres"),
         stall_timeout: replication::stall_timeout(section),
         recovery_timeout: replication::recovery_timeout(section, synchronous),
+        max_lag: replication::max_lag(section, eligible, synchronous),
         channel_binding: section.choice("channel_binding", &CHANNEL_BINDING).map(|at| at.value),
     })
 }

@@ -219,3 +219,25 @@ pub(super) fn recovery_timeout(section: &Section<'_>, is_synchronous: bool) -> O
     }
     Some(found.value)
 }
+
+pub(super) fn max_lag(
+    section: &Section<'_>,
+    eligible: &EligibleNodes<'_>,
+    is_synchronous: bool,
+) -> Option<u64> {
+    let At { value, span } = section.size("max_lag")?;
+    if is_synchronous {
+        section.error(
+            span,
+            "`max_lag` is for asynchronous replication: with `synchronous = true`, a failover loses no acknowledged commit",
+            "remove `max_lag`, or `synchronous`",
+        );
+    } else if !eligible.has_majority {
+        section.error(
+            span,
+            "`max_lag` needs a third vote: when the link between two nodes fails, only a third can tell the replica how far it is behind",
+            "add a witness: a [[node]] with witness = true, and policy = \"majority\" in [quorum]. Or remove `max_lag`",
+        );
+    }
+    Some(value)
+}

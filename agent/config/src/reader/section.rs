@@ -369,6 +369,18 @@ impl<'t> Section<'t> {
         }
     }
 
+    /// Parses a positive number of bytes.
+    pub(crate) fn size(&self, key: &str) -> Option<At<u64>> {
+        let found = self.get(key)?;
+        let bytes = found.get_ref().as_str().and_then(value::size).or_else(|| integer(found, 1..=u64::MAX));
+        let bytes = bytes.filter(|bytes| *bytes > 0);
+        if bytes.is_none() {
+            let help = format!("write a whole number above 0 with kB, MB, GB or TB, as in {key} = \"16MB\"");
+            self.error(found.span(), format!("`{key}` in {} is not a size", self.title), help);
+        }
+        bytes.map(|bytes| At::new(bytes, found.span()))
+    }
+
     pub(crate) fn choice<T: Copy>(&self, key: &str, words: &[(&str, T)]) -> Option<At<T>> {
         let text = self.string(key, words.first().map_or("", |(word, _)| word))?;
         if let Some((_, value)) = words.iter().find(|(word, _)| *word == text.value) {

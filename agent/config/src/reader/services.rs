@@ -54,6 +54,7 @@ pub(super) const TYPES: &Types<ResourceType> = &[
                 "channel_binding",
                 "stall_timeout",
                 "recovery_timeout",
+                "max_lag",
             ],
         ),
     ),
@@ -69,10 +70,19 @@ const MARIADB_KEYS: &[&str] = &[
     "user",
     "stall_timeout",
     "recovery_timeout",
+    "max_lag",
     "copy_port",
 ];
-const MYSQL_KEYS: &[&str] =
-    &["directory", "synchronous", "addresses", "unit", "user", "stall_timeout", "recovery_timeout"];
+const MYSQL_KEYS: &[&str] = &[
+    "directory",
+    "synchronous",
+    "addresses",
+    "unit",
+    "user",
+    "stall_timeout",
+    "recovery_timeout",
+    "max_lag",
+];
 /// The keys of every service.
 pub(super) const COMMON: &[&str] = &["name", "start", "stop", "monitor", "exclusive", "nodes"];
 

@@ -6,7 +6,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use super::observation::{ErrorKind, Role};
+use super::observation::{ErrorKind, Lock, Role};
 use super::state::SyncSet;
 use super::watermark::{Position, Watermark};
 
@@ -47,6 +47,8 @@ pub enum Action {
     Demote(Shutdown),
     /// Send SIGKILL to the server's processes, without waiting for them or for a disk.
     Kill,
+    /// Stop a replica cleanly. Its next start is an action of its own.
+    Restart,
     /// Roll back the commits that the primary on `from` never received.
     Rewind {
         from: String,
@@ -144,7 +146,7 @@ pub enum Notice {
     /// The primary refuses new connections.
     LoginRefused,
     /// Writers wait for a lock, and no transaction commits.
-    WritersLocked,
+    WritersLocked(Lock),
     /// An operator has made the primary read-only. xbeat leaves it so.
     ReadOnly,
     /// A client that is not a replica uses the name of these nodes.
@@ -161,9 +163,11 @@ pub enum Notice {
     PeerNewer(String),
     /// A rewind waits for the first checkpoint on the named node.
     NoCheckpoint(String),
+    /// The replica receives nothing from a live primary, and nothing shows that its data are the cause.
+    Starved,
     /// The node may have commits that its primary lacks, and only the operator may discard.
     Ahead,
-    /// The data end at this position, before the acknowledged watermark.
+    /// The data end at this position, before a watermark that this node needs.
     Reverted(Position),
     /// The replica cannot replicate even after fresh clones, so its data are not the cause.
     ClonesExhausted,
@@ -175,7 +179,7 @@ pub enum Failure {
     NoData,
     Resyncing,
     PeerNewer(String),
-    /// The data lack the acknowledged watermark.
+    /// The data lack the acknowledged watermark, or more than `max_lag`.
     Reverted,
     /// The operator has chosen the data of the named node.
     PeerChosen(String),

@@ -56,6 +56,8 @@ pub struct DesiredState {
     pub stall_timeout: Duration,
     /// The time for which a synchronous primary may recover from a crash before a failover.
     pub recovery_timeout: Option<Duration>,
+    /// The bytes of log that an asynchronous replica may lack, and still be promoted in a failover.
+    pub max_lag: Option<u64>,
     /// `None` until an agent has connected.
     pub cluster: Option<ClusterView>,
     /// Empty if the agent is older than 0.5.0.
@@ -81,6 +83,11 @@ impl DesiredState {
             .newest
             .chosen()
             .filter(|node| self.peers.contains(*node))
+    }
+
+    /// Returns this node's lag in bytes, if `max_lag` forbids its promotion.
+    pub fn excessive_lag(&self) -> Option<u64> {
+        self.max_lag.and(self.watermarks.newest.lag(&self.node))
     }
 
     pub(super) fn holder(&self) -> Option<&String> {

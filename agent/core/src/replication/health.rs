@@ -4,7 +4,7 @@
 use core::time::Duration;
 
 use super::decision::Stall;
-use super::observation::{Connection, Observation, PrimaryState, Probes, Server, Wait};
+use super::observation::{Connection, Lock, Observation, PrimaryState, Probes, Server, Wait};
 use crate::base::Instant;
 
 /// Age from which a stall is reported. With the polling interval and the heartbeats, all nodes know it within 5 s.
@@ -24,8 +24,8 @@ pub(super) struct Health {
     durable: (u64, Instant),
     /// The same for [`Observation::commits`].
     commits: (u64, Instant),
-    /// The time since which some writer has been waiting for a lock.
-    locked_since: Option<Instant>,
+    /// The last value of `PrimaryState::awaited_lock`, and when it changed.
+    locked: Option<(Lock, Instant)>,
     /// The time since which an answer is expected. `None` while the server is stopped, starting or stopping.
     up_since: Option<Instant>,
     /// The start of the oldest observation that is still unanswered.
@@ -70,8 +70,9 @@ impl Health {
         if primary.is_some() && observation.commits != self.commits.0 {
             self.commits = (observation.commits, now);
         }
-        let is_locked = primary.is_some_and(|primary| primary.has_blocked_writer);
-        self.locked_since = is_locked.then(|| self.locked_since.unwrap_or(now));
+        let lock = primary.and_then(|primary| primary.awaited_lock);
+        let unchanged = self.locked.filter(|(before, _)| Some(*before) == lock);
+        self.locked = unchanged.or(lock.map(|lock| (lock, now)));
         let confirmed = observation.primary().and_then(lagging_standby);
         if let Some(position) = confirmed.filter(|position| *position != self.confirmed.0) {
             self.confirmed = (position, now);
@@ -86,7 +87,7 @@ impl Health {
         self.up_since = None;
         self.pending_since = None;
         self.waiting = None;
-        self.locked_since = None;
+        self.locked = None;
     }
 
     /// Returns each suspected stall with its beginning, the most fundamental one first.
@@ -162,10 +163,10 @@ impl Health {
                 .is_some_and(|since| now >= since.after(REPORT_AFTER))
     }
 
-    /// Returns whether writers wait for locks, and none commits. Another node would be locked in the same way.
-    pub(super) fn is_locked(&self, now: Instant) -> bool {
-        self.locked_since
-            .is_some_and(|since| now >= since.max(self.commits.1).after(LOCKED_REPORT_AFTER))
+    /// Returns the lock for which writers wait while none commits. Another node would be locked in the same way.
+    pub(super) fn blocking_lock(&self, now: Instant) -> Option<Lock> {
+        let (lock, since) = self.locked?;
+        (now >= since.max(self.commits.1).after(LOCKED_REPORT_AFTER)).then_some(lock)
     }
 
     pub(super) fn is_blocked(&self, now: Instant) -> bool {

@@ -45,7 +45,7 @@ pub use controller::{Controller, Phase, Remote};
 pub use decision::{Action, Decision, Failure, Notice, Report, Service, Shutdown, Stall};
 pub use desired::{ClusterView, DesiredState, Goal};
 pub use observation::{
-    Capabilities, Connection, Data, Dataset, ErrorKind, History, Hold, Observation, Peer, PrimaryState,
+    Capabilities, Connection, Data, Dataset, ErrorKind, History, Hold, Lock, Observation, Peer, PrimaryState,
     Probes, Progress, Readiness, ReplicaState, Role, Server, Upstream, Wait, WriteBlock,
 };
 pub use state::{PersistentState, SyncSet};

@@ -86,9 +86,9 @@ pub enum Data {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Server {
     Stopped(Hold),
-    /// The server is recovering or loading its data. `replayed` is its position, if that can be seen from outside.
+    /// The server is recovering or loading its data. `is_replaying` is set if its position can be seen from outside.
     Starting {
-        replayed: Option<u64>,
+        is_replaying: bool,
     },
     /// There is a process, but no answer.
     #[default]
@@ -133,9 +133,17 @@ pub struct PrimaryState {
     /// The resource that commits are waiting for, with a number that changes when the oldest of them
     /// completes.
     pub waiting: Option<(Wait, u64)>,
-    /// Set if a session that wants to write is waiting for a lock.
-    pub has_blocked_writer: bool,
+    /// The widest lock for which a session that wants to write is waiting.
+    pub awaited_lock: Option<Lock>,
     pub readiness: Readiness,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Lock {
+    /// Writers of other rows are not affected.
+    Row,
+    /// It covers a table, or the whole server.
+    Table,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -166,6 +174,8 @@ pub struct Connection {
     pub sent: Option<u64>,
     pub flushed: Option<u64>,
     pub replayed: Option<u64>,
+    /// The bytes of log that the client has not received. It is needed only with `max_lag`.
+    pub lag: Option<u64>,
 }
 
 impl Connection {
@@ -224,6 +234,8 @@ pub enum Upstream {
 pub enum History {
     /// The primary was shown to have all of them.
     Contained,
+    /// The primary has all of their commits, but they have begun a branch of their own, as by a promotion by hand.
+    Forked,
     /// No difference is known.
     Shared,
     /// They have commits that the present primary never had.
@@ -303,7 +315,7 @@ pub enum ErrorKind {
     Unreachable,
     /// The server denies access.
     Refused,
-    /// The data are damaged, or cannot be applied.
+    /// The server or its tools have found that the data are damaged, or cannot be applied or rewound.
     Corrupt,
     /// No retry will work until a setting or a file is fixed.
     NeedsOperator,

@@ -40,7 +40,7 @@ impl OverwriteRule {
     ) -> Overwrite {
         // The evidence disappears once the primary has written more, and has removed its old log.
         match observation.history() {
-            Some(History::Contained) => self.mark_related(desired, state),
+            Some(History::Contained | History::Forked) => self.mark_related(desired, state),
             Some(History::Shared | History::Broken) if precedes_restore(observation, desired) => {
                 self.mark_related(desired, state);
             }

@@ -1,6 +1,6 @@
 //! Proposes the group's next watermark.
 
-use alloc::collections::BTreeSet;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use core::time::Duration;
 
@@ -61,7 +61,8 @@ impl Publisher {
                 return;
             };
             let next = advanced(&newest, confirmed, sample, desired);
-            let is_routine = newest.node == desired.node && next.kind == newest.kind;
+            let has_same_laggards = next.lags.keys().eq(newest.lags.keys());
+            let is_routine = newest.node == desired.node && next.kind == newest.kind && has_same_laggards;
             if is_routine && (next == newest || now < self.proposed_at.after(INTERVAL)) {
                 return;
             }
@@ -172,6 +173,7 @@ fn advanced(
     let mut next = Watermark {
         kind,
         position,
+        lags: excessive_lags(&newest.lags, sample.primary, desired),
         ..newest.clone()
     };
     // Without a promotion, nothing records where the histories part.
@@ -183,9 +185,28 @@ fn advanced(
         nodes.retain(|node| desired.peers.contains(node) && !connected.contains_key(node));
     }
     let is_own_restore = newest.node == desired.node && newest.kind == WatermarkKind::Restored;
-    if is_own_restore && !next.unrelated.is_empty() && kind == WatermarkKind::Flushed {
+    let binds_nobody = kind == WatermarkKind::Flushed && next.lags.is_empty();
+    if is_own_restore && !next.unrelated.is_empty() && binds_nobody {
         next.kind = WatermarkKind::Restored;
         next.position.clone_from(&newest.position);
     }
     next
+}
+
+/// Returns the replicas that lag by more than `max_lag`, and those of `listed` that are not yet within half of it.
+fn excessive_lags(
+    listed: &BTreeMap<String, u64>,
+    primary: &PrimaryState,
+    desired: &DesiredState,
+) -> BTreeMap<String, u64> {
+    let lags = desired.peers.iter().filter_map(|node| {
+        let limit = desired.max_lag? / if listed.contains_key(node) { 2 } else { 1 };
+        let connections = primary.connections.iter();
+        let own =
+            connections.filter(|connection| connection.is_named(node) && connection.position().is_some());
+        let lag = own.filter_map(|connection| connection.lag).min();
+        let lag = lag.or(listed.get(node).copied())?;
+        (lag > limit).then(|| (node.clone(), lag))
+    });
+    lags.collect()
 }

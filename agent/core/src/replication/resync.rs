@@ -1,11 +1,16 @@
 //! Gets a replica streaming again: chooses between a start, a rewind and a clone, and backs off after
-//! failures.
+//! failures. A rewind or a clone needs evidence. A timeout or an unexplained failure only repeats the start.
 //!
-//! ```text
-//! start ──▶ start again ──▶ rewind ──▶ rewind again ──▶ clone ──▶ clone again, with a growing backoff
-//! ```
+//! | evidence | action |
+//! |---|---|
+//! | a primary was replaced without a switchover | rewind |
+//! | the data have diverged from the primary's | rewind; after one, clone |
+//! | the rewind has found itself impossible, or was interrupted | clone |
+//! | the server has found its data corrupt | clone |
+//! | the log that continues the data is gone, or cannot be applied | clone |
+//! | there are no data, or the operator has given them up | clone |
 //!
-//! The escalation ends once the replica streams. If it does not after two fresh clones, it needs an operator.
+//! A replica that does not stream after two fresh clones needs an operator.
 
 use alloc::borrow::ToOwned as _;
 use alloc::string::String;
@@ -20,17 +25,11 @@ use super::overwrite::Overwrite;
 use crate::base::Instant;
 
 const BACKOFF: Duration = Duration::from_secs(10);
-/// Maximum number of times that the backoff after a failed clone doubles. Each attempt may fill the disk.
+/// Maximum number of times that a backoff doubles. A clone may fill the disk, and a restart ends the readers.
 const DOUBLINGS_MAX: u32 = 6;
-const STARTS_MAX: u32 = 2;
-const REWINDS_MAX: u32 = 2;
 const CLONES_MAX: u32 = 2;
-/// The timeout for a replica that receives nothing from a live primary, for no known reason.
+/// Time after which a replica that receives nothing from a live primary, for no known reason, is first restarted.
 const STARVATION_TIMEOUT: Duration = Duration::from_secs(5);
-/// The same after a rewind. Only a clone can help then, which may take hours.
-const STARVATION_TIMEOUT_AFTER_REWIND: Duration = Duration::from_secs(30);
-/// The same for a replica that has not finished its start.
-const STARVATION_TIMEOUT_WHILE_STARTING: Duration = Duration::from_secs(60);
 /// Time after which a replica connects to a primary with which it cannot be compared, as it would without xbeat.
 const COMPARE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Age from which a wait for the primary's checkpoint is reported.
@@ -38,19 +37,23 @@ const REPORT_AFTER: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Method {
+    Restart,
     Rewind,
     Clone,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Attempts {
-    failed_starts: u32,
-    failed_rewinds: u32,
+    /// Restarts since the server last streamed.
+    restarts: u32,
     failed_clones: u32,
     /// Finished clones with which the server has not streamed.
     useless_clones: u32,
+    has_failed_to_start: bool,
     /// Set if the last start has found the data corrupt.
     is_corrupt: bool,
+    /// Set if the last rewind has found itself impossible.
+    cannot_rewind: bool,
     /// Set from a rewind until the server streams.
     is_rewound: bool,
     next_at: Instant,
@@ -68,7 +71,7 @@ pub(super) struct Resync {
 }
 
 impl Resync {
-    /// Records an observation. A replica whose own disk hangs does not count as starved, since no resync
+    /// Records an observation. A replica whose own disk hangs does not count as starved, since no restart
     /// would help it.
     pub(super) fn observe(&mut self, observation: &Observation, is_disk_hung: bool, now: Instant) {
         if observation.upstream != self.upstream.0 {
@@ -76,22 +79,21 @@ impl Resync {
         }
         if observation.is_streaming() || observation.primary().is_some() {
             self.attempts.useless_clones = 0;
+            self.attempts.restarts = 0;
             self.attempts.is_rewound = false;
+            self.attempts.cannot_rewind = false;
             self.was_demoted = false;
         }
-        let position = match &observation.server {
-            Server::Replica(replica) => {
-                (replica.awaits_data && !replica.is_streaming).then_some(replica.replayed)
-            }
-            Server::Starting { replayed } => *replayed,
-            Server::Stopped(_) | Server::Unresponsive | Server::Refusing | Server::Primary(_) => None,
-        };
+        let replica = observation
+            .replica()
+            .filter(|replica| replica.awaits_data && !replica.is_streaming);
+        let position = replica.map(|replica| replica.replayed);
         let position = position.filter(|_| is_ready(observation) && !is_disk_hung);
         let unchanged = self.starved.filter(|(before, _)| Some(*before) == position);
         self.starved = unchanged.or(position.map(|position| (position, now)));
     }
 
-    /// Returns the kind of resync that the data need before the server can stream.
+    /// Returns what the server needs before it can stream.
     fn required_method(
         &self,
         observation: &Observation,
@@ -99,32 +101,45 @@ impl Resync {
         now: Instant,
     ) -> Option<Method> {
         let is_stopped = matches!(observation.server, Server::Stopped(_));
-        let needs_rewind = match (observation.data, observation.history()?) {
-            (_, History::Foreign) => return None,
-            _ if overwrite == Overwrite::Forbidden => return None,
-            _ if overwrite == Overwrite::ByClone => return Some(Method::Clone),
-            (Data::Absent, _) | (_, History::Ahead | History::Broken) => return Some(Method::Clone),
-            (Data::Damaged, _) => return is_stopped.then_some(Method::Clone),
-            _ if is_stopped && self.attempts.is_corrupt => return Some(Method::Clone),
-            (Data::Primary, _) if is_stopped && !self.was_demoted => true,
-            _ if is_stopped => self.attempts.failed_starts >= STARTS_MAX,
-            (_, History::Diverged) => true,
-            (_, History::Contained | History::Shared) => self.is_starved(observation, now),
+        let Attempts {
+            has_failed_to_start,
+            is_corrupt,
+            cannot_rewind,
+            is_rewound,
+            restarts,
+            ..
+        } = self.attempts;
+        let rewind = if cannot_rewind || is_rewound {
+            Method::Clone
+        } else {
+            Method::Rewind
         };
-        let may_rewind = self.attempts.failed_rewinds < REWINDS_MAX && !self.attempts.is_rewound;
-        needs_rewind.then_some(if may_rewind { Method::Rewind } else { Method::Clone })
+        match (observation.data, observation.history()?) {
+            (_, History::Foreign) => None,
+            _ if overwrite == Overwrite::Forbidden => None,
+            _ if overwrite == Overwrite::ByClone => Some(Method::Clone),
+            (Data::Absent, _) | (_, History::Ahead | History::Broken) => Some(Method::Clone),
+            (Data::Damaged, _) => is_stopped.then_some(Method::Clone),
+            (Data::Primary, _) if is_stopped && !self.was_demoted && !is_corrupt => Some(rewind),
+            // Only a running server knows where its data end, so a stopped one is started if it can be.
+            (_, History::Diverged | History::Forked) if !is_stopped || has_failed_to_start => Some(rewind),
+            _ if is_stopped => (is_corrupt || cannot_rewind).then_some(Method::Clone),
+            _ => self
+                .has_starved_for(doubled(STARVATION_TIMEOUT, restarts), now)
+                .then_some(Method::Restart),
+        }
     }
 
-    fn is_starved(&self, observation: &Observation, now: Instant) -> bool {
-        let timeout = match (observation.replica(), self.attempts.is_rewound) {
-            (None, _) => STARVATION_TIMEOUT_WHILE_STARTING,
-            (Some(_), true) => STARVATION_TIMEOUT_AFTER_REWIND,
-            (Some(_), false) => STARVATION_TIMEOUT,
-        };
-        self.starved.is_some_and(|(_, since)| now >= since.after(timeout))
+    fn has_starved_for(&self, time: Duration, now: Instant) -> bool {
+        self.starved.is_some_and(|(_, since)| now >= since.after(time))
     }
 
-    /// Returns the rewind or clone that is due now, or the reason why one that is needed does not begin.
+    pub(super) fn notice(&self, now: Instant) -> Option<Notice> {
+        let has_starved_again = self.attempts.restarts > 0 && self.is_starving(now);
+        (has_starved_again || self.has_starved_for(STARVATION_TIMEOUT, now)).then_some(Notice::Starved)
+    }
+
+    /// Returns the restart, rewind or clone that is due now, or the reason why one that is needed does not begin.
     pub(super) fn plan(
         &self,
         observation: &Observation,
@@ -142,7 +157,10 @@ impl Resync {
             // An operator who has removed the data wants another clone.
             Method::Clone if is_exhausted => Err(Some(Notice::ClonesExhausted)),
             _ if now < self.attempts.next_at => Err(None),
-            Method::Rewind if observation.write_block == Some(WriteBlock::DiskFull) => Err(None),
+            Method::Restart | Method::Rewind if observation.write_block == Some(WriteBlock::DiskFull) => {
+                Err(None)
+            }
+            Method::Restart => Ok(Action::Restart),
             Method::Rewind => Ok(Action::Rewind {
                 from: from.to_owned(),
             }),
@@ -195,8 +213,8 @@ impl Resync {
         }
         // Only a server that answers can be compared, but some never will.
         let is_compared = match observation.server {
-            Server::Starting { replayed: None } | Server::Unresponsive => self.attempts.is_rewound,
-            Server::Starting { replayed: Some(_) }
+            Server::Starting { is_replaying: false } | Server::Unresponsive => self.attempts.is_rewound,
+            Server::Starting { is_replaying: true }
             | Server::Refusing
             | Server::Stopped(_)
             | Server::Primary(_)
@@ -212,14 +230,17 @@ impl Resync {
 
     /// Returns whether a replica that does not stream may connect at any moment.
     pub(super) fn is_connecting(&self, now: Instant) -> bool {
-        self.starved
-            .is_none_or(|(_, since)| now < since.after(STARVATION_TIMEOUT))
+        !self.has_starved_for(STARVATION_TIMEOUT, now)
     }
 
-    /// Returns whether the replica has waited for half of the time after which it is rewound.
+    /// Returns whether the replica has waited for half of the time after which it is first restarted.
     pub(super) fn is_starving(&self, now: Instant) -> bool {
-        self.starved
-            .is_some_and(|(_, since)| now >= since.after(STARVATION_TIMEOUT / 2))
+        self.has_starved_for(STARVATION_TIMEOUT / 2, now)
+    }
+
+    pub(super) const fn restarted(&mut self) {
+        self.starved = None;
+        self.attempts.restarts = self.attempts.restarts.saturating_add(1);
     }
 
     pub(super) const fn mark_demoted(&mut self) {
@@ -230,14 +251,7 @@ impl Resync {
         let attempts = &mut self.attempts;
         self.was_demoted = false;
         attempts.is_corrupt = matches!(error, Some(ErrorKind::Corrupt));
-        match error {
-            None => attempts.failed_starts = 0,
-            // The data are not at fault.
-            Some(ErrorKind::NeedsOperator) => {}
-            Some(ErrorKind::Unreachable | ErrorKind::Refused | ErrorKind::Corrupt | ErrorKind::Other) => {
-                attempts.failed_starts += 1
-            }
-        }
+        attempts.has_failed_to_start = error.is_some();
         if error.is_some() {
             attempts.next_at = now.after(BACKOFF);
         }
@@ -245,25 +259,21 @@ impl Resync {
 
     pub(super) const fn rewind_ended(&mut self, error: Option<ErrorKind>, now: Instant) {
         let attempts = &mut self.attempts;
-        let has_failed = error.is_some();
         self.starved = None;
         self.was_demoted = false;
-        attempts.is_rewound = !has_failed;
-        if !has_failed {
-            attempts.failed_rewinds = 0;
-            attempts.failed_starts = 0;
-            return;
-        }
-        let is_permanent = matches!(error, Some(ErrorKind::Corrupt));
-        attempts.failed_rewinds += if is_permanent { REWINDS_MAX } else { 1 };
-        if attempts.failed_rewinds < REWINDS_MAX {
+        attempts.is_rewound = error.is_none();
+        attempts.cannot_rewind = matches!(error, Some(ErrorKind::Corrupt));
+        if attempts.is_rewound {
+            attempts.has_failed_to_start = false;
+            attempts.is_corrupt = false;
+        } else if !attempts.cannot_rewind {
             attempts.next_at = now.after(BACKOFF);
         }
     }
 
     /// Returns `time`, doubled for each failed clone.
     pub(super) fn doubled(&self, time: Duration) -> Duration {
-        time.saturating_mul(1 << self.attempts.failed_clones.min(DOUBLINGS_MAX))
+        doubled(time, self.attempts.failed_clones)
     }
 
     pub(super) fn clone_failed(&mut self, error: ErrorKind, now: Instant) {
@@ -272,7 +282,7 @@ impl Resync {
         // Such a clone was refused before it began, and should follow soon after the fix.
         attempts.failed_clones += u32::from(error != ErrorKind::NeedsOperator);
         // An operator may meanwhile have fixed the cause of the failed rewind.
-        attempts.failed_rewinds = 0;
+        attempts.cannot_rewind = false;
     }
 
     pub(super) fn clone_installed(&mut self) {
@@ -285,6 +295,10 @@ impl Resync {
             ..Self::default()
         };
     }
+}
+
+fn doubled(time: Duration, times: u32) -> Duration {
+    time.saturating_mul(1 << times.min(DOUBLINGS_MAX))
 }
 
 /// Returns whether the upstream can be the source of a rewind or a clone.

@@ -1,5 +1,5 @@
 //! Keeps a server from serving while its data lack the acknowledged watermark, as after its volume was reverted
-//! to a snapshot.
+//! to a snapshot. With `max_lag`, the same holds for an asynchronous replica that the watermark lists.
 
 use core::time::Duration;
 
@@ -62,17 +62,17 @@ impl RevertCheck {
     }
 
     pub(super) fn verdict(&self, observation: &Observation, desired: &DesiredState, now: Instant) -> Verdict {
-        if !desired.is_synchronous || self.may_be_restored {
+        let limits_lag = desired.max_lag.is_some() && observation.data == Data::Replica;
+        if !(desired.is_synchronous || limits_lag) || self.may_be_restored {
             return Verdict::Complete;
         }
         let has_just_started = now < self.stopped_at.after(START_GRACE);
         let is_replaying = observation.replica().is_some() && now < self.replayed.1.after(REPLAY_TIMEOUT);
         let may_answer = matches!(observation.server, Server::Starting { .. } | Server::Unresponsive);
-        let has_watermark = desired.watermarks.newest.kind == WatermarkKind::Acknowledged;
         match &observation.position {
             Some(position) if is_behind(position, desired) && is_replaying => Verdict::Pending,
             Some(position) if is_behind(position, desired) => Verdict::Reverted,
-            None if has_watermark && may_answer && has_just_started => Verdict::Pending,
+            None if is_bound(desired) && may_answer && has_just_started => Verdict::Pending,
             _ if desired.watermarks.is_pending && has_just_started => Verdict::Pending,
             Some(_) | None => Verdict::Complete,
         }
@@ -113,7 +113,14 @@ impl RevertCheck {
     }
 }
 
+/// Returns whether this node needs the position of the watermark.
+fn is_bound(desired: &DesiredState) -> bool {
+    match desired.max_lag {
+        Some(_) => desired.excessive_lag().is_some(),
+        None => desired.watermarks.newest.kind == WatermarkKind::Acknowledged,
+    }
+}
+
 fn is_behind(position: &Position, desired: &DesiredState) -> bool {
-    let newest = &desired.watermarks.newest;
-    newest.kind == WatermarkKind::Acknowledged && position.lacks(&newest.position)
+    is_bound(desired) && position.lacks(&desired.watermarks.newest.position)
 }

@@ -4,7 +4,7 @@
 //! The primary proposes a new one about once a second (`publisher`). The agents exchange it, keep the greatest,
 //! and write it to disk. Nothing waits for that, so a voter may have an older one, or none.
 //!
-//! [`Watermark`] is a wire format of `reports`: change no field.
+//! [`Position`] and [`WatermarkKind`] are wire formats of `reports`: change no field.
 
 use alloc::borrow::ToOwned as _;
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -70,12 +70,23 @@ pub struct Watermark {
     pub unrelated: BTreeSet<String>,
     /// The nodes whose data the operator has given up, until they replicate again.
     pub abandoned: BTreeSet<String>,
+    /// The replicas that have exceeded `max_lag`, with their lag in bytes. They may not serve without the position.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub lags: BTreeMap<String, u64>,
 }
 
 impl Watermark {
     /// Returns the node that the operator has chosen, until it serves.
     pub fn chosen(&self) -> Option<&String> {
         (self.kind == WatermarkKind::Chosen).then_some(&self.node)
+    }
+
+    /// Returns the lag for which `node` may not be promoted.
+    pub fn lag(&self, node: &str) -> Option<u64> {
+        self.lags
+            .get(node)
+            .copied()
+            .filter(|_| self.kind == WatermarkKind::Flushed)
     }
 
     /// Returns a copy that supersedes this watermark.
@@ -90,6 +101,7 @@ impl Watermark {
     pub(super) fn next_era(&self) -> Self {
         Self {
             era: self.era.saturating_add(1),
+            lags: BTreeMap::new(),
             ..self.next()
         }
     }
@@ -140,12 +152,16 @@ impl Watermarks {
         self.own = None;
     }
 
-    /// Records that the data of `node` replace those of all `others`.
+    /// Records that the data of `node` replace those of all `others`. If it only lags behind them, a rewind suffices.
     pub fn choose(&mut self, node: &str, others: BTreeSet<String>) {
+        let unrelated = match self.newest.lag(node) {
+            Some(_) => &self.newest.unrelated,
+            None => &others,
+        };
         self.newest = Watermark {
             kind: WatermarkKind::Chosen,
             node: node.to_owned(),
-            unrelated: others.clone(),
+            unrelated: unrelated.clone(),
             abandoned: others,
             ..self.newest.next_era()
         };
@@ -158,6 +174,7 @@ impl Watermarks {
             newest: Watermark {
                 number: 0,
                 position: Position::default(),
+                lags: self.newest.lags.keys().map(|node| (node.clone(), 0)).collect(),
                 ..self.newest.clone()
             },
             own: None,

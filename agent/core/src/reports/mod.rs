@@ -11,6 +11,7 @@
 //! | `recorder` | turns this node's observations into facts |
 //! | `history`, `lease` | derive a group's history from the facts |
 //! | `fact` | the facts, and how they merge |
+//! | `watermarks` | the wire format of the watermarks |
 
 mod exchange;
 mod fact;
@@ -19,6 +20,7 @@ mod lease;
 mod recorder;
 #[cfg(test)]
 mod tests;
+mod watermarks;
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
@@ -92,10 +94,10 @@ enum Item {
         group: String,
         fact: Fact,
     },
-    /// The sender makes it an item of its own, so a peer learns that it has no newer ones.
+    /// The sender makes it an item of its own, so a peer learns that it has no newer ones. Lags may follow.
     Watermarks {
         sender: u8,
-        newest: GroupWatermarks,
+        newest: BTreeMap<String, watermarks::Fields>,
     },
 }
 
@@ -155,9 +157,8 @@ impl Reports {
         if self.watermarks == newest {
             return true;
         }
-        self.watermarks.clone_from(&newest);
-        let sender = self.exchange.me().raw();
-        let Some(bytes) = encode(&Item::Watermarks { sender, newest }) else {
+        self.watermarks = newest;
+        let Some(bytes) = watermarks::encode(self.exchange.me().raw(), &self.watermarks) else {
             return false;
         };
         self.exchange.add(bytes, Origin::Watermarks, NodeSet::EMPTY);
@@ -252,14 +253,15 @@ impl Reports {
     /// Handles a datagram. Returns the watermarks of the peer, if it completes them.
     pub fn receive(&mut self, peer: NodeId, datagram: &Datagram) -> Option<GroupWatermarks> {
         let bytes = self.exchange.receive(peer, datagram)?;
-        match postcard::from_bytes(&bytes).ok()? {
+        let (item, rest) = postcard::take_from_bytes(&bytes).ok()?;
+        match item {
             Item::Report { report, .. } => {
                 self.peers.insert(peer, report);
                 None
             }
             Item::Watermarks { newest, .. } => {
                 self.watermarks_from.insert(peer);
-                Some(newest)
+                Some(watermarks::decode(newest, rest))
             }
             Item::Fact { group, fact } => {
                 if self.facts.contains_key(&group) {
@@ -271,7 +273,7 @@ impl Reports {
     }
 }
 
-fn encode(item: &Item) -> Option<Vec<u8>> {
+fn encode(item: &impl Serialize) -> Option<Vec<u8>> {
     postcard::to_allocvec(item)
         .ok()
         .filter(|bytes| bytes.len() <= REPORT_MAX)

@@ -203,14 +203,19 @@ fn watermarks_neither_wait_for_a_long_report_nor_starve_it() {
 
 #[test]
 fn the_encoding_of_watermarks_is_stable() {
-    let bytes = encode(&Item::Watermarks {
-        sender: 7,
-        newest: watermarks(9),
-    });
+    const RELEASED: &[u8] = b"\x02\x07\x01\x03web\x03\x09\0\x01a\0\x01\x02\x05\0\0";
+    let mut newest = watermarks(9);
+    assert_eq!(watermarks::encode(7, &newest).unwrap(), RELEASED);
+    newest.get_mut(WEB).unwrap().lags.insert("b".to_owned(), 6);
     assert_eq!(
-        bytes.unwrap(),
-        b"\x02\x07\x01\x03web\x03\x09\0\x01a\0\x01\x02\x05\0\0"
+        watermarks::encode(7, &newest).unwrap(),
+        [RELEASED, b"\x01\x03web\x01\x01b\x06"].concat()
     );
+
+    let mut sender = node(0);
+    sender.publish_watermarks(newest.clone());
+    let datagram = sender.poll(NodeSet::from_iter([id(1)])).unwrap();
+    assert_eq!(node(1).receive(id(0), &datagram), Some(newest));
 }
 
 #[test]

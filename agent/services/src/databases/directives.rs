@@ -61,6 +61,7 @@ impl Directives {
             in_maintenance: self.in_maintenance,
             stall_timeout: self.settings.stall_timeout(),
             recovery_timeout: self.settings.recovery_timeout(),
+            max_lag: self.settings.max_lag(),
             cluster: self.cluster.as_ref().map(|(_, view)| ClusterView {
                 holder: view.holder.clone(),
                 dead: view.dead.clone(),

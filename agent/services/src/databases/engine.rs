@@ -232,6 +232,10 @@ pub(super) trait Engine {
         Ok(Progress::Done)
     }
     async fn demote(&mut self, snapshot: &Self::Snapshot, shutdown: Shutdown) -> ActionResult;
+    /// Stops a replica cleanly, so that it is started again. Not called if the server resyncs itself.
+    async fn stop(&mut self, _snapshot: &Self::Snapshot) -> Result<(), EngineError> {
+        Ok(())
+    }
     async fn kill(&mut self, snapshot: &Self::Snapshot);
     /// Runs low-priority work after `follow` or `lead`. Cancelled when the desired state changes.
     async fn run_housekeeping(&mut self, _snapshot: &Self::Snapshot) {}

@@ -15,7 +15,8 @@ use std::time::Duration;
 
 use agent_api::executor::protocol::ReplicationRole;
 use agent_core::replication::{
-    Action, Controller, Decision, DesiredState, Observation, Phase, Progress, Remote, Server, Stall,
+    Action, Controller, Data, Decision, DesiredState, History, Observation, PersistentState, Phase, Progress,
+    Remote, Server, Stall, Upstream,
 };
 use agent_kernel::clock;
 use tokio::sync::watch;
@@ -264,6 +265,7 @@ impl<E: Engine> Runner<E> {
                 Action::StopWrites => engine.stop_writes(snapshot).await,
                 Action::ResumeWrites => engine.resume_writes(snapshot, &state).await,
                 Action::Demote(shutdown) => engine.demote(snapshot, *shutdown).await,
+                Action::Restart => engine.stop(snapshot).await.map(|()| Progress::Done),
                 Action::Kill => {
                     engine.kill(snapshot).await;
                     Ok(Progress::Done)
@@ -309,7 +311,7 @@ fn begin_job<E: Engine>(
             Some(engine.rewind(snapshot, state))
         }
         Action::Clone { from } => {
-            info!("{name} is being cloned from {from}");
+            info!("{name} is being cloned from {from}, because {}", clone_cause(&inputs.observation, state));
             inputs.resync =
                 Some(ReplicationRole::Cloning { from: from.clone(), done_bytes: 0, total_bytes: 0 });
             Some(engine.clone_upstream(snapshot, state))
@@ -322,6 +324,10 @@ fn begin_job<E: Engine>(
             supervisor.host.tools_cgroup().kill();
             None
         }
+        Action::Restart => {
+            warn!("restarting {name}: it receives nothing from its primary");
+            None
+        }
         Action::Wait
         | Action::Follow { .. }
         | Action::PreparePromotion
@@ -331,6 +337,20 @@ fn begin_job<E: Engine>(
         | Action::ResumeWrites
         | Action::Demote(_)
         | Action::Kill => None,
+    }
+}
+
+/// Returns the evidence on which the controller has decided to clone.
+const fn clone_cause(observation: &Observation, state: &PersistentState) -> &'static str {
+    let history =
+        if let Upstream::Primary { history, .. } = observation.upstream { history } else { History::Shared };
+    match (observation.data, history) {
+        (Data::Absent, _) => "it has no data",
+        _ if state.is_ahead => "its data was given up",
+        (Data::Damaged, _) => "a rewind was interrupted",
+        (_, History::Broken) => "the log that continues its data is gone, or cannot be applied",
+        (Data::Primary, _) | (_, History::Diverged | History::Forked) => "it cannot be rewound",
+        (Data::Replica, _) => "the server has found its data damaged",
     }
 }
 

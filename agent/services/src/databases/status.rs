@@ -4,18 +4,17 @@
 use std::collections::BTreeSet;
 
 use agent_api::executor::protocol::{Commits, ReplicaReport, Replication, ReplicationRole};
-use agent_api::problem::{DatabaseCause, Details, Problem};
+use agent_api::problem::{Bytes, DatabaseCause, Details, Problem};
 use agent_config::value::show_duration;
 use agent_core::replication::{
-    Controller, Data, DesiredState, Failure, Notice, Observation, Phase, Position, Server, Service, Stall,
-    SyncSet, Watermark,
+    Controller, Data, DesiredState, Failure, Lock, Notice, Observation, Phase, Position, Server, Service,
+    Stall, SyncSet, Watermark,
 };
 
 use super::engine::{Description, EngineError, Reason};
 use crate::sequence::Outcome;
 
 const RESYNCING: &str = "its data is being replaced";
-const REVERTED: &str = "its data lacks commits that were acknowledged";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Status {
@@ -114,11 +113,29 @@ impl Reporter<'_> {
         }
     }
 
-    /// Returns the conflict that only an operator, or another node, can resolve.
+    /// Returns why this node's data may not serve.
     fn data_problem(&self) -> Option<Problem> {
+        let primary = self.desired.watermarks.newest.node.clone();
+        match (self.desired.excessive_lag().map(Bytes), &self.controller.report().notice) {
+            (Some(lag), Some(Notice::Reverted(_))) => Some(Details::FailoverBlocked { lag, primary }.into()),
+            (Some(lag), _) if self.inputs.observation.is_streaming() => {
+                Some(Details::MaxLagExceeded { lag }.into())
+            }
+            (_, notice) => self.conflict(notice.as_ref()?),
+        }
+    }
+
+    const fn missing_commits(&self) -> &'static str {
+        match self.desired.max_lag {
+            Some(_) => "its data lacks more than `max_lag` allows",
+            None => "its data lacks commits that were acknowledged",
+        }
+    }
+
+    /// Returns the conflict that only an operator, or another node, can resolve.
+    fn conflict(&self, notice: &Notice) -> Option<Problem> {
         let observation = &self.inputs.observation;
         let watermarks = &self.desired.watermarks;
-        let notice = self.controller.report().notice.as_ref()?;
         let details = if let Notice::Reverted(position) = notice {
             Details::DataReverted {
                 local: self.describe(Some(position)),
@@ -151,7 +168,7 @@ impl Reporter<'_> {
     fn is_unwritable(&self) -> bool {
         let report = self.controller.report();
         let is_blocked = self.inputs.observation.write_block.is_some()
-            || matches!(report.notice, Some(Notice::ReadOnly | Notice::WritersLocked));
+            || matches!(report.notice, Some(Notice::ReadOnly | Notice::WritersLocked(Lock::Table)));
         self.controller.phase() == Phase::Primary && (is_blocked || report.stall.is_some())
     }
 
@@ -166,7 +183,7 @@ impl Reporter<'_> {
             }
             Failure::Resyncing => RESYNCING.to_owned(),
             Failure::PeerNewer(node) => peer_is_newer(node),
-            Failure::Reverted => REVERTED.to_owned(),
+            Failure::Reverted => self.missing_commits().to_owned(),
             Failure::PeerChosen(node) => format!(
                 "the operator has chosen the data of {node}. If that cannot serve, `xbeat resync` with `--from {}` reverses the choice",
                 self.desired.node
@@ -246,13 +263,17 @@ impl Reporter<'_> {
         // A full disk also fails the probe, but the engine's message has the remedy.
         let is_explained = self.inputs.observation.write_block.is_some();
         let local_stall = report.stall.filter(|stall| stall.is_local() && !is_explained);
+        // Starvation is only the effect of any other cause.
+        let notice =
+            report.notice.as_ref().map(|notice| Reason::new(notice_cause(notice), self.notice(notice)));
         let causes = [
             local_stall.map(|stall| Reason::new(stall_cause(stall), self.stall(stall))),
             description.problem.clone(),
             report.stall.map(|stall| Reason::new(stall_cause(stall), self.stall(stall))),
-            report.notice.as_ref().map(|notice| Reason::new(notice_cause(notice), self.notice(notice))),
+            notice.clone().filter(|_| report.notice != Some(Notice::Starved)),
             last_error,
             description.hint.clone(),
+            notice,
         ];
         causes.into_iter().flatten().next()
     }
@@ -300,7 +321,11 @@ impl Reporter<'_> {
         let node = &self.desired.node;
         match notice {
             Notice::LoginRefused => "its server refuses new connections: check its log and its connection limit".to_owned(),
-            Notice::WritersLocked => format!(
+            Notice::WritersLocked(Lock::Row) => format!(
+                "a session waits for a locked row, and no transaction commits. Other rows can be written: {}",
+                description.unblock_remedy
+            ),
+            Notice::WritersLocked(Lock::Table) => format!(
                 "no transaction commits, and writers are blocked. This causes no failover: {}",
                 description.unblock_remedy
             ),
@@ -322,8 +347,9 @@ impl Reporter<'_> {
             ),
             Notice::PeerNewer(peer) => format!("its server was restarted, and stays read-only because {peer} has newer data: `xbeat maintenance off` lets {peer} serve"),
             Notice::NoCheckpoint(peer) => format!("its resync waits for the first checkpoint of the primary on {peer}"),
+            Notice::Starved => "the replica receives nothing from its primary, although its data can continue: see its server's log".to_owned(),
             Notice::Ahead => format!("{node} may have transactions that the primary lacks, so it waits until you choose a copy with `xbeat resync`"),
-            Notice::Reverted(_) => REVERTED.to_owned(),
+            Notice::Reverted(_) => self.missing_commits().to_owned(),
             Notice::ClonesExhausted => "the replica still cannot replicate after a fresh clone: fix the error in its log, then run \
                                         `systemctl restart xbeat-executor`"
                 .to_owned(),
@@ -344,7 +370,7 @@ const fn stall_cause(stall: Stall) -> DatabaseCause {
 const fn notice_cause(notice: &Notice) -> DatabaseCause {
     match notice {
         Notice::LoginRefused => DatabaseCause::ConnectionsRefused,
-        Notice::WritersLocked => DatabaseCause::WritersLocked,
+        Notice::WritersLocked(_) => DatabaseCause::WritersLocked,
         Notice::ReadOnly => DatabaseCause::ReadOnly,
         Notice::NameTaken(_) => DatabaseCause::ReplicaNameTaken,
         Notice::Unconfirmed(_) => DatabaseCause::CommitsUnconfirmed,
@@ -353,6 +379,7 @@ const fn notice_cause(notice: &Notice) -> DatabaseCause {
         Notice::PeerUnreachable(_) => DatabaseCause::PeerUncompared,
         Notice::PeerNewer(_) => DatabaseCause::PeerNewer,
         Notice::NoCheckpoint(_) => DatabaseCause::AwaitsCheckpoint,
+        Notice::Starved => DatabaseCause::ReplicaStarved,
         Notice::Ahead => DatabaseCause::DataConflict,
         Notice::Reverted(_) => DatabaseCause::CommitsMissing,
         Notice::ClonesExhausted => DatabaseCause::ClonesExhausted,

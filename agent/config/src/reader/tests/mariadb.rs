@@ -35,6 +35,7 @@ fn defaults_apply_and_every_key_is_parsed() {
     let expected = Mariadb {
         stall_timeout: None,
         recovery_timeout: None,
+        max_lag: None,
         dialect: Dialect::Mariadb,
         directory: "/var/lib/mysql".into(),
         synchronous: false,
@@ -49,6 +50,7 @@ fn defaults_apply_and_every_key_is_parsed() {
     let expected = Mariadb {
         stall_timeout: None,
         recovery_timeout: None,
+        max_lag: None,
         dialect: Dialect::Mariadb,
         directory: "/srv/db".into(),
         synchronous: true,

@@ -45,6 +45,7 @@ fn the_example_file_is_complete() {
     let expected = Postgresql {
         stall_timeout: None,
         recovery_timeout: None,
+        max_lag: None,
         directory: "/var/lib/postgresql/15/main".into(),
         synchronous: true,
         role: "xbeat".to_owned(),
@@ -103,6 +104,10 @@ fn a_mistake_gives_one_error() {
         ("role = \"\"", "role", "1 to 63 letters"),
         ("synchronous = \"on\"", "synchronous", "true or false"),
         ("recovery_timeout = \"1s\"", "1s", "needs `synchronous = true`"),
+        ("max_lag = \"5s\"", "5s", "is not a size"),
+        ("max_lag = 0", "max_lag", "is not a size"),
+        ("max_lag = \"99999999999TB\"", "TB", "is not a size"),
+        ("synchronous = true\nmax_lag = \"16MB\"", "16MB", "is for asynchronous replication"),
         ("unit = \"a/b\"", "a/b", "not the name of a unit"),
         ("user = \"root\"", "root", "as in user = \"postgres\""),
         ("user = \"\"", "user", "is empty"),

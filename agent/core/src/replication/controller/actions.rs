@@ -123,7 +123,7 @@ impl Controller {
         let plan = from.and_then(|from| self.resync.plan(observation, from, overwrite, now));
         match (plan, &observation.server) {
             (Some(Ok(action)), _) => {
-                if let Some(from) = from {
+                if let Some(from) = from.filter(|_| action != Action::Restart) {
                     self.publisher
                         .resync_begins(from, observation.upstream_position.as_ref(), desired);
                 }
@@ -144,7 +144,8 @@ impl Controller {
             }),
             _ if matches!(observation.data, Data::Absent | Data::Damaged) => Decision::wait(POLL_STEADY),
             (plan, _) => {
-                self.report.notice = self.report.notice.take().or(plan.and_then(Result::err).flatten());
+                let notice = self.report.notice.take().or(plan.and_then(Result::err).flatten());
+                self.report.notice = notice.or(self.resync.notice(now));
                 self.stream(may_restart, observation, desired, now)
             }
         }

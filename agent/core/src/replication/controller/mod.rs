@@ -7,7 +7,7 @@
 //!     │    └─────────┘  fails, or      └───────────┘         cancelled │    └─────────┘            │
 //!     │      │     ▲    loses the group                                │         │ loses the group │
 //!     │      │     └─────────────────────────────────────────────── ┌──────────┐ │                 │
-//!     │      │ diverged, or starved           demoted in place      │ Demoting │◀┘                 │
+//!     │      │ diverged, or broken            demoted in place      │ Demoting │◀┘                 │
 //!     │      ▼                                                      └──────────┘                   │
 //!     │   ┌───────────┐  done, or failed  ┌─────────┐   shut down, or killed │                     │
 //!     │   │ Resyncing │ ◀───────────────▶ │ Stopped │ ◀──────────────────────┘                     │
@@ -51,8 +51,6 @@ use crate::base::Instant;
 /// The timeout for a first clone that makes no progress. Its source may first write a checkpoint, and it may
 /// end with a recovery.
 const CLONE_STALL_TIMEOUT: Duration = Duration::from_secs(600);
-/// Timeout for a rewind, whose progress cannot be observed.
-const REWIND_TIMEOUT: Duration = Duration::from_secs(3600);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Phase {
@@ -309,8 +307,13 @@ impl Controller {
         self.was_stalled = false;
         self.report.is_last_resort = desired.holder().is_none();
         let (transfer, timeout, interval) = match &mut self.job {
-            Some(Job::Rewind(transfer)) => (transfer, REWIND_TIMEOUT, POLL_CHANGING),
-            Some(Job::Clone(transfer)) => (transfer, self.resync.doubled(CLONE_STALL_TIMEOUT), POLL_STEADY),
+            // Its progress cannot be observed, and only a clone can follow an aborted one.
+            Some(Job::Rewind(transfer)) => (transfer, None, POLL_CHANGING),
+            Some(Job::Clone(transfer)) => (
+                transfer,
+                Some(self.resync.doubled(CLONE_STALL_TIMEOUT)),
+                POLL_STEADY,
+            ),
             Some(Job::Cloned) if desired.goal == Goal::Replica && !desired.in_maintenance => {
                 self.job = Some(Job::Install);
                 self.state.is_ahead = false;
@@ -326,7 +329,7 @@ impl Controller {
         let has_moved = desired
             .expected_upstream()
             .is_some_and(|node| *node != transfer.from);
-        let is_stalled = now >= transfer.progress.1.after(timeout);
+        let is_stalled = timeout.is_some_and(|timeout| now >= transfer.progress.1.after(timeout));
         Decision::new(
             if has_moved || is_stalled {
                 Action::AbortResync
@@ -481,6 +484,7 @@ impl Controller {
                     progress: (0, now),
                 }))
             }
+            Action::Restart => self.resync.restarted(),
             // An interrupted start does not count as a failure.
             Action::Demote(_) | Action::Kill => {
                 self.job = None;

@@ -6,7 +6,7 @@ use super::{Controller, Phase};
 use crate::base::Instant;
 use crate::replication::decision::{Failure, Notice, Report, Service, Stall};
 use crate::replication::desired::{DesiredState, Goal};
-use crate::replication::observation::{Data, Observation, Server};
+use crate::replication::observation::{Data, Lock, Observation, Server};
 use crate::replication::state::SyncSet;
 
 /// Time that other nodes get to replace a hung primary, before it is restarted in place.
@@ -138,12 +138,15 @@ impl Controller {
         if self.phase != Phase::Primary {
             return;
         }
-        if self.health.is_locked(now) {
-            self.report.notice = Some(Notice::WritersLocked);
-        }
-        if self.report.notice.is_none() && self.health.is_login_refused(now) {
-            self.report.notice = Some(Notice::LoginRefused);
-        }
+        let lock = self.health.blocking_lock(now);
+        let notices = [
+            lock.filter(|lock| *lock == Lock::Table)
+                .map(Notice::WritersLocked),
+            self.report.notice.take(),
+            self.health.is_login_refused(now).then_some(Notice::LoginRefused),
+            lock.map(Notice::WritersLocked),
+        ];
+        self.report.notice = notices.into_iter().flatten().next();
         // A restart helps neither a disk nor a standby.
         let needs_restart = matches!(stall, Some(Stall::Unresponsive | Stall::Login | Stall::Log));
         if needs_restart

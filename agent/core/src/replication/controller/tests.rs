@@ -12,7 +12,7 @@ use crate::base::Instant;
 use crate::replication::decision::{Action, Failure, Notice, Report, Service, Shutdown, Stall};
 use crate::replication::desired::{ClusterView, DesiredState, Goal};
 use crate::replication::observation::{
-    Capabilities, Connection, Data, Dataset, ErrorKind, History, Hold, Observation, Peer, PrimaryState,
+    Capabilities, Connection, Data, Dataset, ErrorKind, History, Hold, Lock, Observation, Peer, PrimaryState,
     Probes, Progress, Readiness, ReplicaState, Role, Server, Upstream, Wait, WriteBlock,
 };
 use crate::replication::state::PersistentState;
@@ -41,6 +41,7 @@ fn primary(position: u64, replica: Option<u64>) -> PrimaryState {
         sent: Some(position),
         flushed: Some(flushed),
         replayed: Some(flushed),
+        lag: position.checked_sub(flushed),
     });
     PrimaryState {
         position,
@@ -105,6 +106,7 @@ impl Node {
             in_maintenance: false,
             stall_timeout: Duration::from_secs(30),
             recovery_timeout: None,
+            max_lag: None,
             watermarks: Watermarks::default(),
             cluster: Some(ClusterView {
                 holder: Some(holder),
@@ -555,21 +557,22 @@ fn hung_logins_cause_no_failover_while_commits_advance() {
 #[test]
 fn locked_writers_are_reported_only_without_commits_and_cause_no_failover() {
     let mut node = Node::serving();
-    // Columns: time in seconds, commits, a writer waits, it is reported.
+    // Columns: time in seconds, commits, the lock that a writer waits for, it is reported.
     #[rustfmt::skip]
     let table = [
-        (100, 0, false, false),
-        (101, 0, true,  false),
-        (106, 1, true,  false),
-        (111, 1, true,  true),
-        (900, 1, true,  true),
-        (901, 1, false, false),
+        (100, 0, None,              false),
+        (101, 0, Some(Lock::Row),   false),
+        (106, 1, Some(Lock::Row),   false),
+        (111, 1, Some(Lock::Row),   true),
+        (112, 1, Some(Lock::Table), false),
+        (900, 1, Some(Lock::Table), true),
+        (901, 1, None,              false),
     ];
-    for (seconds, commits, has_blocked_writer, is_reported) in table {
+    for (seconds, commits, awaited_lock, is_reported) in table {
         node.observation.commits = commits;
         node.lead(
             PrimaryState {
-                has_blocked_writer,
+                awaited_lock,
                 ..primary(100, Some(100))
             },
             seconds * 1000,
@@ -577,7 +580,7 @@ fn locked_writers_are_reported_only_without_commits_and_cause_no_failover() {
         let report = node.report();
         assert_eq!(
             report.notice,
-            is_reported.then_some(Notice::WritersLocked),
+            awaited_lock.filter(|_| is_reported).map(Notice::WritersLocked),
             "{seconds}"
         );
         assert!(
@@ -608,7 +611,7 @@ fn a_long_recovery_gives_way_only_to_an_in_sync_replica_and_not_twice_in_a_row()
         let mut node = Node::serving();
         node.desired.recovery_timeout = Some(Duration::from_secs(1));
         change(&mut node);
-        node.observation.server = Server::Starting { replayed: None };
+        node.observation.server = Server::Starting { is_replaying: false };
         for (millis, expected) in [(3000, false), (3900, false), (4000, gives_way)] {
             node.step(millis);
             assert_eq!(node.report().is_last_resort, expected, "{case} at {millis}");
@@ -620,7 +623,7 @@ fn a_long_recovery_gives_way_only_to_an_in_sync_replica_and_not_twice_in_a_row()
         for (millis, expected) in [(60_000, false), (700_000, gives_way)] {
             node.observation.server = Server::Refusing;
             node.step(millis);
-            node.observation.server = Server::Starting { replayed: None };
+            node.observation.server = Server::Starting { is_replaying: false };
             node.step(millis);
             node.step(millis + 5000);
             assert_eq!(node.report().is_last_resort, expected, "{case} at {millis}");
@@ -760,29 +763,35 @@ fn data_that_was_seen_ahead_is_never_resynced_until_the_primary_has_it() {
 }
 
 #[test]
-fn resync_escalates_and_never_loops() {
+fn a_failure_leads_to_a_clone_only_with_evidence_and_clones_never_loop() {
+    use ErrorKind::{Corrupt, Other};
+    use History::{Diverged, Shared};
     let mut node = Node::new(ON_DISK, Goal::Replica, Server::Stopped(Hold::None), Data::Replica);
-    node.observation.upstream = upstream(History::Shared);
     let start = Action::Start {
         role: Role::Replica,
         upstream: None,
     };
-    let failed = Err(ErrorKind::Other);
     let rewind = Action::Rewind { from: beta() };
     let clone = Action::Clone { from: beta() };
-    for (seconds, expected) in [
-        (0, &start),
-        (9, &Action::Wait),
-        (10, &start),
-        (20, &rewind),
-        (30, &rewind),
-        (30, &clone),
-        (39, &Action::Wait),
-        (40, &rewind),
-    ] {
+    // Columns: time in seconds, the history, the action, and how it fails.
+    #[rustfmt::skip]
+    let table = [
+        (0,   Shared,   &start,        Other),
+        (9,   Shared,   &Action::Wait, Other),
+        (10,  Shared,   &start,        Other),
+        (900, Shared,   &start,        Other),
+        (910, Diverged, &rewind,       Other),
+        (920, Diverged, &rewind,       Other),
+        (930, Diverged, &rewind,       Corrupt),
+        (930, Diverged, &clone,        Other),
+        (940, Shared,   &start,        Corrupt),
+        (950, Shared,   &clone,        Other),
+    ];
+    for (seconds, history, expected, error) in table {
+        node.observation.upstream = upstream(history);
         assert_eq!(node.step(seconds * 1000), *expected, "{seconds}");
         node.controller
-            .job_finished(failed, &node.desired, at(seconds * 1000));
+            .job_finished(Err(error), &node.desired, at(seconds * 1000));
     }
 
     let mut node = Node::new(ON_DISK, Goal::Replica, replica(false), Data::Replica);
@@ -828,7 +837,7 @@ fn clone_timeout_grows_after_a_failure() {
 }
 
 #[test]
-fn starved_replica_is_rewound_unless_its_disk_is_full() {
+fn starved_replica_is_only_restarted_at_growing_intervals_unless_its_disk_is_full() {
     let mut node = Node::new(ON_DISK, Goal::Replica, replica(false), Data::Replica);
     node.observation.upstream = upstream(History::Shared);
     assert_eq!(
@@ -838,7 +847,12 @@ fn starved_replica_is_rewound_unless_its_disk_is_full() {
     node.observation.write_block = Some(WriteBlock::DiskFull);
     assert_eq!(node.step(5000), follow(Some(beta())));
     node.observation.write_block = None;
-    assert_eq!(node.step(5001), Action::Rewind { from: beta() });
+    let restarts: Vec<u64> = (6..1000)
+        .filter(|seconds| node.step(seconds * 1000) != follow(Some(beta())))
+        .collect();
+    assert_eq!(restarts, [6, 17, 38, 79, 160, 321, 642, 963]);
+    assert_eq!(node.report().notice, Some(Notice::Starved));
+    assert_eq!(node.step(2_000_000), Action::Restart);
 }
 
 #[test]
@@ -855,7 +869,7 @@ fn starved_replica_gets_sigcont_first_and_a_hung_disk_does_not_count() {
         assert!(matches!(node.step(millis), Action::Follow { .. }), "{millis}");
         assert_eq!(node.report().needs_sigcont, must_wake, "{millis}");
     }
-    assert_eq!(node.step(26_000), Action::Rewind { from: beta() });
+    assert_eq!(node.step(26_000), Action::Restart);
 }
 
 #[test]

@@ -33,7 +33,7 @@ pub(super) enum ResyncError {
     #[error("maintenance mode is on: run `xbeat maintenance off` first")]
     Maintenance,
     #[error(
-        "the copies of {0} are not in conflict: `xbeat status` shows neither replica_ahead nor data_reverted"
+        "the copies of {0} are not in conflict: `xbeat status` shows no replica_ahead, data_reverted or failover_blocked"
     )]
     NoConflict(String),
     #[error("{node} has none of the copies in conflict: choose one of {}", .candidates.join(", "))]
@@ -172,7 +172,7 @@ impl MainLoop {
         let view = inputs.snapshot.groups.get(group.index()).copied().unwrap_or_default();
         let status = inputs.status();
         let conflicts = status.problem_details.iter().filter(|problem| {
-            matches!(problem.code, Known(Code::ReplicaAhead | Code::DataReverted))
+            matches!(problem.code, Known(Code::ReplicaAhead | Code::DataReverted | Code::FailoverBlocked))
                 && problem.subject.group.as_deref() == Some(settings.group_name(group))
         });
         let mut candidates: BTreeSet<String> = if earlier_choice {

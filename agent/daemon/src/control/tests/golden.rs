@@ -99,6 +99,7 @@ pub(crate) fn postgresql() -> ServiceSettings {
     let kind = ServiceKind::Postgresql(Postgresql {
         stall_timeout: None,
         recovery_timeout: None,
+        max_lag: None,
         directory: "/var/lib/postgresql/15/main".into(),
         synchronous: true,
         role: "xbeat".to_owned(),

@@ -1,5 +1,7 @@
 //! Queries the process list and the semi-synchronous replication counters of a primary.
 
+use agent_core::replication::Lock;
+
 use super::dialect;
 use super::wire::{QUERY_TIMEOUT, Row, Session, WireError};
 
@@ -38,8 +40,8 @@ pub(super) struct Activity {
     pub(super) backup_request: Option<u64>,
     /// Set if a client is waiting for a `BACKUP STAGE` lock.
     pub(super) is_blocked_by_backup: bool,
-    /// Set if a write is waiting for a lock.
-    pub(super) has_blocked_writer: bool,
+    /// The widest lock for which a write is waiting.
+    pub(super) awaited_lock: Option<Lock>,
     /// A session whose statement has run for seconds and modified many rows.
     pub(super) long_write: Option<u64>,
 }
@@ -71,7 +73,7 @@ impl Activity {
         let awaits_row = sessions_of_kind("long").next().is_some()
             && session.row(ROW_LOCK_WAITS).await?.number::<u64>("count") > Some(0);
         Ok(Self {
-            has_blocked_writer: awaits_table || awaits_row,
+            awaited_lock: awaits_table.then_some(Lock::Table).or(awaits_row.then_some(Lock::Row)),
             replica_session: peer_value("feed", "newest").filter(|_| semi_sync_clients > 0),
             other_semi_sync_clients: semi_sync_clients
                 .saturating_sub(peer_value("feed", "count").unwrap_or_default()),

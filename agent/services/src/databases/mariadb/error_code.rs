@@ -25,6 +25,11 @@ impl ErrorCode {
         rest.split([' ', ':']).next()?.parse().ok().map(Self)
     }
 
+    /// Returns whether the error says nothing about the data: a full disk, no memory, a lock, or a killed thread.
+    pub(super) const fn is_passing(self) -> bool {
+        matches!(self.0, 3 | 1021 | 1026 | 1037 | 1041 | 1053 | 1114 | 1205 | 1213 | 1317 | 1927)
+    }
+
     /// Returns a description of a common error. MariaDB and MySQL share these numbers.
     const fn meaning(self) -> Option<&'static str> {
         Some(match self.0 {

@@ -15,6 +15,14 @@ type Origin = (u128, String);
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct GtidSet(BTreeMap<Origin, Vec<(u64, u64)>>);
 
+pub(super) fn format_uuid(uuid: u128) -> String {
+    let mut text = format!("{uuid:032x}");
+    for index in [20, 16, 12, 8] {
+        text.insert(index, '-');
+    }
+    text
+}
+
 /// Parses a server UUID.
 pub(super) fn parse_uuid(uuid: &str) -> Option<u128> {
     u128::from_str_radix(&uuid.trim().replace('-', ""), 16).ok()
@@ -53,6 +61,19 @@ impl GtidSet {
             .iter()
             .filter(|(origin, ranges)| !ranges.iter().all(|range| other.contains(origin, *range)));
         missing.map(|((server, _), _)| *server)
+    }
+
+    /// Returns the untagged transactions of `server` that are in this set, but not in `other`.
+    pub(super) fn ranges_missing_from(&self, other: &Self, server: u128) -> Vec<(u64, u64)> {
+        let origin = (server, String::new());
+        let mut missing = self.0.get(&origin).cloned().unwrap_or_default();
+        for &(from, to) in other.0.get(&origin).into_iter().flatten() {
+            let parts = missing.into_iter().flat_map(|(first, last)| {
+                [(first, last.min(from.saturating_sub(1))), (first.max(to.saturating_add(1)), last)]
+            });
+            missing = parts.filter(|(first, last)| first <= last).collect();
+        }
+        missing
     }
 
     fn contains(&self, origin: &Origin, (first, last): (u64, u64)) -> bool {
@@ -116,6 +137,12 @@ mod tests {
             assert_eq!(set(text).count(), count, "{text}");
         }
         assert_eq!(set("A:1-5:admin:9,A:6").untagged_ranges(), [GtidRange { server: 1, first: 1, last: 6 }]);
+    }
+
+    #[test]
+    fn missing_ranges_are_those_of_one_server() {
+        let missing = set("A:1-9:12,B:1-20").ranges_missing_from(&set("A:1-3:5-7:13"), 1);
+        assert_eq!(missing, [(4, 4), (8, 9), (12, 12)]);
     }
 
     #[test]

@@ -26,6 +26,7 @@ const MYSQL_COLUMNS: &str = "@@log_bin AND @@gtid_mode = 'ON' AS logs, @@log_rep
      @@GLOBAL.gtid_executed AS executed";
 /// Returned by MySQL for the variables of a plugin that is not loaded.
 const ER_UNKNOWN_SYSTEM_VARIABLE: u16 = 1193;
+const ER_GTID_STRICT_OUT_OF_ORDER: u16 = 1950;
 /// I/O thread errors (MariaDB, MySQL) that mean the primary has no binary log at the replica's position.
 const BINLOG_MISSING_ERRORS: [u16; 2] = [1236, 13114];
 /// I/O thread errors (MariaDB, MySQL) that mean an event could not be queued, because of a bad checksum or a
@@ -56,6 +57,8 @@ pub(super) struct ServerInfo {
     pub(super) replicated: u64,
     /// The last applied GTID (MariaDB only).
     pub(super) last_gtid: Option<Gtid>,
+    /// `gtid_slave_pos` (MariaDB only).
+    pub(super) resumes_after: Option<Gtid>,
     pub(super) history: GtidHistory,
     /// Set if commits wait for a replica's acknowledgement.
     pub(super) is_semi_sync_source: bool,
@@ -82,6 +85,8 @@ pub(super) struct ReplicaStatus {
     pub(super) is_by_position: bool,
     /// The received GTIDs, in the server's text form. MariaDB forgets them on restart.
     pub(super) received: String,
+    /// The primary's binary log file that the I/O thread reads, and its position there.
+    pub(super) read_position: (String, u64),
     /// `Seconds_Behind_Source`.
     pub(super) lag: Duration,
     /// The configured replication delay (`SQL_Delay`).
@@ -134,6 +139,10 @@ impl ReplicaStatus {
             is_applier_running: row.is_on(&format!("{replica}_SQL_Running")),
             is_by_position: row.text("Using_Gtid") == "No",
             received: row.text(received).to_owned(),
+            read_position: (
+                row.text(&format!("{source}_Log_File")).to_owned(),
+                row.number(&format!("Read_{source}_Log_Pos")).unwrap_or_default(),
+            ),
             lag: seconds(&format!("Seconds_Behind_{source}")),
             delay: seconds("SQL_Delay"),
             apply_error: error("Last_SQL_Errno"),
@@ -209,10 +218,18 @@ impl ServerInfo {
         ];
         let [state, row, commits] =
             session.pipeline(QUERY_TIMEOUT, statements.each_ref().map(String::as_str)).await?;
-        let replica_status = state?.first().map(|row| ReplicaStatus::from_row(row, syntax));
+        let mut replica_status = state?.first().map(|row| ReplicaStatus::from_row(row, syntax));
         let row = row?.pop().unwrap_or_default();
         let GtidProgress { position, applied, replicated, last_gtid, history } =
             read(&row, replica_status.as_ref().map_or("", |replica_status| &replica_status.received));
+        let resumes_after = Gtid::latest(row.text("received"));
+        if let Some(status) = replica_status
+            .as_mut()
+            .filter(|_| last_gtid.map(|gtid| gtid.sequence) == resumes_after.map(|gtid| gtid.sequence))
+        {
+            // The local transactions that were in the applier's way have been removed.
+            status.apply_error.take_if(|error| error.0 == ER_GTID_STRICT_OUT_OF_ORDER);
+        }
         let commits = match commits {
             Err(error) if error.code() == Some(ER_UNKNOWN_SYSTEM_VARIABLE) => None,
             rows => rows?.pop(),
@@ -234,6 +251,7 @@ impl ServerInfo {
             applied,
             replicated,
             last_gtid,
+            resumes_after,
             history,
             is_semi_sync_source: is_on("waits"),
             is_semi_sync_replica: is_on("confirms"),

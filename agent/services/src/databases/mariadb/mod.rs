@@ -1,30 +1,33 @@
 //! Implements the engine for MariaDB and MySQL.
 //!
 //! ```text
-//! observe          builds the controller's observation of the local server
-//! describe         builds the status shown to the operator
-//! replication_lag  estimates the replica's lag and the failover time
-//! primary          actions on a primary, including demotion
-//! replica          actions on a replica, and its comparison with the primary
-//! promotion        prepares a replica for promotion
-//! relay_log        applies the relay log of a restarted MariaDB
-//! rewind           rolls back a former primary's unacknowledged commits
-//! clone            replaces the data with a clone of the primary
-//! server           starts and stops the server
-//! inspection       finds settings and tables that would lose data or break replication
-//! peer             polls the other node's server
-//! statements       SQL statements that change the replication role
-//! events           enables scheduled events after a promotion
-//! info, activity   query the replication status, and the sessions of a primary
-//! schema, version  list the user tables, and check the server version
-//! history          compares GTID histories, using `gtid` (MariaDB) or `gtid_set` (MySQL)
-//! instance         locates the server's files, socket and OS user
-//! data_directory   reads the on-disk state
-//! options          parses the user's option files
-//! option_files     writes xbeat's option files, which determine the role at startup
-//! login            connects to a server, using `wire` (protocol) and `auth` (password scrambles)
-//! error_code       reports server errors without their message text
-//! dialect          syntax differences between MariaDB and MySQL
+//! observe             builds the controller's observation of the local server
+//! describe            builds the status shown to the operator
+//! replication_lag     estimates the replica's lag and the failover time
+//! binary_logs         measures that lag in bytes
+//! primary             actions on a primary, including demotion
+//! replica             actions on a replica, and its comparison with the primary
+//! local_transactions  keeps a replica replicating after FLUSH, ANALYZE or OPTIMIZE
+//! promotion           prepares a replica for promotion
+//! relay_log           applies the relay log of a restarted MariaDB
+//! rewind              rolls back a former primary's unacknowledged commits
+//! clone               replaces the data with a clone of the primary
+//! server              starts and stops the server
+//! start_failure       reads whether a start has failed because of the data
+//! inspection          finds settings and tables that would lose data or break replication
+//! peer                polls the other node's server
+//! statements          SQL statements that change the replication role
+//! events              enables scheduled events after a promotion
+//! info,               activity   query the replication status, and the sessions of a primary
+//! schema,             version  list the user tables, and check the server version
+//! history             compares GTID histories, using `gtid` (MariaDB) or `gtid_set` (MySQL)
+//! instance            locates the server's files, socket and OS user
+//! data_directory      reads the on-disk state
+//! options             parses the user's option files
+//! option_files        writes xbeat's option files, which determine the role at startup
+//! login               connects to a server, using `wire` (protocol) and `auth` (password scrambles)
+//! error_code          reports server errors without their message text
+//! dialect             syntax differences between MariaDB and MySQL
 //! ```
 //!
 //! A server always starts read-only, with replication stopped. Its option file determines what crash
@@ -33,6 +36,7 @@
 
 mod activity;
 mod auth;
+mod binary_logs;
 mod clone;
 mod data_directory;
 mod describe;
@@ -45,6 +49,7 @@ mod history;
 mod info;
 pub(super) mod inspection;
 mod instance;
+mod local_transactions;
 mod login;
 mod observe;
 mod option_files;
@@ -58,6 +63,7 @@ mod replication_lag;
 mod rewind;
 mod schema;
 mod server;
+mod start_failure;
 mod statements;
 mod version;
 mod wire;
@@ -67,7 +73,7 @@ use std::rc::Rc;
 use agent_config::services::{Mariadb, ServiceKind};
 use agent_core::Instant;
 use agent_core::replication::{
-    Capabilities, Observation, PersistentState, Position, Role, Shutdown, Upstream,
+    Capabilities, Observation, PersistentState, Position, Progress, Role, Shutdown, Upstream,
 };
 use agent_kernel::cgroup;
 use futures_util::future::OptionFuture;
@@ -110,6 +116,8 @@ pub(super) struct MariadbEngine {
     blocking_write: Option<u64>,
     /// The lag of the replica, whichever node it runs on.
     lag_estimator: LagEstimator,
+    byte_lag: binary_logs::ByteLag,
+    local_transactions: local_transactions::Review,
     inspector: Inspector,
     discarded: Watcher<Instance>,
 }
@@ -175,6 +183,8 @@ impl Engine for MariadbEngine {
             blocking_write: None,
             login_read_at: Instant::ZERO,
             lag_estimator: LagEstimator::default(),
+            byte_lag: binary_logs::ByteLag::default(),
+            local_transactions: local_transactions::Review::default(),
             inspector: Inspector::default(),
             discarded: Watcher::new(),
         }
@@ -195,6 +205,9 @@ impl Engine for MariadbEngine {
 
     async fn observe_upstream(&mut self, snapshot: &mut Snapshot, _: &str) -> Upstream {
         snapshot.has_upstream = true;
+        if self.local_transactions.is_excused(snapshot) {
+            return Upstream::Unknown;
+        }
         self.replica.compare(snapshot)
     }
 
@@ -247,6 +260,9 @@ impl Engine for MariadbEngine {
         may_restart: bool,
         state: &PersistentState,
     ) -> ActionResult {
+        if self.local_transactions.resolve_own(snapshot, state.is_ahead).await == Progress::Pending {
+            return Ok(Progress::Pending);
+        }
         self.follow_upstream(snapshot, upstream.is_some(), may_restart, state).await
     }
 
@@ -285,6 +301,11 @@ impl Engine for MariadbEngine {
 
     async fn demote(&mut self, snapshot: &Snapshot, _: Shutdown) -> ActionResult {
         self.step_down(snapshot).await
+    }
+
+    async fn stop(&mut self, snapshot: &Snapshot) -> Result<(), EngineError> {
+        self.session = None;
+        self.server(snapshot).stop().await
     }
 
     async fn kill(&mut self, snapshot: &Snapshot) {

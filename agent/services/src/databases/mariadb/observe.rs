@@ -169,10 +169,13 @@ impl MariadbEngine {
         let server = if snapshot.is_primary(&info) {
             let user = self.peer.as_ref().map(|peer| peer.login().user).unwrap_or_default();
             snapshot.activity = Activity::query(&mut session, &user, &snapshot.instance.owner.name).await?;
+            let replica =
+                snapshot.streaming_replica(&info).filter(|_| snapshot.context.settings.max_lag.is_some());
+            let lag = self.byte_lag.measure(&mut session, replica).await?;
             Server::Primary(PrimaryState {
                 run,
                 waiting: self.commit_wait(snapshot, &info).await,
-                ..snapshot.primary_state(&info)
+                ..snapshot.primary_state(&info, lag)
             })
         } else {
             Server::Replica(replica_state(run, &info))
@@ -280,7 +283,12 @@ impl Snapshot {
         (is_connected && !is_ahead).then_some(replica)
     }
 
-    fn connections(&self, info: &ServerInfo, replica: Option<&ServerInfo>) -> Vec<Connection> {
+    fn connections(
+        &self,
+        info: &ServerInfo,
+        replica: Option<&ServerInfo>,
+        lag: Option<u64>,
+    ) -> Vec<Connection> {
         let name = self.context.peers.first().cloned().unwrap_or_default();
         let base =
             Connection { name, is_streaming: true, sent: Some(info.position), ..Connection::default() };
@@ -295,6 +303,7 @@ impl Snapshot {
             id,
             flushed: Some(replica.position),
             replayed: Some(replica.applied),
+            lag,
             ..base.clone()
         });
         // A commit waits for any one semi-sync client, so another program may acknowledge it instead of the
@@ -307,7 +316,7 @@ impl Snapshot {
         replica.into_iter().chain(other).collect()
     }
 
-    fn primary_state(&self, info: &ServerInfo) -> PrimaryState {
+    fn primary_state(&self, info: &ServerInfo, lag: Option<u64>) -> PrimaryState {
         let replica = self.streaming_replica(info);
         let is_behind = replica.is_some_and(|replica| {
             let is_lagging = replica.replica_status.as_ref().is_some_and(|status| status.lag > LAG_MAX);
@@ -322,8 +331,8 @@ impl Snapshot {
             tip: info.history.tip(self.peer.info().map(|peer| &peer.history)),
             standbys: self.context.peers.iter().filter(|_| is_sync_standby).cloned().collect(),
             reads_settings: true,
-            has_blocked_writer: self.activity.has_blocked_writer,
-            connections: self.connections(info, replica),
+            awaited_lock: self.activity.awaited_lock,
+            connections: self.connections(info, replica, lag),
             readiness: if is_behind || self.activity.long_write.is_some() {
                 Readiness::Busy
             } else {

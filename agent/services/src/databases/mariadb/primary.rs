@@ -61,6 +61,9 @@ impl MariadbEngine {
         }
         self.configure_semi_sync(snapshot, info, state).await?;
         self.serve_backup(snapshot);
+        if let Some(peer) = &self.peer {
+            self.local_transactions.resolve_peers(snapshot, peer.login()).await;
+        }
         self.write_options(snapshot, StartupRole::primary(state)).await?;
         Ok(Progress::Done)
     }

@@ -15,6 +15,12 @@ impl MariadbEngine {
             return Err(EngineError::Refused(snapshot.explain(refusal)));
         }
         let Some(info) = &snapshot.info else { return Ok(Progress::Pending) };
+        // They would stop the applier.
+        if info.unapplied() > 0
+            && self.local_transactions.resolve_own(snapshot, false).await == Progress::Pending
+        {
+            return Ok(Progress::Pending);
+        }
         if let RelayLogState::Stuck(cause) = self.apply_relay_log(snapshot, info).await? {
             return Err(EngineError::Corrupt(format!(
                 "it cannot apply its relay log: start the other node, which has these rows. {cause}"

@@ -95,10 +95,9 @@ impl ReplicaTracker {
         }
         // Only a repeated error counts: the first may concern another primary, or one that was still
         // starting.
-        let has_failed = replica
-            .replica_status
-            .as_ref()
-            .is_some_and(|status| status.apply_error.is_some() || status.has_stream_error());
+        let has_failed = replica.replica_status.as_ref().is_some_and(|status| {
+            status.apply_error.is_some_and(|error| !error.is_passing()) || status.has_stream_error()
+        });
         let is_broken = has_failed && self.failed_at == Some(replica.applied);
         Some(if is_broken { History::Broken } else { History::Shared })
     }

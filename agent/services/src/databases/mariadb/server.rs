@@ -9,6 +9,7 @@ use agent_config::services::Dialect;
 use super::instance::Instance;
 use super::login;
 use super::option_files::StartupRole;
+use super::start_failure::ErrorLog;
 use crate::databases::engine::EngineError;
 use crate::databases::host::Host;
 use crate::sequence::{Action, Outcome};
@@ -52,6 +53,7 @@ impl Server {
             // MySQL scans all subdirectories for tablespaces, and does not start if it finds one twice.
             self.blocking(|instance| instance.directory_swap().remove_nested()).await?;
         }
+        let log = ErrorLog::mark(&self.instance).await;
         let mut outcome = self.host.start(&self.instance.unit).await;
         // Not every unit waits until its server is ready.
         while outcome == Outcome::Done {
@@ -61,7 +63,12 @@ impl Server {
             }
             outcome = self.host.inspect(&self.instance.unit).await.map_or(Outcome::Done, |(exit, _)| exit);
         }
-        Err(EngineError::Other(outcome.reason(Action::Start)))
+        let reason = outcome.reason(Action::Start);
+        Err(if log.shows_damage(&self.instance).await {
+            EngineError::Corrupt(format!("{reason}, and the server's log shows damaged data"))
+        } else {
+            EngineError::Other(reason)
+        })
     }
 
     /// Stops the server, and forbids external starts until xbeat has started it in the right role.

@@ -4,7 +4,6 @@
 use std::io;
 
 use super::instance::{Instance, parse_setting};
-use super::settings::quoted;
 
 const FILE: &str = "postgresql.auto.conf";
 
@@ -19,17 +18,16 @@ pub(super) fn get(instance: &Instance, name: &str) -> io::Result<Option<String>>
     Ok(parse_setting(&text(instance)?, name))
 }
 
-/// Overrides a parameter, keeping its earlier lines. This may block.
-pub(super) fn append(instance: &Instance, name: &str, value: &str) -> io::Result<()> {
-    let lines: String = text(instance)?.lines().map(|line| format!("{line}\n")).collect();
-    write(instance, &format!("{lines}{name} = {}\n", quoted(value)))
-}
-
-/// Removes the lines that contain `mark`. This may block.
-pub(super) fn remove_marked(instance: &Instance, mark: &str) -> io::Result<()> {
-    let kept: String =
-        text(instance)?.lines().filter(|line| !line.contains(mark)).map(|line| format!("{line}\n")).collect();
-    write(instance, &kept)
+/// Replaces the lines that contain `mark` by `line`, which gets the mark and comes last. Returns whether the file has
+/// changed. This may block.
+pub(super) fn set_marked(instance: &Instance, mark: &str, line: Option<&str>) -> io::Result<bool> {
+    let before = text(instance)?;
+    let marked = line.map(|line| format!("{line} {mark}"));
+    let lines = before.lines().filter(|line| !line.contains(mark)).chain(marked.as_deref());
+    if lines.clone().eq(before.lines()) {
+        return Ok(false);
+    }
+    write(instance, &lines.map(|line| format!("{line}\n")).collect::<String>()).map(|()| true)
 }
 
 /// Removes a parameter from this file or, if another file sets it, overrides it with `default`. This may

@@ -155,6 +155,7 @@ mod tests {
             channel_binding,
             stall_timeout: None,
             recovery_timeout: None,
+            max_lag: None,
         }
     }
 

@@ -36,7 +36,7 @@ impl PostgresqlEngine {
             settings.system_id = control.system_id;
         }
         if let Some((_, status)) = &snapshot.upstream {
-            settings.slot = status.slot_for(&context.node);
+            status.apply_slots(&mut settings, &context.node);
         }
         settings.is_replica =
             snapshot.info.as_ref().map_or(snapshot.files.data() != Data::Primary, |info| info.is_replica);

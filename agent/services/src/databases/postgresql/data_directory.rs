@@ -9,6 +9,7 @@ use nix::unistd::{Pid, Uid};
 
 use super::config_backup;
 use super::instance::{Instance, SERVER, XBEAT_CONF};
+use super::wal::WalFile;
 use crate::databases::directory_swap::is_data;
 use crate::databases::owner::{Owner, system};
 
@@ -213,18 +214,33 @@ impl Postmaster {
     }
 }
 
-/// Returns the number of the WAL segment that a starting server is replaying, from the title of its startup
+/// Returns the WAL segment that a starting server is replaying, from the title of its startup
 /// process: `startup recovering 00000001000000000000002A`.
-pub(super) fn replaying_segment(owner: &Owner, postmaster: &Postmaster) -> Option<u64> {
+pub(super) fn replaying_segment(owner: &Owner, postmaster: &Postmaster) -> Option<WalFile> {
     let is_server_child =
         |process: &Pid| system::working_directory(*process).as_ref() == Some(&postmaster.directory);
     let segments = system::processes(owner.user).into_iter().filter(is_server_child).filter_map(|process| {
         let title = system::arguments(process).into_iter().next()?;
-        let file = title.split_once("startup ")?.1.split_whitespace().last()?.to_owned();
-        // The first eight digits are the timeline.
-        u64::from_str_radix(file.get(8..)?, 16).ok()
+        WalFile::parse(title.split_once("startup ")?.1.split_whitespace().last()?)
     });
-    segments.max()
+    segments.filter(|file| *file != file.history_file()).max()
+}
+
+/// Replaces the PID in `postmaster.pid` if another process of the server's user has it now, as after a reboot. The
+/// server would take that for a running one. The other lines stay, since they protect orphaned backends.
+pub(super) fn release_reused_pid(instance: &Instance) -> io::Result<()> {
+    let owner = &instance.owner;
+    let Some(directory) = owner.real_path(&instance.directory)? else { return Ok(()) };
+    let file = directory.join("postmaster.pid");
+    let text = owner.try_read(&file)?.unwrap_or_default();
+    let Some((first, rest)) = text.split_once('\n') else { return Ok(()) };
+    // A server in single-user mode negates its PID.
+    let process = first.trim_start_matches('-').parse().ok().map(Pid::from_raw);
+    let is_reused = process.is_some_and(|process| {
+        system::effective_uid(process) == Some(owner.user)
+            && system::working_directory(process).is_some_and(|found| found != directory)
+    });
+    if is_reused { owner.replace(&file, &format!("{}\n{rest}", i32::MAX), 0o600) } else { Ok(()) }
 }
 
 /// Parses the PID, port and socket directory. The lines of `postmaster.pid` are: PID, data directory, start

@@ -2,6 +2,7 @@
 
 use agent_api::problem::DatabaseCause;
 
+use super::wal::WalFile;
 use super::{PostgresqlEngine, Snapshot, catalog_lock, data_directory, position};
 use crate::databases::engine::{Description, Reason};
 
@@ -31,6 +32,8 @@ impl PostgresqlEngine {
                 .chain(self.warnings.iter().flat_map(|warnings| warnings.problems.clone()))
                 .chain(snapshot.warning.clone().filter(|problem| !self.archive.problems.contains(problem)))
                 .chain(self.archive.problems.clone())
+                .chain(self.timeline_choice.problem(snapshot))
+                .chain(info.into_iter().flat_map(|info| self.slots.problems(info.is_replica)))
                 .chain(self.overrides.problems.clone())
                 .chain(self.rejoin_check.problem.clone())
                 .collect(),
@@ -90,5 +93,12 @@ impl PostgresqlEngine {
             })
             .map(|text| Reason::new(DatabaseCause::Misconfigured, text))
             .or_else(|| is_paused.then(|| Reason::new(DatabaseCause::ReplayPaused, PAUSED)))
+            .or_else(|| self.wal_supply.removed().filter(|_| snapshot.upstream.is_some()).map(awaits_archive))
     }
+}
+
+fn awaits_archive(segment: WalFile) -> Reason {
+    let text =
+        format!("the primary has removed WAL file {segment}, so the replica waits for its `restore_command`");
+    Reason::new(DatabaseCause::AwaitsArchive, text)
 }

@@ -63,8 +63,7 @@ fn diverged_segments(owner: &Owner, directory: &Path, primary: &Timelines) -> io
         let fork = primary.forks_after(file.timeline).first().filter(|_| primary.contains(file.timeline));
         let fork = fork.map(|fork| fork.position);
         let is_shared = fork.is_some_and(|fork| start.saturating_add(size) <= fork);
-        // A recycled segment still has the address of its previous use.
-        if !is_shared && owner.read_range(&path, PAGE_ADDRESS_OFFSET, 8)? == start.to_ne_bytes() {
+        if !is_shared && is_in_use(owner, &path, start)? {
             segments.push(Segment {
                 path,
                 timeline: file.timeline,
@@ -73,4 +72,9 @@ fn diverged_segments(owner: &Owner, directory: &Path, primary: &Timelines) -> io
         }
     }
     Ok(segments)
+}
+
+/// Returns whether a segment has the WAL from `start` on. A recycled one still has the address of its previous use.
+pub(super) fn is_in_use(owner: &Owner, segment: &Path, start: u64) -> io::Result<bool> {
+    Ok(owner.read_range(segment, PAGE_ADDRESS_OFFSET, 8)? == start.to_ne_bytes())
 }

@@ -10,6 +10,7 @@
 //! | lacks WAL that this replica received from it | ahead |
 //! | has other WAL, or less, on the same timeline | ahead |
 //! | lacks WAL of this replica, which was promoted by hand | ahead |
+//! | the same, but that WAL has no transaction | forked |
 //! | lacks WAL of this former primary, or of a third node | diverged |
 
 use std::io;
@@ -38,8 +39,7 @@ const PAGE_BYTES: u64 = 8192;
 pub(super) struct WalEnd {
     pub(super) timeline: u32,
     pub(super) position: u64,
-    /// The WAL segment size.
-    segment_size: u64,
+    pub(super) segment_size: u64,
 }
 
 impl WalEnd {
@@ -159,14 +159,23 @@ pub(super) async fn compare(
         // After a restore, a timeline that the primary descends from may have other WAL than the local one.
         History::Shared if state.is_ahead => replayed,
         History::Ahead => idle_fork(snapshot, programs).await,
-        History::Shared | History::Contained | History::Diverged | History::Broken | History::Foreign => None,
+        History::Shared
+        | History::Contained
+        | History::Forked
+        | History::Diverged
+        | History::Broken
+        | History::Foreign => None,
     };
     let Some(position) = position else { return Ok(history) };
     let end = WalEnd { position, ..local };
     // A new timeline begins with a copy of the segment that has the fork.
     let timeline = timelines.at(end.last_segment().successor().start(end.segment_size));
     let compared = compare_wal(snapshot, end, (upstream, timeline), programs).await?;
-    Ok(if compared == History::Shared { history } else { compared })
+    Ok(match (history, compared) {
+        (_, History::Shared) => history,
+        (History::Ahead, History::Contained) => History::Forked,
+        _ => compared,
+    })
 }
 
 /// Returns where the local timeline began, if the primary has come as far, and no transaction has ended on it.

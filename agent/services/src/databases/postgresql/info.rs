@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use agent_core::replication::{Connection, Wait};
-use nix::unistd::Pid;
+use agent_core::replication::{Connection, Lock, Wait};
 
 use super::data_directory::WAL_SEGMENT_SIZE;
 use super::instance::XBEAT_CONF;
@@ -33,9 +32,9 @@ const INFO: &str = "SELECT pg_is_in_recovery() AS replica, \
      current_setting('recovery_target_xid'), nullif(current_setting('recovery_target_timeline'), 'latest')) <> '' AS target, \
      CASE WHEN pg_is_in_recovery() THEN pg_is_wal_replay_paused() END AS paused, \
      CASE WHEN NOT pg_is_in_recovery() THEN ('x' || left(pg_walfile_name(pg_current_wal_lsn()), 8))::bit(32)::int END AS timeline, \
-     current_setting('restore_command') AS restore, current_setting('archive_mode') AS archive_mode, \
+     current_setting('archive_mode') AS archive_mode, \
      pg_snapshot_xmax(pg_current_snapshot()) AS commits, a.* \
-     FROM (SELECT max(pid) FILTER (WHERE backend_type = 'checkpointer') AS run, max(pid) FILTER (WHERE backend_type = 'startup') AS startup, \
+     FROM (SELECT max(pid) FILTER (WHERE backend_type = 'checkpointer') AS run, \
      bool_or(backend_type = 'startup' AND (wait_event ~ '^Recovery(ApplyDelay|Conflict)' OR wait_event_type IN ('BufferPin', 'Lock'))) AS delayed, \
      max(wait_event) FILTER (WHERE backend_type = 'checkpointer') AS checkpointer, \
      (array_agg(coalesce(backend_xid::text::bigint, (extract(epoch FROM query_start) * 1e6)::bigint) ORDER BY query_start, pid) \
@@ -47,8 +46,8 @@ const INFO: &str = "SELECT pg_is_in_recovery() AS replica, \
      >= current_setting('max_connections')::int - current_setting('superuser_reserved_connections')::int AS crowded \
      FROM pg_stat_activity) a LEFT JOIN pg_stat_wal_receiver w ON true";
 /// Finds a writer that waits for a table or a row. This is expensive, so it runs only if some session waits.
-const BLOCKED_WRITER: &str = "SELECT EXISTS (SELECT FROM pg_locks WHERE NOT granted \
-     AND (mode = 'RowExclusiveLock' OR locktype IN ('transactionid', 'tuple'))) AS found";
+const AWAITED_LOCKS: &str = "SELECT bool_or(locktype = 'relation' AND mode = 'RowExclusiveLock') AS on_table, \
+     bool_or(locktype IN ('transactionid', 'tuple')) AS on_row FROM pg_locks WHERE NOT granted";
 /// Time after which a connection that has received no message counts as streaming. At the start of a segment,
 /// the primary may send nothing for longer than that.
 const IDLE_STREAM_DELAY: Duration = Duration::from_secs(3);
@@ -71,8 +70,6 @@ pub(super) struct ServerInfo {
     /// The checkpointer's PID, which identifies this run of the server. It changes on every start and crash
     /// recovery, but not on promotion.
     pub(super) run_id: String,
-    /// The startup process, which replays WAL on a replica.
-    pub(super) startup: Option<Pid>,
     /// The end of the WAL on disk, and a replica's replay position.
     pub(super) position: u64,
     pub(super) replayed: u64,
@@ -86,13 +83,12 @@ pub(super) struct ServerInfo {
     pub(super) lag: Lag,
     /// On a replica that is not streaming, the age of its latest commit.
     pub(super) last_commit_age: Option<Duration>,
-    /// The effective values of `synchronous_standby_names`, `primary_conninfo`, `primary_slot_name`,
-    /// `listen_addresses` and `restore_command`.
+    /// The effective values of `synchronous_standby_names`, `primary_conninfo`, `primary_slot_name`
+    /// and `listen_addresses`.
     pub(super) standbys: String,
     pub(super) primary_conninfo: String,
     pub(super) slot: String,
     pub(super) listen_addresses: String,
-    pub(super) restore_command: String,
     /// Set if the server archives WAL only as a primary. With `archive_mode = always`, a replica does, too.
     pub(super) archives_as_primary: bool,
     pub(super) has_archiver: bool,
@@ -106,7 +102,7 @@ pub(super) struct ServerInfo {
     pub(super) waiting: Option<(Wait, u64)>,
     /// The ID after that of the newest transaction that has ended.
     pub(super) commits: u64,
-    pub(super) has_blocked_writer: bool,
+    pub(super) awaited_lock: Option<Lock>,
     /// Set if a statement of more than a second waits for a standby, with the same commit as at the last query.
     pub(super) has_hanging_commit: bool,
     /// Set if only superusers can still connect.
@@ -147,12 +143,11 @@ impl ServerInfo {
             lag.time = Duration::ZERO;
         }
         let waits_for_standby = row.number("oldest").map(|commit| (Wait::Standby, commit));
-        let has_blocked_writer = row.is_true("locked") && session.row(BLOCKED_WRITER).await?.is_true("found");
+        let awaited_lock = if row.is_true("locked") { awaited_lock(session).await? } else { None };
         Ok(Self {
             is_replica,
             is_streaming,
             run_id: text("run"),
-            startup: row.number("startup").map(Pid::from_raw),
             position,
             replayed: row.number("replayed").unwrap_or_default(),
             timeline: row.number("timeline").unwrap_or_default(),
@@ -166,7 +161,6 @@ impl ServerInfo {
             primary_conninfo: text("source"),
             slot: text("slot"),
             listen_addresses: text("listens"),
-            restore_command: text("restore"),
             archives_as_primary: row.text("archive_mode") == Some("on"),
             has_archiver: row.text("archive_mode").is_some_and(|mode| mode != "off"),
             version: row.required_number("version")?,
@@ -175,7 +169,7 @@ impl ServerInfo {
             is_delayed: row.is_true("delayed"),
             waiting: waits_for_standby.or(row.is_true("flushing").then_some((Wait::Disk, position))),
             commits: row.number("commits").unwrap_or_default(),
-            has_blocked_writer,
+            awaited_lock,
             has_hanging_commit: row.is_true("hanging") && waits_for_standby == waited,
             is_at_connection_limit: row.is_true("crowded"),
             loaded_at: text("loaded"),
@@ -184,6 +178,11 @@ impl ServerInfo {
                 .is_some_and(|event| RESPONSIVE_WAIT_EVENTS.contains(&event)),
         })
     }
+}
+
+async fn awaited_lock(session: &Session) -> Result<Option<Lock>, SessionError> {
+    let row = session.row(AWAITED_LOCKS).await?;
+    Ok(row.is_true("on_table").then_some(Lock::Table).or(row.is_true("on_row").then_some(Lock::Row)))
 }
 
 /// Returns the replication connections and the lag of each. `role` is the nodes' replication role.
@@ -203,6 +202,7 @@ fn parse_connection(row: &Row) -> Connection {
         sent: row.number("sent"),
         flushed: row.number("flushed"),
         replayed: row.number("replayed"),
+        lag: row.text("behind").map(|_| lag(row).bytes),
     }
 }
 

@@ -17,9 +17,13 @@
 //! config_backup       preserves this node's configuration files across a resync
 //! recovery_target     removes recovery targets left over from a point-in-time recovery
 //! hot_standby_limits  raises settings that are lower than on the primary
-//! restore_command     limits the duration of restore_command during a promotion
+//! restore_command     keeps the archive from misleading or delaying a replica
+//! timeline_choice     makes a promotion take a timeline that is free in the archive
+//! wal_supply          finds out whether a replica can still get its next WAL
 //! archive             keeps the WAL archive complete across promotions
-//! slots               manages the slots for logical replication failover
+//! slots, slot_name    manage the slots for logical replication failover
+//! slot_readiness      checks that the replicas have the failover slots
+//! replica_slots       limits and reports a replica's other slots
 //! warnings            reports risky settings
 //! rejoin_check        checks that the replicas would admit this primary after a switchover
 //! prerequisites, hba  check that other nodes can replicate from this server
@@ -28,12 +32,14 @@
 //! instance            locates the server's programs, configuration, unit and OS user
 //! data_directory      reads pg_control, postmaster.pid and the signal files
 //! server              starts, signals and stops the server
+//! start_failure       reads why a start has failed
 //! walsenders          shuts a primary down without waiting for unrelated WAL consumers
 //! stuck_shutdown      completes a standby's shutdown that hangs
 //! listen_addresses    checks that the server listens on the virtual IP
 //! session, info       query the local server
 //! catalog_lock        tells a lock that blocks logins from a hung server
 //! upstream            queries another node's server
+//! fetch               asks the archive for a file
 //! channel_binding     protects the replication password against impersonation
 //! settings            reads and writes xbeat.conf
 //! auto_conf           edits postgresql.auto.conf
@@ -51,6 +57,7 @@ mod data_directory;
 mod describe;
 mod directory_swap;
 mod discarded_wal;
+mod fetch;
 pub(super) mod hba;
 mod history;
 mod hot_standby_limits;
@@ -67,19 +74,25 @@ mod promotion;
 mod recovery_target;
 mod rejoin_check;
 mod replica;
+mod replica_slots;
 mod restore_command;
 mod resync;
 mod server;
 mod session;
 mod settings;
+mod slot_name;
+mod slot_readiness;
 mod slots;
+mod start_failure;
 mod stuck_shutdown;
 mod tablespaces;
 #[cfg(test)]
 mod tests;
+mod timeline_choice;
 mod upstream;
 mod upstream_check;
 mod wal;
+mod wal_supply;
 mod walsenders;
 mod warnings;
 
@@ -133,6 +146,8 @@ pub(super) struct PostgresqlEngine {
     unresponsive_since: Option<Instant>,
     /// The time since which the unit has had a pending systemd job, but no server process.
     job_pending_since: Option<Instant>,
+    /// Set from a start until the server responds.
+    is_start_unanswered: bool,
     /// The time of the last promotion request.
     promoted_at: Instant,
     upstream_check: upstream_check::UpstreamCheck,
@@ -152,6 +167,9 @@ pub(super) struct PostgresqlEngine {
     overrides: hot_standby_limits::Overrides,
     rejoin_check: rejoin_check::RejoinCheck,
     timelines: Option<position::KnownTimelines>,
+    timeline_choice: timeline_choice::TimelineChoice,
+    restore: restore_command::RestoreCommand,
+    wal_supply: wal_supply::WalSupply,
 }
 
 pub(super) struct Snapshot {
@@ -159,6 +177,8 @@ pub(super) struct Snapshot {
     server: Server,
     files: DiskState,
     info: Option<ServerInfo>,
+    /// The segment that a starting server replays.
+    replaying: Option<wal::WalFile>,
     connections: Vec<(Connection, Lag)>,
     /// The lease holder's server and its status, if it was queried and responded.
     upstream: Option<(Upstream, UpstreamStatus)>,
@@ -168,6 +188,19 @@ pub(super) struct Snapshot {
     exit: Option<Outcome>,
     problem: Option<Reason>,
     warning: Option<Problem>,
+}
+
+impl Snapshot {
+    /// Returns the nodes that stream from this primary, ignoring the connections in `closed`.
+    fn streaming_nodes(&self, closed: &[String]) -> impl Iterator<Item = &String> {
+        let connections = self.connections.iter().map(|(connection, _)| connection);
+        let replicas = connections
+            .filter(|connection| connection.position().is_some() && !closed.contains(&connection.id));
+        self.context
+            .peers
+            .iter()
+            .filter(move |node| replicas.clone().any(|connection| connection.is_named(node)))
+    }
 }
 
 impl Engine for PostgresqlEngine {
@@ -188,6 +221,7 @@ impl Engine for PostgresqlEngine {
             overridden_setting: None,
             unresponsive_since: None,
             job_pending_since: None,
+            is_start_unanswered: false,
             promoted_at: Instant::ZERO,
             upstream_check: upstream_check::UpstreamCheck::default(),
             warnings: None,
@@ -202,6 +236,9 @@ impl Engine for PostgresqlEngine {
             overrides: hot_standby_limits::Overrides::default(),
             rejoin_check: rejoin_check::RejoinCheck::default(),
             timelines: None,
+            timeline_choice: timeline_choice::TimelineChoice::default(),
+            restore: restore_command::RestoreCommand::default(),
+            wal_supply: wal_supply::WalSupply::new(),
         }
     }
 
@@ -292,6 +329,11 @@ impl Engine for PostgresqlEngine {
 
     async fn demote(&mut self, snapshot: &Snapshot, shutdown: Shutdown) -> ActionResult {
         self.shut_down(snapshot, shutdown).await
+    }
+
+    async fn stop(&mut self, snapshot: &Snapshot) -> Result<(), EngineError> {
+        self.session = None;
+        snapshot.server.stop(server::ShutdownMode::Fast).await
     }
 
     async fn kill(&mut self, snapshot: &Snapshot) {

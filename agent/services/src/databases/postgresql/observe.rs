@@ -13,6 +13,7 @@ use super::info::{self, ServerInfo};
 use super::instance::Instance;
 use super::prerequisites::{AdminCommands, Prerequisites};
 use super::programs::Programs;
+use super::restore_command::RestoreCommand;
 use super::server::{Server, UNIT_JOB_TIMEOUT};
 use super::session::{Session, SessionError};
 use super::settings::{self, Settings};
@@ -56,6 +57,7 @@ impl PostgresqlEngine {
             server,
             files,
             info: None,
+            replaying: None,
             connections: Vec::new(),
             upstream: None,
             position: None,
@@ -164,6 +166,7 @@ impl PostgresqlEngine {
         match result {
             Ok(info) => {
                 self.unresponsive_since = None;
+                self.is_start_unanswered = false;
                 snapshot.position = self.local_position(snapshot, &info).await;
                 let server = self.classify(&info, snapshot);
                 snapshot.info = Some(info);
@@ -203,6 +206,7 @@ impl PostgresqlEngine {
             if let Ok(user_settings) = info::user_settings(&session).await {
                 self.settings.user_settings = user_settings.into_iter().collect();
             }
+            self.restore = RestoreCommand::query(&session).await.unwrap_or_default();
             self.loaded_at.clone_from(&info.loaded_at);
         }
         if !info.is_replica {
@@ -223,10 +227,11 @@ impl PostgresqlEngine {
         if info.is_replica {
             // Such a replica does not reconnect before it has replayed what it has. A leftover target is a fault.
             let is_held_back = info.is_delayed || info.is_paused && !info.has_recovery_target;
+            let awaits_archive = self.wal_supply.removed().is_some();
             return replication::Server::Replica(ReplicaState {
                 run: info.run_id.clone(),
                 is_streaming: info.is_streaming,
-                awaits_data: !info.primary_conninfo.is_empty() && !is_held_back,
+                awaits_data: !info.primary_conninfo.is_empty() && !is_held_back && !awaits_archive,
                 replayed: info.replayed,
                 has_backlog: info.position.saturating_sub(info.replayed) > BACKLOG_MAX,
                 is_promotable: !info.has_recovery_target && !info.is_paused,
@@ -242,7 +247,7 @@ impl PostgresqlEngine {
             reads_settings: info.reads_settings,
             connections: snapshot.connections.iter().map(|(connection, _)| connection.clone()).collect(),
             waiting: info.waiting,
-            has_blocked_writer: info.has_blocked_writer,
+            awaited_lock: info.awaited_lock,
             readiness: self.checkpoints.readiness(),
         })
     }
@@ -261,12 +266,11 @@ impl PostgresqlEngine {
             // This scans all processes, so skip it during a quick start.
             let owner = instance.owner.clone();
             let postmaster = postmaster.clone();
-            let replayed = if is_overdue {
-                blocking::run(move || data_directory::replaying_segment(&owner, &postmaster)).await
-            } else {
-                None
-            };
-            return replication::Server::Starting { replayed };
+            if is_overdue {
+                snapshot.replaying =
+                    blocking::run(move || data_directory::replaying_segment(&owner, &postmaster)).await;
+            }
+            return replication::Server::Starting { is_replaying: snapshot.replaying.is_some() };
         }
         if is_overdue && postmaster.is_stopping && snapshot.files.data() == replication::Data::Replica {
             let owner = instance.owner.clone();

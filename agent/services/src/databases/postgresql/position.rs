@@ -1,7 +1,7 @@
 //! Determines the local server's position in the history of its timelines, for the group's watermark.
 
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use agent_api::problem::{Details, Problem};
 use agent_core::replication::Position;
@@ -10,11 +10,7 @@ use super::info::ServerInfo;
 use super::instance::Instance;
 use super::wal::{Timelines, WalFile, format_lsn};
 use super::{PostgresqlEngine, Snapshot};
-use crate::databases::engine::EngineError;
 use crate::databases::owner::Owner;
-
-/// Maximum number of timelines that are reserved. A position further ahead is not plausible.
-const RESERVED_MAX: u32 = 10_000;
 
 /// The timelines that a run of the server was last found on, at this LSN.
 pub(super) struct KnownTimelines {
@@ -61,38 +57,26 @@ impl PostgresqlEngine {
         Some(new(snapshot.files.control?.system_id, timelines, info.position))
     }
 
-    /// Keeps a promotion from reusing the ID of a timeline that is being given up, whose files may be in the
-    /// archive. PostgreSQL takes the first ID that has no history file.
-    pub(super) async fn reserve_timelines(&self, snapshot: &Snapshot) -> Result<(), EngineError> {
-        let Some((known, control)) = self.timelines.as_ref().zip(snapshot.files.control) else {
-            return Ok(());
-        };
-        let own = known.timelines.newest;
-        let watermark = &snapshot.context.watermark;
-        let newest = watermark.branches.keys().copied().max().unwrap_or_default();
-        let is_reserved = watermark.system == system(control.system_id)
-            && (own + 1..=own.saturating_add(RESERVED_MAX)).contains(&newest);
-        if !is_reserved {
-            return Ok(());
-        }
-        let Instance { owner, directory, .. } = snapshot.server.instance.clone();
-        let written = self.host.writes.run(move || {
-            for timeline in own + 1..=newest {
-                let file = directory.join("pg_wal").join(WalFile::from_timeline(timeline).to_string());
-                if !owner.exists(&file)? {
-                    owner.replace(&file, &format!("{own}\t0/0\tabandoned\n"), 0o600)?;
-                }
-            }
-            io::Result::Ok(())
-        });
-        Ok(written.await?)
+    /// Returns the timeline that the server was last found on.
+    pub(super) fn known_timeline(&self) -> Option<u32> {
+        self.timelines.as_ref().map(|known| known.timelines.newest)
     }
+}
+
+/// Returns the newest timeline that the voters remember of the local database.
+pub(super) fn watermark_timeline(snapshot: &Snapshot) -> Option<u32> {
+    let watermark = &snapshot.context.watermark;
+    snapshot.files.control.filter(|control| system(control.system_id) == watermark.system)?;
+    watermark.branches.keys().copied().max()
+}
+
+pub(super) fn history_path(instance: &Instance, timeline: u32) -> PathBuf {
+    instance.directory.join("pg_wal").join(WalFile::from_timeline(timeline).to_string())
 }
 
 /// Returns the problem of a history file that does not lead to the primary's position.
 pub(super) fn damaged_history(snapshot: &Snapshot, timeline: u32) -> Problem {
-    let file =
-        snapshot.server.instance.directory.join("pg_wal").join(WalFile::from_timeline(timeline).to_string());
+    let file = history_path(&snapshot.server.instance, timeline);
     Details::PostgresqlHistoryDamaged { file: file.display().to_string() }.into()
 }
 

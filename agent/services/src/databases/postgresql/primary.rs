@@ -11,7 +11,7 @@ use super::configure::SYNCHRONOUS_STANDBY_NAMES;
 use super::info::quote_literal;
 use super::server::ShutdownMode;
 use super::session::{Session, SessionError};
-use super::{PostgresqlEngine, Snapshot, auto_conf, recovery_target, restore_command};
+use super::{PostgresqlEngine, Snapshot, auto_conf, recovery_target};
 use crate::databases::engine::{ActionResult, EngineError};
 use crate::databases::host::Task;
 use crate::util::blocking;
@@ -118,7 +118,8 @@ impl PostgresqlEngine {
             self.session()?.row(WAKE_COMMITS).await?;
             self.reset_standbys(snapshot).await?;
         }
-        restore_command::remove_timeout(snapshot).await?;
+        self.wrap_restore_command(snapshot).await?;
+        self.verify_timeline(snapshot).await;
         recovery_target::unpin_timeline(snapshot).await?;
         Ok(Progress::Done)
     }

@@ -73,6 +73,18 @@ impl Programs {
         Ok(String::from_utf8_lossy(&value).into_owned())
     }
 
+    /// Like [`Self::setting`], but returns `None` if the files have an error. The start reports that.
+    pub(super) async fn setting_if_valid(
+        &self,
+        instance: &Instance,
+        name: &str,
+    ) -> Result<Option<String>, EngineError> {
+        match self.setting(instance, name).await {
+            Err(timeout @ EngineError::Unreachable(_)) => Err(timeout),
+            value => Ok(value.ok()),
+        }
+    }
+
     /// Returns the port of the running server, or else that of its next start. A node may have no usable
     /// configuration before its first clone.
     pub(super) async fn port(&self, instance: &Instance, postmaster: Option<&Postmaster>) -> u16 {

@@ -7,7 +7,7 @@ use agent_kernel::clock;
 use tracing::{info, warn};
 
 use super::server::ShutdownMode;
-use super::{PostgresqlEngine, Snapshot, listen_addresses, restore_command};
+use super::{PostgresqlEngine, Snapshot, listen_addresses};
 use crate::databases::engine::ActionResult;
 use crate::util::blocking;
 
@@ -48,8 +48,10 @@ impl PostgresqlEngine {
         if let Err(error) = self.require_progress(snapshot).await {
             warn!("cannot record the state of the WAL archive: {error}");
         }
-        self.reserve_timelines(snapshot).await?;
-        restore_command::apply_timeout(snapshot).await
+        self.wrap_restore_command(snapshot).await?;
+        self.limit_restore_command(snapshot, true).await?;
+        self.choose_timeline(snapshot).await?;
+        Ok(Progress::Done)
     }
 
     /// Requests the promotion. This is repeated until the server is primary, because a starting postmaster
@@ -67,6 +69,9 @@ impl PostgresqlEngine {
         if snapshot.server.promote(postmaster).await? {
             return Ok(Progress::Pending);
         }
+        // A server that is still starting may need the archive to become consistent.
+        self.limit_restore_command(snapshot, snapshot.info.is_some() || !self.wal_supply.needs_archive())
+            .await?;
         snapshot.server.reload(postmaster).await;
         if let Ok(session) = self.session() {
             // This fails if the session is closing, or the server is already primary.

@@ -81,11 +81,8 @@ pub(super) async fn remove_all(server: &Server, programs: &Programs) -> Result<(
         // Both `postgresql.auto.conf` and an earlier file may have the setting. The first pass removes it
         // from the former, and the second overrides the latter.
         for _ in 0..2 {
-            match programs.setting(&server.instance, name).await {
-                Ok(value) if value != default => {}
-                Err(timeout @ EngineError::Unreachable(_)) => return Err(timeout),
-                // The start reports an error in the files.
-                Ok(_) | Err(_) => break,
+            if programs.setting_if_valid(&server.instance, name).await?.is_none_or(|value| value == default) {
+                break;
             }
             let instance = server.instance.clone();
             server.host.writes.run(move || remove(&instance, name)).await?;
@@ -94,7 +91,7 @@ pub(super) async fn remove_all(server: &Server, programs: &Programs) -> Result<(
     Ok(())
 }
 
-/// Keeps a stopped replica on its own timeline. If `restore_command` found that of a restored primary, the
+/// Keeps a stopped replica on its own timeline. If it learned of that of a restored primary, the
 /// replica would abandon its own WAL, or fail to start. This may block.
 pub(super) fn pin_timeline(instance: &Instance) -> io::Result<()> {
     auto_conf::set(instance, TIMELINE, PINNED)

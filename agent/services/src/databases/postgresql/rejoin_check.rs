@@ -27,12 +27,7 @@ pub(super) struct RejoinCheck {
 
 impl PostgresqlEngine {
     pub(super) async fn update_rejoin_check(&mut self, snapshot: &Snapshot) {
-        let is_connected = |node: &&String| {
-            let mut connections = snapshot.connections.iter();
-            connections.any(|(connection, _)| connection.is_named(node) && connection.position().is_some())
-        };
-        let replicas = snapshot.context.peers.iter().filter(is_connected);
-        let replicas: Vec<Upstream> = replicas.filter_map(|node| self.upstream(snapshot, node)).collect();
+        let replicas = self.streaming_replicas(snapshot);
         let programs = self.programs(snapshot);
         let check = &mut self.rejoin_check;
         if replicas.is_empty() {

@@ -7,11 +7,14 @@ use agent_core::replication::{PersistentState, Progress, Role};
 use tracing::warn;
 
 use super::archive::WalDirectory;
+use super::restore_command::RestoreCommand;
 use super::resync::Resync;
 use super::settings::Settings;
+use super::timeline_choice::TimelineChoice;
+use super::wal_supply::WalSupply;
 use super::{
     PostgresqlEngine, Snapshot, data_directory, directory_swap, hot_standby_limits, recovery_target,
-    restore_command,
+    restore_command, timeline_choice,
 };
 use crate::databases::engine::{ActionResult, EngineError, Job, failed_job};
 use crate::databases::host::Task;
@@ -48,19 +51,25 @@ impl PostgresqlEngine {
             is_replica: role == Role::Replica,
             ..self.replica_settings(snapshot, upstream, state)
         };
+        self.wal_supply = WalSupply::new();
+        self.restore = RestoreCommand::default();
+        // A single failure may only be an operator's stop.
+        let is_repeated = std::mem::replace(&mut self.is_start_unanswered, true);
         let settings = self.settings.clone();
         let server = snapshot.server.clone();
         let programs = self.programs(snapshot);
         Box::pin(async move {
             if role == Role::Replica {
                 recovery_target::remove_all(&server, &programs).await?;
+                restore_command::wrap(&server, &programs).await?;
             }
             let instance = server.instance.clone();
             let prepared = server.host.writes.run(move || {
                 settings.write(&instance)?;
                 if role == Role::Replica {
                     let wal = WalDirectory::new(&instance);
-                    wal.become_replica(wal.final_progress()?)?;
+                    wal.become_replica(wal.final_record()?)?;
+                    timeline_choice::remove_unused(&instance)?;
                     if settings.state.is_ahead {
                         recovery_target::pin_timeline(&instance)?;
                     }
@@ -69,12 +78,13 @@ impl PostgresqlEngine {
                 std::io::Result::Ok(())
             });
             prepared.await?;
-            match server.start().await {
+            if role == Role::Primary {
+                return server.start().await;
+            }
+            let started = if is_repeated { server.start_or_diagnose().await } else { server.start().await };
+            match started {
                 // A standby does not start if its limits are lower than the primary's.
-                Err(_)
-                    if role == Role::Replica
-                        && hot_standby_limits::raise_all(&server.instance, &programs).await == Ok(true) =>
-                {
+                Err(_) if hot_standby_limits::raise_all(&server.instance, &programs).await == Ok(true) => {
                     server.start().await
                 }
                 started => started,
@@ -91,9 +101,12 @@ impl PostgresqlEngine {
     ) -> ActionResult {
         self.slots.in_use.clear();
         self.configure(snapshot, self.replica_settings(snapshot, upstream, state)).await?;
+        self.timeline_choice = TimelineChoice::default();
+        self.wrap_restore_command(snapshot).await?;
+        let is_streaming = snapshot.info.as_ref().is_some_and(|info| info.is_streaming);
+        self.limit_restore_command(snapshot, is_streaming || !self.wal_supply.needs_archive()).await?;
         let Some(info) = &snapshot.info else { return Ok(Progress::Done) };
         self.override_missing_slot(snapshot).await?;
-        restore_command::remove_timeout(snapshot).await?;
         if may_restart && self.raise_limits(snapshot).await? {
             return Ok(Progress::Pending);
         }

@@ -21,13 +21,13 @@ use super::settings::Settings;
 use super::tablespaces::{Tablespace, discard};
 use super::upstream::{DATABASE, Upstream, UpstreamStatus};
 use super::wal::Timelines;
-use super::{config_backup, directory_swap, discarded_wal};
+use super::{config_backup, directory_swap, discarded_wal, start_failure};
 use crate::databases::discarded::{self, Discarded};
 use crate::databases::engine::EngineError;
 use crate::databases::owner::Owner;
 use crate::util::blocking;
 use crate::util::describe::format_bytes;
-use crate::util::program::Capture;
+use crate::util::program::{Capture, ProgramExit};
 
 /// The `application_name` of a base backup. With the node's name it would count as a synchronous standby, and
 /// commits would wait for it. The last occurrence in a connection string wins.
@@ -38,6 +38,10 @@ const SPACE_MARGIN_DIVISOR: u64 = 20;
 const SPACE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Text that `pg_rewind` prints before it modifies anything.
 const REWIND_STARTED_MARKER: &str = "need to copy";
+
+/// Parts of the messages of libpq and the server for a connection that has failed.
+const CONNECTION_ERRORS: [&str; 4] =
+    ["connection", "could not receive data", "could not send data", "SSL SYSCALL"];
 
 pub(super) struct Resync {
     pub(super) server: Server,
@@ -58,7 +62,7 @@ impl Resync {
     pub(super) async fn rewind(&self) -> Result<(), EngineError> {
         let instance = &self.server.instance;
         self.server.stop_with_unit(ShutdownMode::Fast).await?;
-        let archived = self.blocking(|instance| WalDirectory::new(&instance).final_progress()).await?;
+        let archived = self.blocking(|instance| WalDirectory::new(&instance).final_record()).await?;
         let (data, mut control) = self.read_state().await?;
         // This comes first, because the checkpoint after a recovery may recycle segments.
         self.keep_diverged_wal(control.timeline).await;
@@ -68,7 +72,7 @@ impl Resync {
         }
         // `pg_rewind` would mistake two timelines with the same ID for one, and do nothing.
         if data == Data::Primary && control.timeline == self.primary.timeline {
-            return Err(EngineError::Other(format!(
+            return Err(EngineError::Corrupt(format!(
                 "{} and this node were both promoted from the same data",
                 self.source.node
             )));
@@ -84,7 +88,7 @@ impl Resync {
             if !ended.output.contains(REWIND_STARTED_MARKER) {
                 self.blocking(|instance| config_backup::end_rewind(&instance)).await?;
             }
-            return Err(EngineError::Other(format!("pg_rewind: {}", failure_cause(&ended))));
+            return Err(self.rewind_failure(&ended).await);
         }
         let settings = self.settings.clone();
         self.blocking(move |instance| {
@@ -95,6 +99,18 @@ impl Resync {
             config_backup::end_rewind(&instance)
         })
         .await
+    }
+
+    /// Classifies a failure of `pg_rewind`. Only its own verdict on the data, with a primary that is still the same,
+    /// is a reason for a clone.
+    async fn rewind_failure(&self, ended: &ProgramExit) -> EngineError {
+        let text = format!("pg_rewind: {}", failure_cause(ended));
+        let is_passing = ended.code != Some(1)
+            || start_failure::contains_any(&ended.output, &CONNECTION_ERRORS)
+            || start_failure::contains_any(&ended.output, &start_failure::SHORTAGES);
+        let (status, _) = self.source.clone().status(&self.programs).await;
+        let is_same_primary = status.is_ok_and(|status| status.timeline == self.primary.timeline);
+        if is_same_primary && !is_passing { EngineError::Corrupt(text) } else { EngineError::Other(text) }
     }
 
     async fn keep_diverged_wal(&self, timeline: u32) {
@@ -176,7 +192,7 @@ impl Resync {
         self.with_discarded(move |instance| {
             let wal = WalDirectory::new(&instance);
             // The old data may be damaged, or gone.
-            let archived = wal.final_progress().unwrap_or_default();
+            let archived = wal.final_record().unwrap_or_default();
             let clone = directory_swap::clone_path(&instance)?;
             config_backup::restore(&instance, &clone)?;
             settings.write_into(&instance, &clone)?;

@@ -10,9 +10,10 @@ use agent_kernel::cgroup;
 use nix::sys::signal::Signal;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::data_directory::{DiskState, Postmaster};
+use super::data_directory::{self, DiskState, Postmaster};
 use super::instance::Instance;
 use super::programs::{Programs, failure_cause};
+use super::start_failure;
 use crate::databases::engine::EngineError;
 use crate::databases::host::Host;
 use crate::sequence::{Action, Outcome};
@@ -28,8 +29,23 @@ pub(super) const UNIT_JOB_TIMEOUT: Duration = Duration::from_secs(20);
 const POSTMASTER_POLL: Duration = Duration::from_millis(100);
 /// The signal file that the server checks for on SIGUSR1.
 const PROMOTE_SIGNAL_FILE: &str = "promote";
-/// Number of bytes at the end of the log that are searched for the cause of a failed start.
-const LOG_TAIL_BYTES: u64 = 10_000;
+/// Options with which a server admits no client, has no primary, and logs to xbeat's file in English.
+const DIAGNOSTIC_OPTIONS: &str = "-c listen_addresses= -c primary_conninfo= -c lc_messages=C -c logging_collector=off \
+     -c log_destination=stderr -c log_min_messages=warning";
+/// The maximum `wal_keep_size`. The checkpoint that ends a recovery would remove the WAL that `pg_rewind` reads.
+const KEEP_ALL_WAL: &str = "wal_keep_size=2147483647";
+
+enum StartError {
+    Logged(EngineError),
+    Unexplained(EngineError),
+}
+
+impl StartError {
+    fn into_inner(self) -> EngineError {
+        let (Self::Logged(error) | Self::Unexplained(error)) = self;
+        error
+    }
+}
 
 /// The shutdown mode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,10 +69,33 @@ impl Server {
     /// Starts the server, and waits until it accepts connections, however long recovery takes. The error is
     /// the server's own log message, if there is one.
     pub(super) async fn start(&self) -> Result<(), EngineError> {
+        self.start_in(self.instance.unit.as_deref(), "").await.map_err(StartError::into_inner)
+    }
+
+    /// Like [`Self::start`]. If the server logs where xbeat does not read, a second start without the unit and
+    /// without the network shows the error: only that can tell whether the replica needs a clone.
+    pub(super) async fn start_or_diagnose(&self) -> Result<(), EngineError> {
+        let error = match self.start_in(self.instance.unit.as_deref(), "").await {
+            Err(StartError::Unexplained(error)) => error,
+            started => return started.map_err(StartError::into_inner),
+        };
+        if self.find_postmaster().await?.is_some() {
+            return Err(error);
+        }
+        let diagnosed = timeout(UNIT_JOB_TIMEOUT, self.start_in(None, DIAGNOSTIC_OPTIONS)).await;
+        if let Ok(Err(StartError::Logged(logged))) = diagnosed {
+            return Err(logged);
+        }
+        self.stop(ShutdownMode::Fast).await?;
+        Err(error)
+    }
+
+    async fn start_in(&self, unit: Option<&str>, options: &str) -> Result<(), StartError> {
+        self.release_reused_pid().await;
         let instance = self.instance.clone();
         let log_offset =
             blocking::run(move || instance.owner.file_size(&instance.log).unwrap_or_default()).await;
-        let started = match &self.instance.unit {
+        let started = match unit {
             Some(unit) => {
                 // systemd may not have noticed that the server exited, and would then ignore the start.
                 self.host.stop(unit).await;
@@ -70,12 +109,11 @@ impl Server {
                     Err(EngineError::Other(outcome.reason(Action::Start)))
                 }
             }
-            None => self.start_with_pg_ctl().await,
+            None => self.start_with_pg_ctl(options).await,
         };
-        match started {
-            Ok(()) => Ok(()),
-            Err(error) => Err(self.read_fatal_error(log_offset).await.unwrap_or(error)),
-        }
+        let Err(error) = started else { return Ok(()) };
+        let logged = start_failure::read(&self.instance, log_offset).await;
+        Err(logged.map_or(StartError::Unexplained(error), StartError::Logged))
     }
 
     /// Returns once a server has started and then been gone for [`UNIT_JOB_TIMEOUT`]. A slow `ExecStartPre`
@@ -90,14 +128,14 @@ impl Server {
         }
     }
 
-    async fn start_with_pg_ctl(&self) -> Result<(), EngineError> {
+    async fn start_with_pg_ctl(&self, options: &str) -> Result<(), EngineError> {
         let instance = self.instance.clone();
         // The server's user may not be allowed to create the log file.
         let created = blocking::run(move || instance.owner.touch(&instance.log)).await;
         created?;
         let directory = path_string(&self.instance.directory);
         let log = path_string(&self.instance.log);
-        let options = format!("-c config_file='{}'", self.instance.config.display());
+        let options = format!("-c config_file='{}' {options}", self.instance.config.display());
         let arguments = ["start", "-w", "-t", "86400", "-s", "-D", &directory, "-l", &log, "-o", &options];
         let programs = Programs::new(&self.instance, &self.host.server_cgroup());
         match programs.run("pg_ctl", arguments, Capture::Both).await {
@@ -208,6 +246,12 @@ impl Server {
         }
     }
 
+    async fn release_reused_pid(&self) {
+        let instance = self.instance.clone();
+        // If the file is in its way, the server names it.
+        let _ = blocking::run(move || data_directory::release_reused_pid(&instance)).await;
+    }
+
     async fn find_postmaster(&self) -> Result<Option<Postmaster>, EngineError> {
         let instance = self.instance.clone();
         let files = blocking::run(move || DiskState::read(&instance)).await;
@@ -218,45 +262,33 @@ impl Server {
     pub(super) async fn recover(&self, data: Data, programs: &Programs) -> Result<(), EngineError> {
         if data == Data::Replica {
             // PostgreSQL cannot recover a standby in single-user mode, so start it normally.
-            self.start().await?;
+            self.start_or_diagnose().await?;
             return self.stop(ShutdownMode::Fast).await;
         }
+        self.release_reused_pid().await;
         let directory = path_string(&self.instance.directory);
         let config = path_string(&self.instance.config);
         let config = format!("config_file={config}");
-        let arguments = ["--single", "-F", "-D", &directory, "-c", &config, "template1"];
+        let arguments = [
+            "--single",
+            "-F",
+            "-D",
+            &directory,
+            "-c",
+            &config,
+            "-c",
+            KEEP_ALL_WAL,
+            "-c",
+            "lc_messages=C",
+            "template1",
+        ];
         match programs.run("postgres", arguments, Capture::Both).await {
             Ok(ended) if ended.code == Some(0) => Ok(()),
-            Ok(ended) => Err(EngineError::Other(failure_cause(&ended))),
+            Ok(ended) => Err(start_failure::parse(&ended.output)
+                .unwrap_or_else(|| EngineError::Other(failure_cause(&ended)))),
             Err(error) => Err(error.into()),
         }
     }
-
-    /// Returns the error with which the server exited, from its log. `log_offset` is the log's size before
-    /// the start.
-    async fn read_fatal_error(&self, log_offset: u64) -> Option<EngineError> {
-        let Instance { owner, log, .. } = self.instance.clone();
-        let tail = blocking::run(move || {
-            let from = log_offset.max(owner.file_size(&log)?.saturating_sub(LOG_TAIL_BYTES));
-            owner.read_range(&log, from, LOG_TAIL_BYTES)
-        });
-        let text = String::from_utf8_lossy(&tail.await.ok()?).into_owned();
-        text.lines().rev().find_map(parse_fatal)
-    }
-}
-
-/// Parses a log line that reports why the server exited. The severity is `PANIC` for corrupt data, and
-/// `FATAL` for bad settings.
-fn parse_fatal(line: &str) -> Option<EngineError> {
-    // Clients that connect too early, and terminated backends, also produce such lines.
-    if ["the database system is", "due to administrator command"].iter().any(|words| line.contains(words)) {
-        return None;
-    }
-    line.split_whitespace().find_map(|word| match word {
-        "PANIC:" => Some(EngineError::Corrupt(line.to_owned())),
-        "FATAL:" => Some(EngineError::Other(line.to_owned())),
-        _ => None,
-    })
 }
 
 pub(super) fn path_string(path: &Path) -> String {

@@ -23,9 +23,10 @@ const DEFAULTS: [(&str, &str); 5] = [
     ("hot_standby", "on"),
 ];
 
-/// Limits the WAL retained for inactive slots. A replica may have unused slots from its time as primary.
-const MAX_SLOT_WAL_KEEP_SIZE: &str = "max_slot_wal_keep_size";
-const PRIMARY_SLOT_KEEP_SIZE: &str = "-1";
+/// Limits the WAL that a replica keeps for unused slots, as from its time as primary. It would also invalidate
+/// synchronized slots, so in their presence `replica_slots` applies the limit.
+pub(super) const MAX_SLOT_WAL_KEEP_SIZE: &str = "max_slot_wal_keep_size";
+const UNLIMITED: &str = "-1";
 const REPLICA_SLOT_KEEP_SIZE: &str = "1GB";
 
 const RESTART_AFTER_CRASH: &str = "restart_after_crash";
@@ -45,10 +46,12 @@ pub(super) struct Settings {
     pub(super) exits_on_crash: bool,
     /// The connection string for the primary. Empty if no primary is known yet.
     pub(super) primary_conninfo: String,
-    /// Set if the server is a replica.
+    /// Set if the server is a replica. It is not stored.
     pub(super) is_replica: bool,
     /// The replica's slot on the primary, or empty.
     pub(super) slot: String,
+    /// Set if the primary had failover slots when it was last asked.
+    pub(super) has_failover_slots: bool,
     /// The slots of the replicas that must receive a change before logical subscribers do.
     pub(super) standby_slots: BTreeSet<String>,
     /// The settings that the user has set in another file.
@@ -97,6 +100,11 @@ impl Settings {
         standbys(&self.state.standbys)
     }
 
+    /// Returns whether a replica may have synchronized slots that a subscriber needs.
+    pub(super) const fn spares_slots(&self) -> bool {
+        self.has_failover_slots || !self.slot.is_empty()
+    }
+
     fn text(&self) -> String {
         let mut text = HEADING.to_owned();
         let mut line = |name: &str, value: &str| {
@@ -113,6 +121,9 @@ impl Settings {
         if self.state.is_ahead {
             line("xbeat.ahead", "on");
         }
+        if self.has_failover_slots {
+            line("xbeat.failover_slots", "on");
+        }
         line("primary_conninfo", &self.primary_conninfo);
         line("synchronous_standby_names", &self.standbys());
         // Versions before 17 have neither slot synchronization nor its settings.
@@ -127,7 +138,8 @@ impl Settings {
                 &self.standby_slots.iter().map(String::as_str).collect::<Vec<_>>().join(", "),
             );
         }
-        let keep_size = if self.is_replica { REPLICA_SLOT_KEEP_SIZE } else { PRIMARY_SLOT_KEEP_SIZE };
+        let keep_size =
+            if self.is_replica && !self.spares_slots() { REPLICA_SLOT_KEEP_SIZE } else { UNLIMITED };
         let defaults = DEFAULTS.iter().copied().chain([
             (MAX_SLOT_WAL_KEEP_SIZE, keep_size),
             (RESTART_AFTER_CRASH, if self.exits_on_crash { "off" } else { "on" }),
@@ -153,7 +165,8 @@ impl Settings {
             },
             exits_on_crash: value(RESTART_AFTER_CRASH) == "off",
             primary_conninfo: value("primary_conninfo"),
-            is_replica: value(MAX_SLOT_WAL_KEEP_SIZE) == REPLICA_SLOT_KEEP_SIZE,
+            is_replica: false,
+            has_failover_slots: value("xbeat.failover_slots") == "on",
             slot: value("primary_slot_name"),
             standby_slots: value(SYNCHRONIZED_STANDBY_SLOTS)
                 .split(", ")
@@ -244,13 +257,15 @@ mod tests {
             exits_on_crash: true,
             primary_conninfo: r"host='10.0.0.2' user='o\'neil' application_name='alpha'".to_owned(),
             is_replica: true,
+            has_failover_slots: true,
             slot: "xbeat_alpha".to_owned(),
             standby_slots: ["xbeat_beta", "xbeat_gamma"].map(str::to_owned).into(),
             user_settings: ["wal_keep_size".to_owned()].into(),
             verified_nodes: ["beta".to_owned()].into(),
         };
         let text = settings.text();
-        assert_eq!(Settings::parse(&text), settings, "{text}");
+        assert_eq!(Settings { is_replica: true, ..Settings::parse(&text) }, settings, "{text}");
+        assert!(text.contains("max_slot_wal_keep_size = '-1'"), "{text}");
         assert!(!text.contains("\nwal_keep_size") && text.contains("wal_log_hints = 'on'"));
         assert!(text.contains("synchronous_standby_names = 'ANY 2 (\"beta\", \"gamma\")'"), "{text}");
         assert!(parse_standbys("ANY 1 (\"beta\", \"gamma\")").is_empty(), "one of them is enough");

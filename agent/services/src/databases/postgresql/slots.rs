@@ -11,56 +11,49 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use agent_api::problem::Problem;
 use agent_core::Instant;
 use agent_kernel::clock;
 
 use super::info::quote_literal;
+use super::replica_slots::{self, ReplicaSlots, names};
 use super::session::{Row, Session, SessionError};
+use super::slot_name::slot_name;
+use super::slot_readiness::SlotReadiness;
 use super::{PostgresqlEngine, Snapshot, auto_conf};
 use crate::databases::engine::EngineError;
 use crate::util::blocking;
 
 /// The first version with slot synchronization.
 const SLOT_SYNC_SINCE: u32 = 17;
-/// Intervals at which a primary checks for new subscribers, and a replica for its slot.
-const PRIMARY_INTERVAL: Duration = Duration::from_secs(5);
+/// Interval at which the local slots are listed.
+const LIST_INTERVAL: Duration = Duration::from_millis(900);
+/// Interval at which a replica asks the primary for its slot.
 const REPLICA_INTERVAL: Duration = Duration::from_secs(10);
 const PRIMARY_SLOT_NAME: &str = "primary_slot_name";
-/// Maximum length of a slot name (`NAMEDATALEN - 1`).
-const NAME_MAX: usize = 63;
-/// Lists all slots. Idle ones are dropped: a replica with an older xbeat does not use its slot, which would
-/// then retain all WAL.
-const SLOTS: &str = "SELECT slot_name AS name, active, failover AS subscriber, \
-     NOT active AND inactive_since < clock_timestamp() - interval '5 min' AS idle FROM pg_replication_slots";
+/// Lists all slots, with NULL for the columns that a version lacks. An idle slot of a replica is dropped: with an older
+/// xbeat it does not use its slot, which would then retain all WAL.
+const SLOTS: &str = "SELECT slot_name AS name, active, (fields -> 'failover')::text = 'true' AS failover, \
+     (fields -> 'synced')::text = 'true' AS synced, pg_last_wal_replay_lsn() - restart_lsn AS retained, \
+     NOT active AND (fields ->> 'inactive_since')::timestamptz < clock_timestamp() - interval '5 min' AS idle, \
+     pg_size_bytes(current_setting('max_slot_wal_keep_size')) AS server_limit, \
+     pg_size_bytes(current_setting('wal_keep_size')) AS kept_anyway FROM pg_replication_slots slot, to_jsonb(slot) fields";
 
-/// Finds the failover slots that a replica still has from its time as primary. The server cannot synchronize
-/// a slot whose name is already taken.
-const STALE_SLOTS: &str =
-    "SELECT slot_name AS name FROM pg_replication_slots WHERE failover AND NOT synced AND NOT active";
-
-/// Returns the name of the physical slot for `node`.
-pub(super) fn slot_name(node: &str) -> String {
-    let name = "xbeat_".to_owned() + &node.bytes().map(escape).collect::<String>();
-    name.chars().take(NAME_MAX).collect()
-}
-
-/// Slot names may contain only lowercase letters, digits and underscores.
-fn escape(byte: u8) -> String {
-    match byte {
-        b'a'..=b'z' | b'0'..=b'9' => char::from(byte).to_string(),
-        _ => format!("_{byte:02x}"),
-    }
-}
-
-/// The physical slots that a primary keeps for its replicas.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(super) struct Slots {
-    checked_at: Instant,
+    listed_at: Instant,
+    asked_at: Instant,
+    readiness: SlotReadiness,
+    others: ReplicaSlots,
     /// The slots in use by replicas. Subscribers receive no change before these replicas have it.
     pub(super) in_use: BTreeSet<String>,
 }
 
 impl Slots {
+    pub(super) fn problems(&self, is_replica: bool) -> Vec<Problem> {
+        if is_replica { self.others.problems.clone() } else { self.readiness.problems() }
+    }
+
     /// Makes subscribers stop waiting for replicas that are gone, or whose connections are being closed.
     pub(super) fn forget_disconnected(&mut self, snapshot: &Snapshot, closed: &[String]) {
         if snapshot.info.is_some() {
@@ -72,45 +65,46 @@ impl Slots {
 
 /// Returns the slots of the nodes that are streaming from this primary, ignoring the connections in `closed`.
 fn streaming_slots(snapshot: &Snapshot, closed: &[String]) -> BTreeSet<String> {
-    let replicas = snapshot
-        .connections
-        .iter()
-        .filter(|(connection, _)| connection.position().is_some() && !closed.contains(&connection.id));
-    let nodes = snapshot
-        .context
-        .peers
-        .iter()
-        .filter(|node| replicas.clone().any(|(connection, _)| connection.is_named(node)));
-    nodes.map(|node| slot_name(node)).collect()
+    snapshot.streaming_nodes(closed).map(|node| slot_name(node)).collect()
 }
 
 impl PostgresqlEngine {
-    /// Creates and drops the slots that subscribers need. Failures are retried at the next interval.
+    /// Creates, drops and checks slots. Failures are retried at the next interval.
     pub(super) async fn update_slots(&mut self, snapshot: &Snapshot) {
-        let Some(info) = snapshot.info.as_ref().filter(|info| info.version >= SLOT_SYNC_SINCE) else {
-            return;
-        };
-        let now = clock::now();
-        let interval = if info.is_replica { REPLICA_INTERVAL } else { PRIMARY_INTERVAL };
-        if now < self.slots.checked_at.after(interval) || info.is_replica && !info.is_streaming {
+        let (Some(info), Some((_, session))) = (&snapshot.info, &self.session) else { return };
+        if clock::now() < self.slots.listed_at.after(LIST_INTERVAL) {
             return;
         }
+        self.slots.listed_at = clock::now();
+        let Ok(found) = session.rows(SLOTS).await else { return };
+        let group_slots: BTreeSet<String> =
+            snapshot.context.peers.iter().map(|node| slot_name(node)).collect();
         if info.is_replica {
-            self.find_slot(snapshot).await;
-        } else if let Ok(session) = self.session() {
-            let group_slots = snapshot.context.peers.iter().map(|node| slot_name(node)).collect();
-            if let Ok(in_use) = update_slots(session, &group_slots, &streaming_slots(snapshot, &[])).await {
+            self.slots.readiness = SlotReadiness::default();
+            self.slots.others.update(session, &found, &group_slots, &self.settings).await;
+        } else if info.version >= SLOT_SYNC_SINCE {
+            self.slots.others = ReplicaSlots::default();
+            let failover_slots = names(&found, |slot| slot.is_true("failover"));
+            self.settings.has_failover_slots = !failover_slots.is_empty();
+            let wanted =
+                if failover_slots.is_empty() { BTreeSet::new() } else { streaming_slots(snapshot, &[]) };
+            if let Ok(in_use) = provide_slots(session, &found, &group_slots, &wanted).await {
                 self.slots.in_use = in_use;
             }
+            let (replicas, programs) = (self.streaming_replicas(snapshot), self.programs(snapshot));
+            self.slots.readiness.update(&failover_slots, replicas, programs).await;
         }
-        self.slots.checked_at = now;
+        let is_due = clock::now() >= self.slots.asked_at.after(REPLICA_INTERVAL);
+        if info.is_streaming && info.version >= SLOT_SYNC_SINCE && is_due {
+            self.find_slot(snapshot, &found).await;
+            self.slots.asked_at = clock::now();
+        }
     }
 
-    /// Checks whether the primary has a slot for this replica, and drops the stale slots that block
-    /// synchronization.
-    async fn find_slot(&mut self, snapshot: &Snapshot) {
-        let Ok(session) = self.session() else { return };
-        let stale = session.rows(STALE_SLOTS).await.unwrap_or_default();
+    /// Checks whether the primary has a slot for this replica, and drops the failover slots that are left from its time
+    /// as primary. The server cannot synchronize a slot whose name is already taken.
+    async fn find_slot(&mut self, snapshot: &Snapshot, found: &[Row]) {
+        let stale = names(found, |slot| slot.is_true("failover") && !slot.is_true("synced"));
         if stale.is_empty() && !self.settings.slot.is_empty() {
             return;
         }
@@ -120,13 +114,12 @@ impl PostgresqlEngine {
             return;
         };
         let Ok(status) = self.query_upstream(snapshot, &mut upstream).await else { return };
-        self.settings.slot = status.slot_for(&snapshot.context.node);
+        status.apply_slots(&mut self.settings, &snapshot.context.node);
         let Some((_, session)) = &self.session else { return };
-        let names = stale.iter().filter_map(|row| row.text("name"));
         // Keep any slot that the primary lacks: a subscriber may still need it.
-        for name in names.filter(|name| status.slots.contains(*name)) {
+        for name in stale.intersection(&status.slots) {
             // A failure is retried at the next interval.
-            let _ = session.rows(&format!("SELECT pg_drop_replication_slot({})", quote_literal(name))).await;
+            let _ = replica_slots::drop_slot(session, name).await;
         }
     }
 
@@ -162,45 +155,23 @@ impl PostgresqlEngine {
     }
 }
 
-/// Creates missing physical slots if there are subscribers, and drops unneeded ones. Returns the slots in use
-/// by replicas. `group_slots` names the slots of all other nodes, and `streaming` those of the streaming
-/// ones.
-async fn update_slots(
+/// Creates the `wanted` physical slots, and drops the other ones of `group_slots`. Returns those that are in use.
+async fn provide_slots(
     session: &Session,
+    found: &[Row],
     group_slots: &BTreeSet<String>,
-    streaming: &BTreeSet<String>,
+    wanted: &BTreeSet<String>,
 ) -> Result<BTreeSet<String>, SessionError> {
-    let found = session.rows(SLOTS).await?;
-    let name = |row: &Row| row.text("name").unwrap_or_default().to_owned();
-    let has_subscribers = found.iter().any(|row| row.is_true("subscriber"));
-    let wanted = if has_subscribers { streaming.clone() } else { BTreeSet::new() };
-    for row in found.iter().filter(|row| group_slots.contains(&name(row))) {
-        if !row.is_true("active") && (row.is_true("idle") || !wanted.contains(&name(row))) {
-            session.rows(&format!("SELECT pg_drop_replication_slot({})", quote_literal(&name(row)))).await?;
+    let idle = names(found, |slot| slot.is_true("idle"));
+    for name in names(found, |slot| !slot.is_true("active")).intersection(group_slots) {
+        if idle.contains(name) || !wanted.contains(name) {
+            replica_slots::drop_slot(session, name).await?;
         }
     }
-    let known: BTreeSet<String> = found.iter().map(name).collect();
-    for missing in wanted.difference(&known) {
+    for missing in wanted.difference(&names(found, |_| true)) {
         session
             .rows(&format!("SELECT pg_create_physical_replication_slot({}, true)", quote_literal(missing)))
             .await?;
     }
-    Ok(found
-        .iter()
-        .filter(|row| row.is_true("active"))
-        .map(name)
-        .filter(|name| wanted.contains(name))
-        .collect())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn slot_names_are_valid() {
-        assert_eq!(slot_name("beta"), "xbeat_beta");
-        assert_eq!(slot_name("DB-1"), "xbeat__44_42_2d1");
-        assert_eq!(slot_name(&"n".repeat(63)).len(), NAME_MAX);
-    }
+    Ok(&names(found, |slot| slot.is_true("active")) & wanted)
 }

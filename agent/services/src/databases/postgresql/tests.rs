@@ -80,6 +80,7 @@ impl<const N: usize> Nodes<N> {
                 channel_binding: None,
                 stall_timeout: None,
                 recovery_timeout: None,
+                max_lag: None,
             };
             make_home(settings.directory.parent().unwrap());
             write_node_settings(&settings, name);
@@ -163,10 +164,7 @@ impl Node {
     }
 
     async fn sql(&self, statement: &str) -> Option<String> {
-        let instance = Instance::find(&self.settings).unwrap();
-        // Some files are missing while the data is being replaced.
-        let postmaster = DiskState::read(&instance).ok()?.postmaster?;
-        let session = Session::open(&postmaster, &instance.owner).await.ok()?;
+        let session = self.try_session().await?;
         // The server may be stopping.
         let row = session.row(statement).await.ok()?;
         row.text("found").map(str::to_owned)
@@ -184,9 +182,16 @@ impl Node {
     }
 
     async fn session(&self) -> Session {
+        self.try_session().await.unwrap()
+    }
+
+    async fn try_session(&self) -> Option<Session> {
         let instance = Instance::find(&self.settings).unwrap();
-        let postmaster = DiskState::read(&instance).unwrap().postmaster.unwrap();
-        Session::open(&postmaster, &instance.owner).await.unwrap()
+        // Some files are missing while the data is being replaced.
+        let postmaster = DiskState::read(&instance).ok()?.postmaster?;
+        let session = Session::open(&postmaster, &instance.owner).await.ok()?;
+        session.rows("SET search_path = public").await.ok()?;
+        Some(session)
     }
 
     /// Takes a base backup of the node's server, as its operator would.

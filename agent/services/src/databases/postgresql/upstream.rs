@@ -12,8 +12,9 @@ use super::instance::Instance;
 use super::prerequisites::AdminCommands;
 use super::programs::Programs;
 use super::session::{DISABLE_TIMEOUTS, OPTIONS};
-use super::slots::slot_name;
-use super::wal::{FIRST_TIMELINE, Timelines};
+use super::settings::Settings;
+use super::slot_name::slot_name;
+use super::wal::{FIRST_TIMELINE, Timelines, WalFile};
 use crate::databases::engine::EngineError;
 
 /// Query timeout, after which the server is considered down.
@@ -34,11 +35,14 @@ const STATUS_QUERY: &str = "SELECT system_identifier, pg_is_in_recovery(), timel
      CASE WHEN NOT pg_is_in_recovery() THEN ('x' || left(pg_walfile_name(pg_current_wal_lsn()), 8))::bit(32)::int END, \
      CASE WHEN NOT pg_is_in_recovery() THEN pg_current_wal_flush_lsn() - '0/0' END, \
      current_setting('server_version_num'), current_setting('xbeat.successors', true) IS NOT NULL, current_setting('xbeat.group', true), \
-     (SELECT string_agg(slot_name, ' ') FROM pg_replication_slots) FROM pg_control_system(), pg_control_checkpoint()";
+     (SELECT string_agg(slot_name, ' ') FROM pg_replication_slots), \
+     EXISTS (SELECT FROM pg_replication_slots slot WHERE to_jsonb(slot) ->> 'failover' = 'true') FROM pg_control_system(), pg_control_checkpoint()";
 /// The exit status of `pg_isready` if no server responds.
 const NO_RESPONSE: i32 = 2;
 const TABLESPACES: &str =
     "SELECT location FROM pg_tablespace, pg_tablespace_location(oid) location WHERE location LIKE '/%'";
+const OLDEST_SEGMENT: &str = "SELECT name FROM pg_ls_dir('pg_wal', false, false) name WHERE name ~ '^[0-9A-F]{24}$' \
+     ORDER BY substr(name, 9) COLLATE \"C\" LIMIT 1";
 /// Returns NULL if the role may not connect to some database, which `pg_database_size` requires.
 const SIZE: &str = "SELECT CASE WHEN bool_and(allowed) THEN sum(pg_database_size(oid)) FILTER (WHERE allowed) END \
      FROM pg_database, has_database_privilege(oid, 'CONNECT') allowed";
@@ -77,13 +81,15 @@ pub(super) struct UpstreamStatus {
     pub(super) group: Option<String>,
     /// The names of all replication slots.
     pub(super) slots: BTreeSet<String>,
+    has_failover_slots: bool,
 }
 
 impl UpstreamStatus {
-    /// Parses a row such as `7412345678901234567|f|2|2|50331976|150018|t|db|xbeat_beta`.
+    /// Parses a row such as `7412345678901234567|f|2|2|50331976|150018|t|db|xbeat_beta|f`.
     fn parse(text: &str) -> Option<Self> {
         let values: Vec<&str> = text.split('|').collect();
-        let [system, replica, checkpoint, timeline, position, version, managed, group, slots] = values[..]
+        let [system, replica, checkpoint, timeline, position, version, managed, group, slots, failover] =
+            values[..]
         else {
             return None;
         };
@@ -102,12 +108,14 @@ impl UpstreamStatus {
             version: version.parse::<u32>().ok()? / 10_000,
             group: (!group.is_empty()).then(|| group.to_owned()),
             slots: slots.split_whitespace().map(str::to_owned).collect(),
+            has_failover_slots: failover == "t",
         })
     }
 
-    /// Returns the name of the slot for `node`, or an empty string if the server has none.
-    pub(super) fn slot_for(&self, node: &str) -> String {
-        self.slots.get(&slot_name(node)).cloned().unwrap_or_default()
+    /// Makes the `settings` of the replica `node` match this primary's slots.
+    pub(super) fn apply_slots(&self, settings: &mut Settings, node: &str) {
+        settings.slot = self.slots.get(&slot_name(node)).cloned().unwrap_or_default();
+        settings.has_failover_slots = self.has_failover_slots;
     }
 }
 
@@ -210,6 +218,12 @@ impl Upstream {
         let statement =
             format!("SELECT encode(pg_read_binary_file('pg_wal/{file}', {from}, {length}, true), 'hex')");
         self.value(programs, &statement).await
+    }
+
+    /// Returns the segment with the server's oldest WAL.
+    pub(super) async fn oldest_segment(&self, programs: &Programs) -> Result<WalFile, EngineError> {
+        let name = self.value(programs, OLDEST_SEGMENT).await?;
+        WalFile::parse(&name).ok_or_else(|| EngineError::Other(format!("{} lists no WAL segment", self.node)))
     }
 
     /// Returns a timeline with its ancestors, or `None` if its history file is missing.
@@ -321,21 +335,22 @@ mod tests {
     #[test]
     fn status_is_parsed_and_invalid_rows_are_rejected() {
         assert_eq!(
-            read("7412345678901234567|f|2|3|9|150018|t||"),
+            read("7412345678901234567|f|2|3|9|150018|t|||f"),
             Some((7_412_345_678_901_234_567, true, 3, 9, 15))
         );
-        assert_eq!(read("7|t|2|||150018|t||"), Some((7, false, 0, 0, 15)));
-        let slots =
-            UpstreamStatus::parse("7|t|2|||170000|t||a xbeat_beta").map(|status| status.slot_for("beta"));
-        assert_eq!(slots.as_deref(), Some("xbeat_beta"));
+        assert_eq!(read("7|t|2|||150018|t|||f"), Some((7, false, 0, 0, 15)));
+        let mut settings = Settings::default();
+        let status = UpstreamStatus::parse("7|t|2|||170000|t||a xbeat_beta|t");
+        status.inspect(|status| status.apply_slots(&mut settings, "beta"));
+        assert_eq!((settings.slot.as_str(), settings.has_failover_slots), ("xbeat_beta", true));
         for invalid in [
             "",
-            "WARNING|f|2|2|9|150018|t||",
-            "7|maybe|2|2|9|150018|t||",
-            "7|f|2||9|150018|t||",
-            "7|f|2|2||150018|t||",
-            "7|f|2|2|9|devel|t||",
-            "7|f|2|2|9|150018|t|||7",
+            "WARNING|f|2|2|9|150018|t|||f",
+            "7|maybe|2|2|9|150018|t|||f",
+            "7|f|2||9|150018|t|||f",
+            "7|f|2|2||150018|t|||f",
+            "7|f|2|2|9|devel|t|||f",
+            "7|f|2|2|9|150018|t|||f|7",
         ] {
             assert_eq!(read(invalid), None, "{invalid}");
         }

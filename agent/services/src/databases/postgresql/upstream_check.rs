@@ -11,6 +11,7 @@ use agent_kernel::clock;
 use super::channel_binding::{BindingPolicy, BindingResult, missing_problem};
 use super::history::WalEnd;
 use super::upstream::{Upstream, UpstreamStatus};
+use super::wal_supply::WalSupply;
 use super::{GRACE_PERIOD, PostgresqlEngine, Snapshot, data_directory, history, position};
 use crate::databases::engine::{EngineError, Reason};
 use crate::databases::shell::{move_aside_command, quote_path};
@@ -75,6 +76,11 @@ impl PostgresqlEngine {
         Upstream::new(&context.settings, node, &context.node, snapshot.server.instance.port, policy)
     }
 
+    /// Returns the servers of the nodes that stream from this primary.
+    pub(super) fn streaming_replicas(&self, snapshot: &Snapshot) -> Vec<Upstream> {
+        snapshot.streaming_nodes(&[]).filter_map(|node| self.upstream(snapshot, node)).collect()
+    }
+
     pub(super) async fn compare(&mut self, snapshot: &mut Snapshot, node: &str) -> replication::Upstream {
         let postmaster = snapshot.files.postmaster.as_ref();
         snapshot.server.instance.port =
@@ -82,6 +88,7 @@ impl PostgresqlEngine {
         let Some(mut upstream) = self.upstream(snapshot, node) else { return replication::Upstream::Unknown };
         if snapshot.info.as_ref().is_some_and(|info| info.is_streaming) {
             self.upstream_check.failing = None;
+            self.wal_supply = WalSupply::new();
             // Verify channel binding now: once the primary has died, another host may have its address.
             if upstream.binding_policy == BindingPolicy::Prefer {
                 self.upstream_check.unverified =
@@ -141,7 +148,7 @@ impl PostgresqlEngine {
     }
 
     async fn compare_status(
-        &self,
+        &mut self,
         snapshot: &mut Snapshot,
         upstream: Upstream,
         status: UpstreamStatus,
@@ -182,7 +189,7 @@ impl PostgresqlEngine {
     }
 
     async fn compare_history(
-        &self,
+        &mut self,
         snapshot: &mut Snapshot,
         (upstream, status): (&Upstream, &UpstreamStatus),
     ) -> Result<History, EngineError> {
@@ -199,7 +206,14 @@ impl PostgresqlEngine {
             local => local?,
         };
         let primary = history::Primary { upstream, status, timelines };
-        history::compare(snapshot, local, &self.settings.state, &primary, &programs).await
+        let history = history::compare(snapshot, local, &self.settings.state, &primary, &programs).await?;
+        let Some(timelines) = primary.timelines.as_ref().filter(|_| history == History::Shared) else {
+            self.wal_supply = WalSupply::new();
+            return Ok(history);
+        };
+        let is_lost =
+            self.is_wal_lost(snapshot, (upstream, timelines), local.segment_size, &programs).await?;
+        Ok(if is_lost { History::Broken } else { history })
     }
 }
 

@@ -105,6 +105,13 @@ impl Timelines {
         self.forks.iter().find(|fork| position <= fork.position).map_or(self.newest, |fork| fork.parent)
     }
 
+    /// Returns the segment from which a recovery reads the byte at `position`. A new timeline begins with a copy of
+    /// the segment that has the fork.
+    pub(super) fn segment(&self, position: u64, segment_size: u64) -> WalFile {
+        let end = (position / segment_size + 1).saturating_mul(segment_size);
+        WalFile::from_position(self.at(end), position, segment_size)
+    }
+
     /// Returns the end of each timeline that the WAL up to `position` is on. A fork ends one timeline, and
     /// begins the next.
     pub(super) fn ends(&self, position: u64) -> BTreeMap<u32, u64> {

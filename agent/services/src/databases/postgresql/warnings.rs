@@ -1,5 +1,5 @@
 //! Warns about configurations that work for now but are risky: asynchronous commits, read-only defaults,
-//! changed collations and missing extensions.
+//! changed collations, missing extensions and an unknown unit.
 
 use std::time::Duration;
 
@@ -12,6 +12,8 @@ use super::instance::Instance;
 use super::prerequisites::AdminCommands;
 use super::session::{Session, SessionError};
 use super::{PostgresqlEngine, Snapshot};
+use crate::databases::host::unknown_unit;
+use crate::util::blocking;
 
 /// Interval between checks. A configuration reload triggers one immediately.
 const CHECK_INTERVAL: Duration = Duration::from_secs(600);
@@ -77,7 +79,9 @@ impl Warnings {
         let commands = AdminCommands::new(instance);
         let level = row.text("level").unwrap_or_default();
         let waits_for_standbys = !matches!(level, "off" | "local");
-        let mut problems = Vec::new();
+        let (process, unit) = (server.process, instance.unit.clone());
+        let mut problems =
+            Vec::from_iter(blocking::run(move || unknown_unit(process, unit.as_deref())).await);
         if is_synchronous && !waits_for_standbys {
             let fix =
                 ["ALTER SYSTEM SET synchronous_commit = on", "SELECT pg_reload_conf()"].map(str::to_owned);

@@ -7,8 +7,8 @@ use agent_api::executor::protocol::Lag;
 use agent_api::problem::DatabaseCause;
 use agent_config::services::Redis;
 use agent_core::replication::{
-    Connection, Data, Dataset, Observation, Peer, PersistentState, PrimaryState, ReplicaState, Role, Server,
-    WriteBlock,
+    Connection, Data, Dataset, Lock, Observation, Peer, PersistentState, PrimaryState, ReplicaState, Role,
+    Server, WriteBlock,
 };
 use agent_kernel::clock;
 use redis::RedisResult;
@@ -223,7 +223,7 @@ impl Snapshot {
             });
         }
         if info.is_loading {
-            return Server::Starting { replayed: None };
+            return Server::Starting { is_replaying: false };
         }
         // A replica applies what it receives at once.
         let connections = self.connected_replicas(info).map(|(node, replica)| {
@@ -235,13 +235,14 @@ impl Snapshot {
                 sent: position,
                 flushed: position,
                 replayed: position,
+                lag: None,
             }
         });
         Server::Primary(PrimaryState {
             run: info.run_id.clone(),
             position: info.position,
             connections: connections.collect(),
-            has_blocked_writer: info.is_paused,
+            awaited_lock: info.is_paused.then_some(Lock::Table),
             ..PrimaryState::default()
         })
     }

@@ -245,3 +245,55 @@ fn a_replica_that_ends_before_the_point_of_a_restore_needs_no_operator() {
         assert_eq!(node.step(0), follow(expected), "{end}");
     }
 }
+
+impl Node {
+    fn limit_lag(&mut self, max_lag: u64) {
+        self.desired.is_synchronous = false;
+        self.desired.max_lag = Some(max_lag);
+    }
+}
+
+#[test]
+fn a_replica_is_listed_from_max_lag_until_it_is_within_half_of_it() {
+    let mut node = Node::serving();
+    node.limit_lag(100);
+    // Columns: time, the primary's position, the replica's, the published lag.
+    for (millis, end, received, expected) in [
+        (1000, 200, Some(100), None),
+        (1100, 300, Some(199), Some(101)),
+        (2000, 400, Some(349), Some(51)),
+        (3000, 500, None, Some(51)),
+        (3100, 500, Some(450), None),
+        (4000, 600, Some(501), None),
+    ] {
+        assert_eq!(
+            node.publish(end, received, millis).lag("beta"),
+            expected,
+            "{millis}"
+        );
+    }
+}
+
+#[test]
+fn a_listed_replica_is_promoted_only_once_it_has_caught_up_or_is_chosen() {
+    for (listed, end, is_promoted) in [("alpha", 49, false), ("alpha", 50, true), ("gamma", 9, true)] {
+        let mut node = Node::new(ON_DISK, SERVE, replica(false), Data::Replica);
+        node.limit_lag(10);
+        node.desired.watermarks.newest = watermark(WatermarkKind::Flushed, "beta", 50);
+        node.desired.watermarks.newest.lags.insert(listed.to_owned(), 11);
+        node.observation.position = Some(position(end));
+        node.step(0);
+        node.done(&Action::PreparePromotion, 0);
+        node.commit();
+        assert_eq!(node.step(2000) == Action::Promote, is_promoted, "{listed} {end}");
+        assert_eq!(node.report().failure.is_none(), is_promoted);
+
+        node.desired.watermarks.choose("alpha", [beta()].into());
+        node.step(3000);
+        assert_eq!(node.report().has_caught_up, !is_promoted);
+        assert_eq!(
+            node.desired.watermarks.newest.unrelated.is_empty(),
+            listed == "alpha"
+        );
+    }
+}

@@ -1,4 +1,4 @@
-//! Reads and writes the archiving state in `pg_wal`: the server's status files, and xbeat's two records.
+//! Reads and writes the archiving state in `pg_wal`: the server's status files, and xbeat's records.
 //!
 //! The records are in `pg_wal` because base backups omit it, so a restored server starts without them.
 //! Every method may block.
@@ -8,7 +8,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::progress::Progress;
-use super::status::{ArchiverStatus, GAP_FILE, PROGRESS_FILE};
+use super::status::{ArchiverStatus, FINAL_FILE, GAP_FILE, PROGRESS_FILE};
 use crate::databases::owner::Owner;
 use crate::databases::postgresql::data_directory::STANDBY_SIGNAL;
 use crate::databases::postgresql::instance::Instance;
@@ -24,6 +24,13 @@ pub(super) enum Mark {
     None,
     Ready,
     Done,
+}
+
+/// What a stopped server knows about the archive.
+#[derive(Default)]
+pub(in crate::databases::postgresql) struct FinalRecord {
+    progress: Option<Progress>,
+    has_gap: bool,
 }
 
 #[derive(Clone)]
@@ -74,9 +81,25 @@ impl WalDirectory {
         Ok(Some(gap))
     }
 
-    /// Returns the progress of a stopped server that becomes a replica. A former primary may have archived more
-    /// than it had recorded.
-    pub(in crate::databases::postgresql) fn final_progress(&self) -> io::Result<Option<Progress>> {
+    /// Closes the gap if `reports` show that all files up to it were archived after all.
+    pub(super) fn close_gap(&self, reports: Vec<Progress>, status: &ArchiverStatus) -> io::Result<()> {
+        let (Some(gap), Some(timelines)) = (self.open_gap()?, self.timelines(status)?) else { return Ok(()) };
+        let known = reports
+            .into_iter()
+            .map(|report| report.restrict(&timelines))
+            .fold(Progress::UNKNOWN, Progress::merge);
+        let unarchived = timelines.ancestor_files(|timeline| known.bound(timeline), status.segment_size);
+        let is_closed = known.next != WalFile::MIN && unarchived.first().is_none_or(|file| file > gap);
+        if is_closed { self.set_gap(None) } else { Ok(()) }
+    }
+
+    /// Returns the record of a stopped server that becomes a replica.
+    pub(in crate::databases::postgresql) fn final_record(&self) -> io::Result<FinalRecord> {
+        Ok(FinalRecord { progress: self.final_progress()?, has_gap: self.open_gap()?.is_some() })
+    }
+
+    /// A former primary may have archived more than it had recorded.
+    fn final_progress(&self) -> io::Result<Option<Progress>> {
         let Some(mut progress) = self.progress()? else { return Ok(None) };
         if self.owner.exists(&self.path.with_file_name(STANDBY_SIGNAL))? {
             return Ok(Some(progress));
@@ -94,9 +117,12 @@ impl WalDirectory {
         Ok(Some(progress))
     }
 
-    /// Stores the result of [`Self::final_progress`]. After a resync, the data has the primary's record, or none.
-    pub(in crate::databases::postgresql) fn become_replica(&self, known: Option<Progress>) -> io::Result<()> {
-        let merged = [self.progress()?, known].into_iter().flatten().reduce(Progress::merge);
+    /// Stores the result of [`Self::final_record`]. After a resync, the data has the primary's record, or none.
+    pub(in crate::databases::postgresql) fn become_replica(&self, known: FinalRecord) -> io::Result<()> {
+        if let Some(progress) = known.progress.as_ref().filter(|_| !known.has_gap) {
+            self.write(FINAL_FILE, &progress.to_string())?;
+        }
+        let merged = [self.progress()?, known.progress].into_iter().flatten().reduce(Progress::merge);
         merged.map_or(Ok(()), |progress| self.set_replica_progress(&progress))
     }
 

@@ -26,8 +26,11 @@ use agent_kernel::clock;
 use nix::sys::signal::Signal;
 use tracing::{info, warn};
 
+use super::fetch::Fetched;
 use super::info::ServerInfo;
+use super::programs::Programs;
 use super::session::SessionError;
+use super::upstream::Upstream;
 use super::wal::WalFile;
 use super::{PostgresqlEngine, Snapshot, position};
 use crate::databases::engine::EngineError;
@@ -37,15 +40,25 @@ use backlog::Backlog;
 use directory::Mark;
 pub(super) use directory::{CLONE_LABEL, WalDirectory};
 use progress::Progress;
-use status::{ArchiverStatus, PROGRESS_FILE};
+use status::{ArchiverStatus, FINAL_FILE, PROGRESS_FILE};
 
 /// Interval at which a replica queries a primary that has archived everything, or whose query has failed.
 const IDLE_INTERVAL: Duration = Duration::from_secs(10);
+/// Time without an archived file after which an archiver that has work is reported.
+const STALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// Timeout for fetching a file that the archive has refused.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
 pub(super) struct Archive {
     role: Role,
     pub(super) problems: Vec<Problem>,
+    /// The archiver's count of successes, and since when a file has waited without another.
+    stalled: Option<(u64, Instant)>,
+    /// The query for the final records of the replicas, while there is a gap.
+    gap_query: Option<Task<Vec<(String, Progress)>>>,
+    /// The comparison of a refused file with the archive's.
+    comparison: Option<Task<(WalFile, Fetched)>>,
     /// The error that was logged last.
     error: Option<EngineError>,
 }
@@ -59,7 +72,8 @@ enum Role {
     /// `archive_mode` is not `on`, and there is no record.
     Untracked,
     Replica {
-        query: Option<Task<Result<ArchiverStatus, EngineError>>>,
+        /// Stores the primary's progress, and returns the end of the next segment to archive.
+        query: Option<Task<Result<u64, EngineError>>>,
         /// The end of the segment whose completion makes the next query due, and the latest time for it.
         due: (u64, Instant),
     },
@@ -73,13 +87,16 @@ impl PostgresqlEngine {
     /// Records the progress of archiving, and works off an inherited backlog. Failures are retried.
     pub(super) async fn update_archive(&mut self, snapshot: &Snapshot) {
         let Some(info) = &snapshot.info else { return };
-        if !info.archives_as_primary || info.is_replica {
+        let result = if info.has_archiver && !info.is_replica {
+            self.watch_archiver(snapshot, info).await
+        } else {
             self.archive.problems.clear();
-        }
-        let result = match (info.archives_as_primary, info.is_replica) {
-            (false, _) => self.stop_tracking(snapshot).await,
-            (true, true) => self.copy_progress(snapshot, info).await,
-            (true, false) => self.record_progress(snapshot).await,
+            self.archive.stalled = None;
+            if info.archives_as_primary {
+                self.copy_progress(snapshot, info).await
+            } else {
+                self.stop_tracking(snapshot).await
+            }
         };
         if let Err(error) = result
             && self.archive.error.replace(error.clone()).as_ref() != Some(&error)
@@ -134,46 +151,105 @@ impl PostgresqlEngine {
         let Role::Replica { query, due } = &mut self.archive.role else { return Ok(()) };
         if let Some(finished) = query.take_if(|query| query.is_finished()) {
             *due = (u64::MAX, now.after(IDLE_INTERVAL));
-            let status = finished.join().await?;
-            let next = status.inherited().map_or(status.next, |progress| progress.next);
-            due.0 = next.successor().start(status.segment_size);
-            self.in_wal_directory(snapshot, move |directory| store_copy(directory, &status)).await?;
+            due.0 = finished.join().await?;
         }
         if let Role::Replica { query: query @ None, due } = &mut self.archive.role
             && let Some(upstream) = upstream.filter(|_| info.is_streaming)
             && (info.position >= due.0 || now >= due.1)
         {
+            let (host, directory) = (Rc::clone(&self.host), WalDirectory::new(&snapshot.server.instance));
+            // A new clone can be promoted before the next observation.
             *query = Some(Task::spawn(async move {
-                parse_status(&upstream.value(&programs, &ArchiverStatus::query()).await?)
+                let status = parse_status(&upstream.value(&programs, &ArchiverStatus::query()).await?)?;
+                let next = status.inherited().map_or(status.next, |progress| progress.next);
+                let end = next.successor().start(status.segment_size);
+                host.writes.run(move || store_copy(&directory, &status)).await?;
+                Ok(end)
             }));
         }
         Ok(())
     }
 
-    /// Records the progress of this primary.
-    async fn record_progress(&mut self, snapshot: &Snapshot) -> Result<(), EngineError> {
+    /// Reports a primary whose archiver fails or hangs, and records its progress.
+    async fn watch_archiver(&mut self, snapshot: &Snapshot, info: &ServerInfo) -> Result<(), EngineError> {
         let row = self.session()?.row(&ArchiverStatus::query()).await?;
         let status = parse_status(row.text("status").unwrap_or_default())?;
+        let mut problems = if info.archives_as_primary {
+            self.record_progress(snapshot, &status).await?
+        } else {
+            self.stop_tracking(snapshot).await?;
+            Vec::new()
+        };
+        let now = clock::now();
+        let unchanged = self.archive.stalled.filter(|(archived, _)| *archived == status.archived);
+        self.archive.stalled = status.is_waiting.then(|| unchanged.unwrap_or((status.archived, now)));
+        if self.archive.stalled.is_some_and(|(_, since)| now >= since.after(STALL_TIMEOUT)) {
+            problems.push(Details::PostgresqlArchiverFailing { file: status.next.to_string() }.into());
+        }
+        self.archive.problems = problems;
+        Ok(())
+    }
+
+    /// Records the progress of this primary, and returns the problems of its predecessors' files.
+    async fn record_progress(
+        &mut self,
+        snapshot: &Snapshot,
+        status: &ArchiverStatus,
+    ) -> Result<Vec<Problem>, EngineError> {
         let mut problems = Vec::new();
         let is_complete = match status.inherited() {
-            Some(progress) => self.work_off_backlog(snapshot, progress, &status, &mut problems).await?,
+            Some(progress) => self.work_off_backlog(snapshot, progress, status, &mut problems).await?,
             None => true,
         };
         if is_complete {
             self.archive.role = Role::Unknown;
         }
+        let next = status.next;
         let gap = self.in_wal_directory(snapshot, move |directory| {
             if is_complete {
-                directory.set_progress(&Progress::new(status.next))?;
+                directory.set_progress(&Progress::new(next))?;
             }
             Ok(directory.open_gap()?.map(|file| (file, directory.gap_path())))
         });
-        problems.extend(gap.await?.map(|(file, record)| {
+        if let Some((file, record)) = gap.await? {
             let dismiss = Shell(format!("rm {}", quote_path(&record)));
-            Problem::from(Details::PostgresqlBackupNeeded { file: file.to_string(), dismiss })
-        }));
-        self.archive.problems = problems;
+            problems.push(Details::PostgresqlBackupNeeded { file: file.to_string(), dismiss }.into());
+            self.review_gap(snapshot, status).await?;
+        }
+        Ok(problems)
+    }
+
+    /// Keeps asking the replicas about a gap. A former primary that returns may have archived those files.
+    async fn review_gap(&mut self, snapshot: &Snapshot, status: &ArchiverStatus) -> io::Result<()> {
+        if let Some(finished) = self.archive.gap_query.take_if(|query| query.is_finished()) {
+            let reports = finished.join().await.into_iter().map(|(_, report)| report).collect();
+            let status = status.clone();
+            self.in_wal_directory(snapshot, move |directory| directory.close_gap(reports, &status)).await?;
+        }
+        let replicas = self.streaming_replicas(snapshot);
+        if self.archive.gap_query.is_none() && !replicas.is_empty() {
+            let programs = self.programs(snapshot);
+            self.archive.gap_query = Some(Task::spawn(async move {
+                tokio::time::sleep(IDLE_INTERVAL).await;
+                read_records(replicas, programs, FINAL_FILE).await
+            }));
+        }
         Ok(())
+    }
+
+    /// Compares a `refused` file with the archive's. Returns an earlier one that the archive turned out to have.
+    async fn compare_refused(&mut self, snapshot: &Snapshot, refused: Option<WalFile>) -> Option<WalFile> {
+        let compared = match self.archive.comparison.take_if(|comparison| comparison.is_finished()) {
+            Some(finished) => Some(finished.join().await),
+            None => None,
+        };
+        if let Some((file, fetcher)) =
+            refused.zip(self.fetcher(snapshot)).filter(|_| self.archive.comparison.is_none())
+        {
+            self.archive.comparison =
+                Some(Task::spawn(async move { (file, fetcher.fetch(file, FETCH_TIMEOUT).await) }));
+        }
+        compared.filter(|(_, fetched)| *fetched == Fetched::Same).map(|(file, _)| file)
     }
 
     /// Hands the files of earlier timelines to the archiver. Returns whether none is left.
@@ -207,11 +283,14 @@ impl PostgresqlEngine {
         if backlog.is_overdue(now) {
             problems.push(Details::PostgresqlArchivePending { file: first.to_string() }.into());
         }
-        if !changes.is_empty() {
+        let refused = changes.iter().find(|(_, mark)| *mark == Mark::None).map(|(file, _)| *file);
+        let archived = self.compare_refused(snapshot, refused).await;
+        if !changes.is_empty() || archived.is_some() {
             let owner = snapshot.server.instance.owner.clone();
             let archiver = status.process;
             self.in_wal_directory(snapshot, move |directory| {
                 changes.into_iter().try_for_each(|(file, mark)| change_mark(directory, file, mark))?;
+                archived.into_iter().try_for_each(|file| directory.mark(&file.to_string(), Mark::Done))?;
                 // The archiver would otherwise sleep for up to a minute. It may have exited.
                 let _ = archiver.map(|archiver| owner.signal(archiver, Signal::SIGUSR1));
                 Ok(())
@@ -228,14 +307,7 @@ impl PostgresqlEngine {
         status: &ArchiverStatus,
     ) -> (Vec<Progress>, bool) {
         let now = clock::now();
-        let is_streaming = |node: &&String| {
-            snapshot
-                .connections
-                .iter()
-                .any(|(connection, _)| connection.is_named(node) && connection.is_streaming)
-        };
-        let replicas = snapshot.context.peers.iter().filter(is_streaming);
-        let mut replicas: Vec<_> = replicas.filter_map(|node| self.upstream(snapshot, node)).collect();
+        let mut replicas = self.streaming_replicas(snapshot);
         let programs = self.programs(snapshot);
         if !matches!(&self.archive.role, Role::Successor { backlog, .. } if backlog.timeline == status.next.timeline)
         {
@@ -247,21 +319,24 @@ impl PostgresqlEngine {
         }
         replicas.retain(|replica| !backlog.reports.contains_key(&replica.node));
         if query.is_none() && !replicas.is_empty() {
-            *query = Some(Task::spawn(async move {
-                let statement = format!("SELECT {}", status::read_expression(PROGRESS_FILE));
-                let mut reports = Vec::new();
-                for replica in replicas {
-                    let text = replica.value(&programs, &statement).await;
-                    reports.extend(text.map(|text| (replica.node, Progress::parse(&text))));
-                }
-                reports
-            }));
+            *query = Some(Task::spawn(read_records(replicas, programs, PROGRESS_FILE)));
         }
         (
             backlog.reports.values().cloned().collect(),
             backlog.awaits_reports(&snapshot.context.live_peers, now),
         )
     }
+}
+
+/// Reads a record of each replica that answers.
+async fn read_records(replicas: Vec<Upstream>, programs: Programs, name: &str) -> Vec<(String, Progress)> {
+    let statement = format!("SELECT {}", status::read_expression(name));
+    let mut reports = Vec::new();
+    for replica in replicas {
+        let text = replica.value(&programs, &statement).await;
+        reports.extend(text.map(|text| (replica.node, Progress::parse(&text))));
+    }
+    reports
 }
 
 fn parse_status(text: &str) -> Result<ArchiverStatus, EngineError> {

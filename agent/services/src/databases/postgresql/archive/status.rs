@@ -11,6 +11,8 @@ use crate::databases::postgresql::wal::WalFile;
 pub(super) const PROGRESS_FILE: &str = "xbeat_archive";
 /// Holds the name of the last file that the archive lacks for good.
 pub(super) const GAP_FILE: &str = "xbeat_backup_needed";
+/// Holds the [`Progress`] of a server when it last became a replica, if it knew of no gap.
+pub(super) const FINAL_FILE: &str = "xbeat_archived";
 /// Number of bytes of a record that are read: enough for the longest [`Progress`].
 const RECORD_MAX: u32 = 4096;
 

@@ -100,7 +100,7 @@ impl ArchivedPair {
         while session.row("SELECT pg_is_in_recovery() AS found").await.unwrap().is_true("found") {
             tokio::time::sleep(POLL).await;
         }
-        let restored = session.row("SELECT count(*) AS found FROM t").await.unwrap().number("found");
+        let restored = session.row("SELECT count(*) AS found FROM public.t").await.unwrap().number("found");
         assert_eq!(restored, Some(self.rows));
     }
 }

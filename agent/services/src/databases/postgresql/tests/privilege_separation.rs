@@ -149,6 +149,7 @@ fn postgresql_settings(directory: &Path, user: Option<&str>) -> Postgresql {
         channel_binding: None,
         stall_timeout: None,
         recovery_timeout: None,
+        max_lag: None,
     }
 }
 
