@@ -47,9 +47,10 @@ pub(crate) struct ChaosArgs {
 
 /// `cargo xtask chaos` is the benchmark of that name.
 pub(crate) fn chaos(workspace: &Workspace, args: &ChaosArgs) -> Result<()> {
-    let is_named =
-        |need: &Need| args.options.iter().any(|word| word.to_string_lossy().contains(&need.name()));
-    let image = [Need::Mysql, Need::Mariadb11].into_iter().find(is_named).unwrap_or(Need::Databases);
+    let images =
+        [("mysql", Need::Mysql), ("mariadb11", Need::Mariadb11), ("postgresql17", Need::Postgresql17Image)];
+    let is_named = |name: &str| args.options.iter().any(|word| word.to_string_lossy().contains(name));
+    let image = images.into_iter().find(|(name, _)| is_named(name)).map_or(Need::Databases, |(_, need)| need);
     setup::ensure(workspace, &[Need::NetTools, image])?;
     let benchmark = [OsString::from("chaos")].into_iter().chain(args.options.iter().cloned()).collect();
     run(workspace, &Args { install_peers: false, benchmark })

@@ -3,7 +3,7 @@
 
 use agent_tests::lab::machines::{Machines, SERVERS};
 use agent_tests::lab::mariadb::Server;
-use agent_tests::lab::replicated::archive::{self, DATA_DIRECTORY};
+use agent_tests::lab::replicated::archive;
 use agent_tests::lab::replicated::{Kind, Pair};
 use agent_tests::lab::shared_directory::SHARED;
 use anyhow::Result;
@@ -23,11 +23,20 @@ pub(super) const fn is_supported(kind: Kind) -> bool {
     !matches!(kind, Kind::Mariadb(Server::Mysql(_)))
 }
 
-/// Sets up archiving on PostgreSQL servers that have not started yet.
-pub(super) fn enable_archive(machines: &Machines) -> Result<()> {
+/// Sets up archiving on PostgreSQL servers that have not started yet. With `is_slow`, the archive has the latency of
+/// object storage, and the replicas use it too.
+pub(super) fn enable_archive(machines: &Machines, is_slow: bool) -> Result<()> {
     SERVERS.into_iter().try_for_each(|node| machines.get(node)?.write(ARCHIVE_SCRIPT, ARCHIVE_COMMAND))?;
     machines.sh(0, &format!("install -d -o postgres {SHARED}/wal"))?;
-    archive::enable(machines, &format!("sh -e {ARCHIVE_SCRIPT} {SHARED}/wal %p %f"))
+    let delay = if is_slow { "sleep 0.4; " } else { "" };
+    if is_slow {
+        archive::configure(machines, &format!("restore_command = '{delay}{}'", restore_command()))?;
+    }
+    archive::enable(machines, &format!("{delay}sh -e {ARCHIVE_SCRIPT} {SHARED}/wal %p %f"))
+}
+
+fn restore_command() -> String {
+    format!("test -e {SHARED}/wal/%f.gz && zcat {SHARED}/wal/%f.gz >%p")
 }
 
 /// Starts an empty archive. PostgreSQL's manual demands one for each history that reuses the names of WAL files.
@@ -38,7 +47,7 @@ pub(super) fn clear_archive(pair: &Pair, node: usize) -> Result<()> {
 /// Replaces the backup with one of the primary.
 pub(super) fn take(pair: &Pair, holder: usize) -> Result<()> {
     let script = match pair.kind {
-        Kind::Postgresql => format!("runuser -u postgres -- pg_basebackup -c fast -D {SHARED}/backup"),
+        Kind::Postgresql(_) => format!("runuser -u postgres -- pg_basebackup -c fast -D {SHARED}/backup"),
         Kind::Redis => format!("redis-cli -e save; cp -p {REDIS_SNAPSHOT} {SHARED}/backup"),
         Kind::Mariadb(_) => format!(
             "mariadb-backup --backup --target-dir {SHARED}/backup; mariadb-backup --prepare --target-dir {SHARED}/backup"
@@ -50,7 +59,7 @@ pub(super) fn take(pair: &Pair, holder: usize) -> Result<()> {
 /// Removes the data of a stopped server. An operator would move it aside, but the disks are in memory.
 pub(super) fn remove_data(pair: &Pair, node: usize) -> Result<()> {
     let script = match pair.kind {
-        Kind::Postgresql => format!("rm -r {DATA_DIRECTORY}"),
+        Kind::Postgresql(_) => format!("rm -r {}", pair.kind.directory()),
         Kind::Redis => format!("rm -f {REDIS_SNAPSHOT}"),
         Kind::Mariadb(_) => format!("find {} -mindepth 1 -delete", pair.kind.volume()),
     };
@@ -60,7 +69,7 @@ pub(super) fn remove_data(pair: &Pair, node: usize) -> Result<()> {
 /// Returns the script that puts the backup in place of removed data.
 pub(super) fn restore_script(kind: Kind) -> String {
     match kind {
-        Kind::Postgresql => format!("cp -a {SHARED}/backup {DATA_DIRECTORY}"),
+        Kind::Postgresql(_) => format!("cp -a {SHARED}/backup {}", kind.directory()),
         Kind::Redis => format!("cp -p {SHARED}/backup {REDIS_SNAPSHOT}"),
         Kind::Mariadb(_) => {
             format!(
@@ -73,13 +82,15 @@ pub(super) fn restore_script(kind: Kind) -> String {
 
 /// Like [`restore_script`], for a PostgreSQL that then replays the archive up to the restore point `target`,
 /// or to its end if that is empty.
-pub(super) fn recovery_script(target: &str) -> String {
+pub(super) fn recovery_script(kind: Kind, target: &str) -> String {
     format!(
-        "{}; cd {DATA_DIRECTORY}; runuser -u postgres -- touch recovery.signal; cat >>postgresql.auto.conf <<END
-restore_command = 'test -e {SHARED}/wal/%f.gz && zcat {SHARED}/wal/%f.gz >%p'
+        "{}; cd {}; runuser -u postgres -- touch recovery.signal; cat >>postgresql.auto.conf <<END
+restore_command = '{}'
 recovery_target_name = '{target}'
 recovery_target_action = 'promote'
 END",
-        restore_script(Kind::Postgresql)
+        restore_script(kind),
+        kind.directory(),
+        restore_command()
     )
 }

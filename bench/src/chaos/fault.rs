@@ -170,7 +170,7 @@ impl Injector {
             Kind::StopAgent => signal("STOP", "xbeat"),
             Kind::KillExecutor => signal("KILL", "xbeat-executor"),
             Kind::StopExecutor => signal("STOP", "xbeat-executor"),
-            Kind::KillBackend if pair.kind == replicated::Kind::Postgresql => {
+            Kind::KillBackend if pair.kind.is_postgresql() => {
                 "pkill -KILL -o -f 'postgres: .* (shop|xbeat|postgres) '".to_owned()
             }
             Kind::KillServer | Kind::KillBackend => format!("systemctl kill -s KILL {unit}"),

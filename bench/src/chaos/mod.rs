@@ -12,6 +12,7 @@ mod backup;
 mod fault;
 mod monitor;
 mod restore;
+mod subscription;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,7 +22,7 @@ use agent_tests::lab::machines::{NODES, SERVERS};
 use agent_tests::lab::mariadb::Server;
 use agent_tests::lab::postgresql::{self, ADDRESS, TABLE};
 use agent_tests::lab::replicated::archive::{self, RestoreHost, Verdict};
-use agent_tests::lab::replicated::{self, Clients, Pair};
+use agent_tests::lab::replicated::{self, Clients, Pair, Version};
 use agent_tests::lab::shared_directory::SharedDirectory;
 use anyhow::{Context as _, Result, ensure};
 use clap::ValueEnum as _;
@@ -31,6 +32,7 @@ use test_support::rng::Rng;
 use self::fault::{Fault, Injector, Kind};
 use self::monitor::{Monitor, Transition};
 use self::restore::{Restore, Rows};
+use self::subscription::Subscription;
 use crate::report::{Report, Summary, rounded};
 
 /// The ballast is written, and later overwritten, in slices. One spans several WAL segments, and mostly two relay logs of MariaDB.
@@ -77,6 +79,9 @@ pub struct Args {
     /// Only restores of these kinds, which take turns
     #[arg(long, value_enum, value_delimiter = ',', value_name = "KIND")]
     restores: Vec<Restore>,
+    /// Skip the faults that the seed draws before this round, not counting restores
+    #[arg(long, value_name = "N", default_value_t = 1)]
+    first_round: usize,
     /// Continue after a violation, as long as the pair recovers
     #[arg(long)]
     keep_going: bool,
@@ -84,7 +89,10 @@ pub struct Args {
 
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
 enum Database {
+    /// 15
     Postgresql,
+    /// 17, with a logical subscriber and a slow archive
+    Postgresql17,
     Redis,
     /// 10.11
     Mariadb,
@@ -97,7 +105,8 @@ enum Database {
 impl From<Database> for replicated::Kind {
     fn from(database: Database) -> Self {
         match database {
-            Database::Postgresql => Self::Postgresql,
+            Database::Postgresql => Self::POSTGRESQL,
+            Database::Postgresql17 => Self::Postgresql(Version::V17),
             Database::Redis => Self::Redis,
             Database::Mariadb => Self::Mariadb(Server::Mariadb),
             Database::Mariadb11 => Self::Mariadb(Server::Mariadb11),
@@ -119,7 +128,9 @@ struct Totals {
     backups_demanded: usize,
     aimed: usize,
     promotions: usize,
-    resyncs: usize,
+    rewinds: usize,
+    /// By the cause that xbeat logs, and the kind of round.
+    clones: BTreeMap<(String, String), usize>,
     acknowledged: usize,
     read: usize,
     /// All lost rows, including those that the database does not guarantee.
@@ -145,6 +156,10 @@ struct Chaos {
     pair: Pair,
     /// Only for PostgreSQL.
     restore_host: Option<RestoreHost>,
+    /// Only for PostgreSQL 17.
+    subscription: Option<Subscription>,
+    /// "faults", or the kind of restore.
+    round_kind: String,
     /// The rows in the backup.
     backup_rows: Rows,
     /// The time from which a call for an operator is a violation that has not been recorded.
@@ -156,13 +171,17 @@ struct Chaos {
 }
 
 pub fn run(args: &Args) -> Result<Report> {
-    let kind = args.database.into();
-    ensure!(!args.routed || kind == replicated::Kind::Postgresql, "--routed needs --database postgresql");
+    let kind = replicated::Kind::from(args.database);
+    let has_subscriber = kind == replicated::Kind::Postgresql(Version::V17);
+    ensure!(!args.routed || kind.is_postgresql(), "--routed needs --database postgresql");
     let restores = args.restores()?;
-    let (shared, has_archive) = (SharedDirectory::new()?, kind == replicated::Kind::Postgresql);
+    let (shared, has_archive) = (SharedDirectory::new()?, kind.is_postgresql());
     let pair = Pair::start_with(kind, args.routed.then(postgresql::routing), |machines| {
         machines.share(&shared)?;
-        if has_archive { backup::enable_archive(machines) } else { Ok(()) }
+        if has_subscriber {
+            archive::configure(machines, "wal_level = logical")?;
+        }
+        if has_archive { backup::enable_archive(machines, has_subscriber) } else { Ok(()) }
     })?;
     let mut holder = pair.wait_healthy(HEAL_TIMEOUT)?;
     (0..SLICES)
@@ -172,13 +191,16 @@ pub fn run(args: &Args) -> Result<Report> {
         pair.sh(holder, "redis-cli save")?;
     }
     holder = pair.wait_healthy(HEAL_TIMEOUT)?;
+    let subscription = has_subscriber.then(|| Subscription::start(&pair, holder, args.seed)).transpose()?;
     let (clients, monitor) = (Clients::start(&pair)?, Monitor::start()?);
     let mut chaos = Chaos {
         clients,
         monitor,
         injector: Injector::default(),
         pair,
-        restore_host: has_archive.then(|| RestoreHost::boot(&shared)).transpose()?,
+        restore_host: has_archive.then(|| RestoreHost::boot(kind, &shared)).transpose()?,
+        subscription,
+        round_kind: String::new(),
         backup_rows: Rows::new(),
         calls_checked_ns: clock::now_ns(),
         totals: Totals::default(),
@@ -212,6 +234,7 @@ impl Chaos {
         // Restores have their own generator, so that a seed draws the same faults with and without them.
         let (mut rng, mut restore_rng) = (Rng::new(args.seed), Rng::new(!args.seed));
         let mut restores = restores.iter().cycle();
+        (1..args.first_round).for_each(|_| drop(fault::draw(&mut rng, kinds, holder)));
         let from_ns = clock::now_ns();
         while clock::ms_between(from_ns, clock::now_ns()) < args.minutes * 6e4 {
             holder = if restore_rng.below(100) < percent {
@@ -223,12 +246,14 @@ impl Chaos {
                 return Ok(());
             }
         }
+        self.check_subscriber(holder)?;
         self.check_archive(holder)
     }
 
     /// Runs one round and returns the holder afterwards.
     fn round(&mut self, faults: &[Fault]) -> Result<usize> {
-        self.prepare()?;
+        self.prepare("faults")?;
+        self.prepare_subscriber()?;
         let (runs, from_ns) = (self.redis_runs(), clock::now_ns());
         let scheduled = self.inject(faults, from_ns)?;
         let faults_ended_ns = clock::now_ns();
@@ -242,6 +267,9 @@ impl Chaos {
         self.check_rows(holder, faults, has_lost_both)?;
         self.compare_checksums();
         self.check_calls();
+        if self.subscription.as_ref().is_some_and(Subscription::is_reading) {
+            self.check_subscriber(holder)?;
+        }
         if self.totals.rounds.is_multiple_of(ARCHIVE_CHECK_ROUNDS) {
             self.check_archive(holder)?;
         }
@@ -286,7 +314,12 @@ impl Chaos {
     fn check_archive(&mut self, holder: usize) -> Result<()> {
         let Some(host) = &self.restore_host else { return Ok(()) };
         self.clients.drain()?;
-        match host.verify(&self.pair, holder, &backup::recovery_script(""), &[TABLE, "ballast"])? {
+        match host.verify(
+            &self.pair,
+            holder,
+            &backup::recovery_script(self.pair.kind, ""),
+            &[TABLE, "ballast"],
+        )? {
             Verdict::Complete => {
                 self.log("the archive is complete");
                 self.totals.archive_checks += 1;
@@ -317,7 +350,7 @@ impl Chaos {
 
     /// Clears the failure counts of the previous round, which would keep every node from reporting "all is
     /// well".
-    fn prepare(&mut self) -> Result<()> {
+    fn prepare(&mut self, round_kind: &str) -> Result<()> {
         self.monitor.attach(&self.pair)?;
         for node in SERVERS {
             self.pair.machines.get(node)?.run(&["xbeat", "cleanup", "db"])?;
@@ -331,6 +364,7 @@ impl Chaos {
         self.totals.rounds += 1;
         self.totals.began_healthy += usize::from(is_healthy.is_ok());
         self.take_transitions();
+        round_kind.clone_into(&mut self.round_kind);
         Ok(())
     }
 
@@ -340,7 +374,11 @@ impl Chaos {
         for (node, transition) in self.monitor.transitions.try_iter() {
             match transition {
                 Transition::Promotion => self.totals.promotions += 1,
-                Transition::Resync => self.totals.resyncs += 1,
+                Transition::Rewind => self.totals.rewinds += 1,
+                Transition::Clone(cause) => {
+                    self.log(&format!("{} is cloned: {cause}", NODES[node]));
+                    *self.totals.clones.entry((cause, self.round_kind.clone())).or_default() += 1;
+                }
             }
             last = Some(node);
         }
@@ -543,7 +581,7 @@ impl Chaos {
         if args.routed {
             report.note("Each node is in its own rack, and BIRD routes the virtual IP.");
         }
-        let rows: [(&str, Value); 15] = [
+        let rows: [(&str, Value); 16] = [
             ("rounds", totals.rounds.into()),
             ("of these, begun with \"all is well\" on every node", totals.began_healthy.into()),
             ("faults", totals.faults.values().sum::<usize>().into()),
@@ -553,7 +591,8 @@ impl Chaos {
             ("complete restores from the WAL archive", totals.archive_checks.into()),
             ("new backups demanded", totals.backups_demanded.into()),
             ("promotions", totals.promotions.into()),
-            ("resyncs", totals.resyncs.into()),
+            ("rewinds", totals.rewinds.into()),
+            ("clones", totals.clones.values().sum::<usize>().into()),
             ("rows acknowledged", totals.acknowledged.into()),
             ("rows read", totals.read.into()),
             ("rows lost, guaranteed or not", totals.lost.into()),
@@ -581,6 +620,13 @@ impl Chaos {
         let restores =
             totals.restores.iter().map(|(kind, count)| vec![format!("{kind:?}").into(), (*count).into()]);
         report.table("Restores", &["kind", "count"], restores.collect());
+        let clones = totals.clones.iter().map(|((cause, round), count)| {
+            vec![cause.as_str().into(), round.as_str().into(), (*count).into()]
+        });
+        report.table("Clones", &["cause", "round", "count"], clones.collect());
+        if let Some(subscription) = &self.subscription {
+            subscription.report(&mut report);
+        }
         report.failures = self.violations.clone();
         report
     }

@@ -19,18 +19,22 @@ use serde_json::Value;
 const POLL: Duration = Duration::from_millis(200);
 /// Responses further apart than this do not belong to the same healthy interval.
 const GAP_MAX: Duration = Duration::from_secs(1);
-/// Fragments of the log lines that mark the start of a promotion and of a resync. "takes back what" is the
-/// wording of 0.3.0.
+/// Fragments of the log lines that mark the start of a promotion, a rewind and a clone. "takes back what" and "gets a
+/// copy" are the wording of 0.3.0.
 const PROMOTIONS: [&str; 1] = ["they are to run"];
-const RESYNCS: [&str; 5] =
-    ["is rewinding", "takes back what", "is being cloned from", "gets a copy", "Master replied to PING"];
+const REWINDS: [&str; 2] = ["is rewinding", "takes back what"];
+const CLONES: [&str; 3] = ["is being cloned from", "gets a copy", "Master replied to PING"];
+/// The problems that announce the loss of a failover slot.
+const SLOT_REPORTS: [&str; 2] = ["postgresql_slot_syncing", "postgresql_slot_unready"];
 /// The problems that ask an operator to choose between two copies.
 pub(super) const OPERATOR_CALLS: [&str; 2] = ["replica_ahead", "data_reverted"];
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Transition {
     Promotion,
-    Resync,
+    Rewind,
+    /// With the cause, if the log has one.
+    Clone(String),
 }
 
 #[derive(Default)]
@@ -41,6 +45,7 @@ struct Node {
     is_healthy: bool,
     /// When the node has last called for an operator, and its message.
     call: Option<(u64, String)>,
+    slot_reported_ns: u64,
 }
 
 pub(super) struct Monitor {
@@ -128,6 +133,10 @@ impl Monitor {
         self.call_since(clock::now_ns() - clock::ns(GAP_MAX)).is_some()
     }
 
+    pub(super) fn was_slot_reported_since(&self, from_ns: u64) -> bool {
+        self.nodes.iter().any(|node| lock(node).slot_reported_ns >= from_ns)
+    }
+
     pub(super) fn are_all_healthy(&self) -> bool {
         self.nodes.iter().all(|node| lock(node).is_healthy)
     }
@@ -141,6 +150,9 @@ fn poll(node: &Mutex<Node>) {
     let (mut node, now_ns) = (lock(node), clock::now_ns());
     if let Some(problem) = OPERATOR_CALLS.iter().find_map(|code| find_problem(&status, code)) {
         node.call = Some((asked_ns, problem["message"].to_string()));
+    }
+    if SLOT_REPORTS.iter().any(|code| find_problem(&status, code).is_some()) {
+        node.slot_reported_ns = asked_ns;
     }
     let was_healthy = std::mem::replace(&mut node.is_healthy, is_healthy);
     match node.healthy.last_mut() {
@@ -159,11 +171,15 @@ fn reports_no_present_fault(status: &Value) -> bool {
 }
 
 fn transition(line: &str) -> Option<Transition> {
-    let kinds = [(&PROMOTIONS[..], Transition::Promotion), (&RESYNCS[..], Transition::Resync)];
-    kinds
-        .into_iter()
-        .find(|(texts, _)| texts.iter().any(|text| line.contains(text)))
-        .map(|(_, transition)| transition)
+    let cause = line.split_once(", because ").map_or("", |(_, cause)| cause).to_owned();
+    [
+        (&PROMOTIONS[..], Transition::Promotion),
+        (&REWINDS, Transition::Rewind),
+        (&CLONES, Transition::Clone(cause)),
+    ]
+    .into_iter()
+    .find(|(texts, _)| texts.iter().any(|text| line.contains(text)))
+    .map(|(_, transition)| transition)
 }
 
 fn lock(node: &Mutex<Node>) -> MutexGuard<'_, Node> {

@@ -53,7 +53,7 @@ impl Restore {
         match self {
             Self::Backup => backup::is_supported(kind),
             Self::BackupOnly => backup::is_supported(kind) && kind != Kind::Redis,
-            Self::Pitr | Self::PitrOnly => kind == Kind::Postgresql,
+            Self::Pitr | Self::PitrOnly => kind.is_postgresql(),
             Self::RevertReplica | Self::RevertPrimary => kind != Kind::Redis,
         }
     }
@@ -80,9 +80,10 @@ enum Choice {
 impl Chaos {
     /// Runs one round and returns the holder afterwards.
     pub(super) fn restore_round(&mut self, restore: Restore, rng: &mut Rng) -> Result<usize> {
-        self.prepare()?;
+        self.prepare(&format!("{restore:?}"))?;
         let holder = self.heal(&[])?;
         self.check_calls();
+        self.check_subscriber(holder)?;
         self.log(&format!("{restore:?}, while {} serves", NODES[holder]));
         *self.totals.restores.entry(restore).or_default() += 1;
         let (fork, choice) = match restore {
@@ -120,6 +121,7 @@ impl Chaos {
         }
         self.pair.wait("the call for an operator to end", || Ok(self.callers().is_empty()))?;
         self.calls_checked_ns = clock::now_ns();
+        self.resubscribe(holder)?;
         self.clients.set_paused(false);
         Ok(holder)
     }
@@ -158,7 +160,7 @@ impl Chaos {
         }
         backup::remove_data(&self.pair, holder)?;
         if is_pitr {
-            self.pair.sh(holder, &backup::recovery_script(&target))?;
+            self.pair.sh(holder, &backup::recovery_script(self.pair.kind, &target))?;
         } else {
             self.clear_archive(holder)?;
             self.pair.sh(holder, &backup::restore_script(self.pair.kind))?;

@@ -313,7 +313,7 @@ impl Database {
 
     fn fill(self, machine: &Systemd, megabytes: u32) -> Result<()> {
         match self.server() {
-            None => postgresql::query(machine, &Kind::Postgresql.ballast(0, megabytes, 0)).map(drop),
+            None => postgresql::query(machine, &Kind::POSTGRESQL.ballast(0, megabytes, 0)).map(drop),
             Some(server) => mariadb::query(
                 machine,
                 &format!("USE shop; {}", Kind::Mariadb(server).ballast(0, megabytes, 0)),

@@ -72,7 +72,7 @@ fn write_wal(pair: &Databases, primary: usize) -> Result<()> {
         if wal_to_recover(pair, primary)? >= WAL_BYTES {
             break;
         }
-        query(machine, &Kind::Postgresql.ballast(batch, BATCH_MEGABYTES, 0))?;
+        query(machine, &Kind::POSTGRESQL.ballast(batch, BATCH_MEGABYTES, 0))?;
     }
     clock::wait_every(POLL_INTERVAL, "the replica to catch up", RECOVERY_TIMEOUT, || {
         Ok((query(machine, HAS_REPLAYED)? == "t").then_some(()))

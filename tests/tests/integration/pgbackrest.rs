@@ -3,13 +3,14 @@
 use agent_tests::lab::TIMEOUT;
 use agent_tests::lab::machines::{NODES, SERVERS};
 use agent_tests::lab::postgresql::{GROUP, TABLE};
-use agent_tests::lab::replicated::archive::{self, DATA_DIRECTORY, RestoreHost, Verdict};
+use agent_tests::lab::replicated::archive::{self, RestoreHost, Verdict};
 use agent_tests::lab::replicated::{Clients, Kind, Pair};
 use agent_tests::lab::shared_directory::{SHARED, SharedDirectory};
 use agent_tests::lab::systemd::Systemd;
 use agent_tests::privileged;
 use anyhow::{Result, bail, ensure};
 
+const DATA_DIRECTORY: &str = Kind::POSTGRESQL.directory();
 /// Each round has a switchover and a failover.
 const ROUNDS: u32 = 10;
 /// Written before each promotion, so that the archiver has a segment to work on.
@@ -43,7 +44,7 @@ fn a_backup_restores_every_row_after_ten_switchovers_and_ten_failovers() -> Resu
         return Ok(());
     }
     let shared = SharedDirectory::new()?;
-    let mut pair = Pair::start_with(Kind::Postgresql, None, |machines| {
+    let mut pair = Pair::start_with(Kind::POSTGRESQL, None, |machines| {
         machines.share(&shared)?;
         SERVERS.into_iter().try_for_each(|node| configure(machines.get(node)?))?;
         archive::enable(machines, "pgbackrest --stanza=db archive-push %p")
@@ -67,7 +68,7 @@ fn a_backup_restores_every_row_after_ten_switchovers_and_ten_failovers() -> Resu
     clients.drain()?;
     clients.expect_nothing_lost(&pair, holder)?;
 
-    let host = RestoreHost::boot(&shared)?;
+    let host = RestoreHost::boot(Kind::POSTGRESQL, &shared)?;
     configure(host.machine())?;
     match host.verify(&pair, holder, &format!("{PGBACKREST} restore"), &[TABLE, "ballast"])? {
         Verdict::Complete => println!("{} acknowledged rows are restored", clients.since(0).0.len()),

@@ -155,37 +155,37 @@ mod postgresql {
 
     #[test]
     fn a_slow_recovery_gives_way_once() -> Result<()> {
-        run(Kind::Postgresql, recover_slowly)
+        run(Kind::POSTGRESQL, recover_slowly)
     }
 
-    fn set(pair: &Pair, node: usize, setting: &str) -> Result<()> {
-        pair.admin(node, &format!("ALTER SYSTEM SET {setting}"))?;
-        pair.admin(node, "SELECT pg_reload_conf()").map(drop)
+    fn set_restore_command(pair: &Pair, command: &str) -> Result<()> {
+        pair.alter_system(BETA, &format!("restore_command = '{command}'"))?;
+        pair.wait("the wrapper", || Ok(pair.admin(BETA, "SHOW restore_command")?.contains("timeout")))
     }
 
     #[test]
     fn a_hung_disk_is_reported_and_fails_over_unless_it_is_a_snapshot() -> Result<()> {
-        run(Kind::Postgresql, hang_disk)
+        run(Kind::POSTGRESQL, hang_disk)
     }
 
     #[test]
     fn a_stopped_postmaster_is_continued() -> Result<()> {
-        run(Kind::Postgresql, stop_primary)
+        run(Kind::POSTGRESQL, stop_primary)
     }
 
     #[test]
     fn a_replica_with_a_backlog_stalls_no_commit() -> Result<()> {
-        run(Kind::Postgresql, return_with_backlog)
+        run(Kind::POSTGRESQL, return_with_backlog)
     }
 
     #[test]
     fn commits_continue_in_maintenance_mode() -> Result<()> {
-        run(Kind::Postgresql, maintain)
+        run(Kind::POSTGRESQL, maintain)
     }
 
     #[test]
     fn rows_that_were_read_after_a_crash_recovery_survive_a_failover() -> Result<()> {
-        run(Kind::Postgresql, |pair, clients| {
+        run(Kind::POSTGRESQL, |pair, clients| {
             pair.machines.block_replication(pair.kind.port())?;
             let first = clients.next_number();
             let waiting = "SELECT pid FROM pg_stat_activity WHERE wait_event = 'SyncRep' LIMIT 1";
@@ -208,11 +208,10 @@ mod postgresql {
     /// The rewind needs a checkpoint of the new timeline. The server would spread its own over minutes.
     #[test]
     fn the_old_primary_follows_although_the_executor_was_killed_in_the_promotion() -> Result<()> {
-        run(Kind::Postgresql, |pair, _| {
+        run(Kind::POSTGRESQL, |pair, _| {
             pair.admin(ALPHA, &pair.kind.ballast(0, 50, 0))?;
             pair.wait_healthy(TIMEOUT)?;
-            set(
-                pair,
+            pair.alter_system(
                 BETA,
                 "recovery_end_command = 'touch /run/postgresql/held; while [ -e /run/postgresql/held ]; do sleep 0.1; done'",
             )?;
@@ -239,7 +238,7 @@ mod postgresql {
             "ssl_cert_file = '/var/lib/postgresql/tls.crt'",
             "ssl_passphrase_command = 'sh /var/lib/postgresql/passphrase'",
         ];
-        run(Kind::Postgresql, |pair, clients| {
+        run(Kind::POSTGRESQL, |pair, clients| {
             pair.sh(BETA, SLOW_START)?;
             for setting in SETTINGS {
                 pair.admin(BETA, &format!("ALTER SYSTEM SET {setting}"))?;
@@ -257,7 +256,7 @@ mod postgresql {
 
     #[test]
     fn a_stopped_wal_receiver_does_not_hold_up_the_promotion() -> Result<()> {
-        run(Kind::Postgresql, |pair, clients| {
+        run(Kind::POSTGRESQL, |pair, clients| {
             // A replica that lacks nothing stays in the sync set.
             clients.set_paused(true);
             pair.sh(BETA, "pkill -STOP -f 'postgres: .*[w]alreceiver'")?;
@@ -271,7 +270,7 @@ mod postgresql {
     #[test]
     fn a_stopped_wal_receiver_is_continued() -> Result<()> {
         const STARTED_AT: &str = "SELECT pg_postmaster_start_time()";
-        run(Kind::Postgresql, |pair, _| {
+        run(Kind::POSTGRESQL, |pair, _| {
             // The unit may still be starting, and then has no main process.
             let started_at = pair.admin(BETA, STARTED_AT)?;
             pair.sh(BETA, "pkill -STOP -f 'postgres: .*[w]alreceiver'")?;
@@ -289,38 +288,36 @@ mod postgresql {
     #[test]
     fn an_archive_that_hangs_does_not_hold_up_the_promotion() -> Result<()> {
         const COMMAND: &str = "while [ -e /run/archive-is-down ]; do sleep 1; done; exit 1";
-        run(Kind::Postgresql, |pair, clients| {
-            set(pair, BETA, &format!("restore_command = '{COMMAND}'"))?;
-            pair.wait("the setting", || Ok(pair.admin(BETA, "SHOW restore_command")? == COMMAND))?;
+        run(Kind::POSTGRESQL, |pair, clients| {
+            set_restore_command(pair, COMMAND)?;
             pair.wait_healthy(TIMEOUT)?;
             pair.sh(BETA, "touch /run/archive-is-down")?;
-            // A replica that sees its connection end runs the command before the promotion, and that run is awaited.
-            pair.machines.block_replication(pair.kind.port())?;
             pair.machines.cut_power(ALPHA)?;
             clients.wait_for_commit(pair)?;
-            pair.machines.rejoin()?;
+            pair.wait_problem(BETA, "postgresql_timeline_unverified")?;
+            pair.sh(BETA, "rm /run/archive-is-down")?;
+            pair.wait("the archive's answer", || Ok(!pair.reports(BETA, "postgresql_timeline_unverified")))?;
             pair.boot(ALPHA)?;
             pair.wait("the user's command", || Ok(pair.admin(BETA, "SHOW restore_command")? == COMMAND))
         })
     }
 
-    /// Without the limit, the server runs the command five times.
     #[test]
-    fn a_switchover_waits_only_for_the_runs_of_restore_command_that_precede_the_limit() -> Result<()> {
+    fn a_switchover_waits_for_no_slow_run_of_restore_command() -> Result<()> {
         const COMMAND: &str = "sleep 4; echo %f >>/run/postgresql/runs; exit 1";
-        run(Kind::Postgresql, |pair, _| {
-            set(pair, BETA, &format!("restore_command = '{COMMAND}'"))?;
-            pair.wait("the setting", || Ok(pair.admin(BETA, "SHOW restore_command")? == COMMAND))?;
+        run(Kind::POSTGRESQL, |pair, _| {
+            set_restore_command(pair, COMMAND)?;
             pair.wait("beta to be ready", || Ok(has_no_problems(&pair.status(BETA))))?;
-            let runs = pair.sh(BETA, "xbeat takeover db >/dev/null; cat /run/postgresql/runs")?;
-            ensure!(runs.lines().count() < 5, "{runs}");
+            let runs =
+                pair.sh(BETA, "xbeat takeover db >/dev/null; grep -v history /run/postgresql/runs || true")?;
+            ensure!(runs.is_empty(), "{runs}");
             Ok(())
         })
     }
 
     #[test]
     fn a_replica_that_is_paused_or_has_no_free_connection_is_reported() -> Result<()> {
-        run(Kind::Postgresql, |pair, _| {
+        run(Kind::POSTGRESQL, |pair, _| {
             pair.admin(BETA, "SELECT pg_wal_replay_pause()")?;
             wait_for_problem(pair, ALPHA, "pg_wal_replay_resume")?;
             pair.admin(BETA, "SELECT pg_wal_replay_resume()")?;
@@ -332,7 +329,7 @@ mod postgresql {
 
     #[test]
     fn a_start_of_the_unit_that_never_ends_is_replaced() -> Result<()> {
-        run(Kind::Postgresql, |pair, _| {
+        run(Kind::POSTGRESQL, |pair, _| {
             let script = format!(
                 r#"printf '[Service]\nExecStartPre=sh -c "! mkdir /run/hung || sleep infinity"\n' >/run/systemd/system/{unit}.service.d/hang.conf
                 systemctl daemon-reload; systemctl restart --no-block {unit}
@@ -346,7 +343,7 @@ mod postgresql {
 
     #[test]
     fn a_smart_shutdown_does_not_wait_for_the_executor_s_session() -> Result<()> {
-        run(Kind::Postgresql, |pair, _| {
+        run(Kind::POSTGRESQL, |pair, _| {
             let script = "pid=$(head -1 /var/lib/postgresql/15/main/postmaster.pid); kill -TERM $pid
                 timeout 60 tail -f --pid $pid /dev/null";
             pair.sh(BETA, script).map(drop)
@@ -356,7 +353,7 @@ mod postgresql {
     /// Ends the processes in the order in which `systemctl stop` of a starting unit sometimes does.
     #[test]
     fn a_shutdown_that_waits_for_the_background_writer_is_completed() -> Result<()> {
-        run(Kind::Postgresql, |pair, _| {
+        run(Kind::POSTGRESQL, |pair, _| {
             pair.sh(ALPHA, "xbeat maintenance on")?;
             let script = "pid=$(head -1 /var/lib/postgresql/15/main/postmaster.pid)
                 systemd-run -u reader --uid postgres psql -c 'SELECT pg_sleep(600)' template1
@@ -375,7 +372,7 @@ mod postgresql {
     #[test]
     fn a_cluster_that_is_disabled_in_start_conf_is_named() -> Result<()> {
         const FILE: &str = "/etc/postgresql/15/main/start.conf";
-        run(Kind::Postgresql, |pair, _| {
+        run(Kind::POSTGRESQL, |pair, _| {
             pair.sh(BETA, &format!("echo disabled >{FILE}; systemctl kill -s KILL {}", pair.kind.unit()))?;
             wait_for_problem(pair, ALPHA, FILE)?;
             let check = pair.sh(BETA, "xbeat check 2>&1 || true")?;

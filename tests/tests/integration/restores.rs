@@ -194,7 +194,7 @@ fn restore_without_the_replica(trial: &mut Trial, choice: usize) -> Result<()> {
         Ok(trial.pair.numbers(ALPHA, end).is_ok_and(|(rows, _)| !rows.is_empty()))
     })?;
     trial.clients.set_paused(true);
-    if trial.pair.kind == Kind::Postgresql {
+    if trial.pair.kind.is_postgresql() {
         let recycle =
             ["SELECT pg_switch_wal()", "CHECKPOINT", "CREATE TABLE filler (); DROP TABLE filler"].repeat(4);
         let statements =
@@ -253,7 +253,7 @@ macro_rules! trials {
     };
 }
 
-trials!(postgresql, Kind::Postgresql);
+trials!(postgresql, Kind::POSTGRESQL);
 trials!(mariadb, MARIADB);
 
 mod mysql {

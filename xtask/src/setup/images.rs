@@ -42,8 +42,21 @@ pub(super) const MYSQL: Image = Image {
     ..debian("mysql", "openssh-server openssl")
 };
 pub(super) const MARIADB_11: Image = Image {
-    extra: Some(ExtraInstall { origin: "Debian 13", script: include_str!("mariadb.sh") }),
+    extra: Some(ExtraInstall {
+        origin: "Debian 13",
+        script: concat!(
+            "NEWER='mariadb-server mariadb-backup mariadb-client-compat openssh-server'\n",
+            include_str!("trixie.sh")
+        ),
+    }),
     ..debian("mariadb11", "debian-archive-keyring openssl")
+};
+pub(super) const POSTGRESQL_17: Image = Image {
+    extra: Some(ExtraInstall {
+        origin: "Debian 13",
+        script: concat!("NEWER=postgresql-17\n", include_str!("trixie.sh")),
+    }),
+    ..debian("postgresql17", "debian-archive-keyring openssl")
 };
 pub(super) const WEB: Image = debian("web", "nginx-light haproxy keepalived procps");
 /// For `bench services` and `bench connections`.

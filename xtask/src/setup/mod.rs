@@ -97,6 +97,8 @@ pub(crate) enum Need {
     Mysql,
     /// MariaDB 11.8 from Debian 13, in an image for tests
     Mariadb11,
+    /// PostgreSQL 17 from Debian 13, in an image for tests
+    Postgresql17Image,
     /// nginx, HAProxy and keepalived, in an image for the scenarios
     Web,
     /// nginx, PostgreSQL, Pacemaker and keepalived, in an image for `bench services`
@@ -154,6 +156,7 @@ impl Need {
             Self::Services => Source::Image(&images::SERVICES),
             Self::Mysql => Source::Image(&images::MYSQL),
             Self::Mariadb11 => Source::Image(&images::MARIADB_11),
+            Self::Postgresql17Image => Source::Image(&images::POSTGRESQL_17),
             Self::Web => Source::Image(&images::WEB),
             Self::Pacemaker => Source::Image(&images::PACEMAKER),
             Self::Patroni => Source::Image(&images::PATRONI),

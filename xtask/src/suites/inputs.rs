@@ -62,7 +62,7 @@ mod tests {
 
     /// The words by which a test includes a page, or uses a fixture that runs a page's commands.
     const USES_MANUAL: [&str; 7] =
-        ["../docs/", "lab::proxies", "lab::routed", "lab::mariadb", "Mysql", "Databases", "Kind::Postgresql"];
+        ["../docs/", "lab::proxies", "lab::routed", "lab::mariadb", "Mysql", "Databases", "Kind::POSTGRESQL"];
 
     #[test]
     fn each_suite_that_uses_the_manual_is_listed() {

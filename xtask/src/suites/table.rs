@@ -11,8 +11,8 @@ use super::{
 use crate::old_releases::{LAST, V0_3, V0_4};
 use crate::setup::Need::{
     About, Ansible, AnsibleNewest, AnsibleOldest, BpfLinker, Browser, Databases, EbpfRust, Haproxy,
-    HttpClients, Mariadb11, Musl, Mysql, NetTools, Packagers, Peers, Pgbackrest, Postgresql17, Prometheus,
-    Repositories, Routers, Services, Valkey, Web,
+    HttpClients, Mariadb11, Musl, Mysql, NetTools, Packagers, Peers, Pgbackrest, Postgresql17,
+    Postgresql17Image, Prometheus, Repositories, Routers, Services, Valkey, Web,
 };
 
 const AGENTS: &[Prerequisite] = &[Root, Installed(NetTools), Agent];
@@ -655,6 +655,22 @@ pub(crate) static SUITES: &[Suite] = &[
         seconds: 340,
     },
     Suite {
+        name: "replica-care",
+        about: "Archives, slots, locks, local statements and `max_lag`, with PostgreSQL and MariaDB",
+        tier: Tier::All,
+        work: Tests(
+            Percent(45),
+            &[
+                "integration::max_lag",
+                "integration::needless_clones",
+                "integration::postgresql_backups",
+                "integration::server_facts",
+            ],
+        ),
+        needs: &[Root, Installed(NetTools), Installed(Databases), Installed(Postgresql17Image), Agent],
+        seconds: 600,
+    },
+    Suite {
         name: "pgbackrest",
         about: "A restore from pgBackRest after ten switchovers and ten failovers",
         tier: Tier::All,
@@ -683,6 +699,7 @@ pub(crate) static SUITES: &[Suite] = &[
                 "integration::mariadb::mysql",
                 "integration::mariadb_operations::mysql",
                 "integration::mariadb_settings::mysql",
+                "integration::needless_clones::mysql",
                 "integration::replication::mysql",
                 "integration::restores::mysql",
             ],
@@ -854,6 +871,22 @@ pub(crate) static SUITES: &[Suite] = &[
         seconds: 3900,
     },
     Suite {
+        name: "chaos-postgresql17",
+        about: "Half an hour of them on PostgreSQL 17, with a logical subscriber and a slow archive",
+        tier: Tier::Long,
+        work: Command("chaos --minutes 30 --seed {seed} --database postgresql17"),
+        needs: &[Root],
+        seconds: 2100,
+    },
+    Suite {
+        name: "lag-bound",
+        about: "Failovers at growing lags, which lose no more than `max_lag` documents",
+        tier: Tier::Long,
+        work: Tests(Percent(70), &["integration::max_lag::long"]),
+        needs: DATABASES,
+        seconds: 300,
+    },
+    Suite {
         name: "chaos-routed",
         about: "Twenty minutes of them on a PostgreSQL pair in two racks",
         tier: Tier::Long,
@@ -976,6 +1009,7 @@ pub(super) const MANUAL_READERS: &[&str] = &[
     "ansible-manual",
     "replication",
     "restores",
+    "replica-care",
     "pgbackrest",
     "mariadb-operations",
     "mysql",
@@ -986,6 +1020,8 @@ pub(super) const MANUAL_READERS: &[&str] = &[
     "large-copies",
     "repeated-faults",
     "chaos-postgresql",
+    "chaos-postgresql17",
+    "lag-bound",
     "chaos-routed",
     "chaos-mariadb",
     "chaos-mariadb11",

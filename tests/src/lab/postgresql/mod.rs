@@ -114,8 +114,7 @@ impl Databases {
 
     /// Turns the server into a pair, with the commands of the manual.
     pub fn run_manual_setup(&self) -> Result<()> {
-        doc_commands::run_section(MANUAL, "From one server to a pair", &self.machines)
-            .with_context(|| self.describe())?;
+        self.run_manual_section("From one server to a pair")?;
         if self.wait_healthy()? != 0 {
             // On a busy machine, alpha's agent may have taken longer to restart than beta waited.
             ensure!(
@@ -127,6 +126,10 @@ impl Databases {
             self.wait_holder(0)?;
         }
         Ok(())
+    }
+
+    pub fn run_manual_section(&self, title: &str) -> Result<()> {
+        doc_commands::run_section(MANUAL, title, &self.machines).with_context(|| self.describe())
     }
 
     /// Installs xbeat on all machines. Alpha has a server with data, and the others are cloned from it.

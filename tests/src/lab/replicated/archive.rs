@@ -14,8 +14,7 @@ use crate::lab::postgresql::{checksum, query};
 use crate::lab::shared_directory::SharedDirectory;
 use crate::lab::systemd::{Disk, Systemd};
 
-pub const DATA_DIRECTORY: &str = "/var/lib/postgresql/15/main";
-const LOG: &str = "/var/log/postgresql/postgresql-15-main.log";
+const LOG: &str = "/var/log/postgresql/postgresql-*-main.log";
 /// A new primary reports the files that it has inherited only after 15 s. Until then, an archiver that seems
 /// idle may not have caught up.
 const UNREPORTED_BACKLOG_MAX: Duration = Duration::from_secs(20);
@@ -33,16 +32,22 @@ pub enum Verdict {
 
 /// A machine outside the cluster, which has only the shared directory in common with it.
 pub struct RestoreHost {
+    kind: Kind,
     machine: Systemd,
     _network: Netns,
 }
 
 /// Turns archiving on for both servers, which must not have started yet.
 pub fn enable(machines: &Machines, command: &str) -> Result<()> {
-    let settings = format!("archive_mode = on\narchive_command = '{command}'\n");
-    SERVERS.into_iter().try_for_each(|node| {
-        machines.get(node)?.write("/etc/postgresql/15/main/conf.d/archive.conf", &settings)
-    })
+    configure(machines, &format!("archive_mode = on\narchive_command = '{command}'"))
+}
+
+/// Adds settings to both servers, which must not have started yet.
+pub fn configure(machines: &Machines, settings: &str) -> Result<()> {
+    let append = "cd /etc/postgresql/*/main; echo \"$0\" >>conf.d/lab.conf";
+    SERVERS
+        .into_iter()
+        .try_for_each(|node| machines.get(node)?.exec(&["sh", "-ec", append, settings]).map(drop))
 }
 
 /// Completes the current segment, and waits until it is archived. Also waits for the files of earlier
@@ -61,11 +66,11 @@ pub fn is_backup_needed(pair: &Pair, holder: usize) -> bool {
 }
 
 impl RestoreHost {
-    pub fn boot(shared: &SharedDirectory) -> Result<Self> {
+    pub fn boot(kind: Kind, shared: &SharedDirectory) -> Result<Self> {
         let network = Netns::new("restore")?;
-        let machine = Systemd::boot_from(&Disk::new()?, Some("databases"), &network)?;
+        let machine = Systemd::boot_from(&Disk::new()?, Some(kind.image()), &network)?;
         shared.mount(&machine)?;
-        Ok(Self { machine, _network: network })
+        Ok(Self { kind, machine, _network: network })
     }
 
     pub const fn machine(&self) -> &Systemd {
@@ -73,7 +78,7 @@ impl RestoreHost {
     }
 
     /// Compares `tables` on the primary and on a restored server. No client may be writing. The script
-    /// `restore` creates [`DATA_DIRECTORY`], set up for an archive recovery.
+    /// `restore` creates the data directory, set up for an archive recovery.
     pub fn verify(&self, pair: &Pair, holder: usize, restore: &str, tables: &[&str]) -> Result<Verdict> {
         let expected = checksums(pair.machines.get(holder)?, tables)?;
         let deadline_ns = clock::now_ns() + clock::ns(UNREPORTED_BACKLOG_MAX);
@@ -83,7 +88,11 @@ impl RestoreHost {
             if is_backup_needed(pair, holder) {
                 return Ok(Verdict::BackupNeeded);
             }
-            self.machine.exec(&["sh", "-ec", &format!("rm -rf {DATA_DIRECTORY} {LOG}; {restore}")])?;
+            self.machine.exec(&[
+                "sh",
+                "-ec",
+                &format!("rm -rf {} {LOG}; {restore}", self.kind.directory()),
+            ])?;
             let found = self.recover().and_then(|()| checksums(&self.machine, tables));
             self.discard()?;
             clock::check_interrupt()?;
@@ -95,14 +104,14 @@ impl RestoreHost {
                 Err(error) => format!("{error:#}"),
             };
             if is_last {
-                let log = self.machine.exec(&["tail", "-n", "25", LOG]).unwrap_or_default();
+                let log = self.machine.exec(&["sh", "-c", &format!("tail -n 25 {LOG}")]).unwrap_or_default();
                 return Ok(Verdict::Broken(format!("{error}\n{log}")));
             }
         }
     }
 
     fn recover(&self) -> Result<()> {
-        let unit = Kind::Postgresql.unit();
+        let unit = self.kind.unit();
         // The start may time out while the recovery continues.
         self.machine.run(&["systemctl", "start", unit])?;
         clock::wait_every(POLL, "the end of the recovery", TIMEOUT, || {
@@ -119,7 +128,7 @@ impl RestoreHost {
 
     /// Stops the server and removes its data, which is in memory.
     fn discard(&self) -> Result<()> {
-        let script = format!("systemctl stop {}; rm -rf {DATA_DIRECTORY}", Kind::Postgresql.unit());
+        let script = format!("systemctl stop {}; rm -rf {}", self.kind.unit(), self.kind.directory());
         self.machine.exec(&["sh", "-ec", &script]).map(drop).context("cannot remove the restored server")
     }
 }

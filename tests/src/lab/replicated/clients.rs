@@ -254,7 +254,7 @@ impl Connection {
         let stream = TcpStream::connect(SocketAddrV4::new(ADDRESS, kind.port())).await?;
         stream.set_nodelay(true)?;
         Ok(match kind {
-            Kind::Postgresql => {
+            Kind::Postgresql(_) => {
                 let (client, connection) =
                     Config::new().user(USER).dbname("postgres").connect_raw(stream, NoTls).await?;
                 Self::Postgresql(client, spawn_local(connection).abort_handle())

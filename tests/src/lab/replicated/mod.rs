@@ -5,6 +5,7 @@
 
 pub mod archive;
 mod clients;
+pub mod subscriber;
 mod workload;
 
 use std::collections::BTreeSet;
@@ -34,16 +35,46 @@ const ROWS_PER_MEGABYTE: u32 = 1000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    Postgresql,
+    Postgresql(Version),
     Redis,
     Mariadb(Server),
 }
 
+/// A major version of PostgreSQL.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Version {
+    V15,
+    V17,
+}
+
 impl Kind {
+    pub const POSTGRESQL: Self = Self::Postgresql(Version::V15);
+
+    pub const fn is_postgresql(self) -> bool {
+        matches!(self, Self::Postgresql(_))
+    }
+
+    pub const fn directory(self) -> &'static str {
+        match self {
+            Self::Postgresql(Version::V15) => "/var/lib/postgresql/15/main",
+            Self::Postgresql(Version::V17) => "/var/lib/postgresql/17/main",
+            Self::Redis | Self::Mariadb(_) => self.volume(),
+        }
+    }
+
+    fn image(self) -> &'static str {
+        match self {
+            Self::Postgresql(Version::V15) | Self::Redis => "databases",
+            Self::Postgresql(Version::V17) => "postgresql17",
+            Self::Mariadb(server) => server.image(),
+        }
+    }
+
     /// Returns the name or pattern of the server's unit.
     pub const fn unit(self) -> &'static str {
         match self {
-            Self::Postgresql => "postgresql@15-main",
+            Self::Postgresql(Version::V15) => "postgresql@15-main",
+            Self::Postgresql(Version::V17) => "postgresql@17-main",
             Self::Redis => "redis-server",
             Self::Mariadb(server) => server.name(),
         }
@@ -51,7 +82,7 @@ impl Kind {
 
     pub const fn port(self) -> u16 {
         match self {
-            Self::Postgresql => 5432,
+            Self::Postgresql(_) => 5432,
             Self::Redis => redis::PORT,
             Self::Mariadb(_) => 3306,
         }
@@ -59,7 +90,7 @@ impl Kind {
 
     pub const fn volume(self) -> &'static str {
         match self {
-            Self::Postgresql => "/var/lib/postgresql",
+            Self::Postgresql(_) => "/var/lib/postgresql",
             Self::Redis => "/var/lib/redis",
             Self::Mariadb(_) => "/var/lib/mysql",
         }
@@ -68,7 +99,7 @@ impl Kind {
     /// Returns a command that runs `statement` as the administrator of the local server.
     pub fn admin(self, statement: &str) -> Vec<&str> {
         match self {
-            Self::Postgresql => vec![
+            Self::Postgresql(_) => vec![
                 "runuser",
                 "-u",
                 "postgres",
@@ -91,7 +122,7 @@ impl Kind {
         let rows = megabytes * ROWS_PER_MEGABYTE;
         let (first, last) = (slice * rows + 1, (slice + 1) * rows);
         match self {
-            Self::Postgresql => format!(
+            Self::Postgresql(_) => format!(
                 "CREATE TABLE IF NOT EXISTS ballast (id int PRIMARY KEY, body text); INSERT INTO ballast SELECT id, repeat(md5(id || '{salt}'), 31) \
                  FROM generate_series({first}, {last}) id ON CONFLICT (id) DO UPDATE SET body = excluded.body"
             ),
@@ -113,6 +144,7 @@ impl Kind {
 pub struct Pair {
     pub machines: Machines,
     pub kind: Kind,
+    is_synchronous: bool,
 }
 
 impl Pair {
@@ -135,7 +167,7 @@ impl Pair {
 
     fn start_on(machines: Machines, kind: Kind) -> Result<Self> {
         let machines = match kind {
-            Kind::Postgresql => {
+            Kind::Postgresql(_) => {
                 let databases = Databases::single_on(
                     machines,
                     Settings { synchronous: true, keepalive_ms: 50, deadtime_ms: 1000 },
@@ -154,16 +186,26 @@ impl Pair {
                 cluster.machines
             }
         };
-        let pair = Self { machines, kind };
+        let pair = Self { machines, kind, is_synchronous: kind != Kind::Redis };
         pair.wait_healthy(TIMEOUT)?;
         Ok(pair)
     }
 
     /// Adds a line to the database's resource on all nodes.
     pub fn configure(&self, line: &str) -> Result<()> {
+        self.edit_configuration(|text| format!("{text}\n{line}\n"))
+    }
+
+    /// Replaces `synchronous = true` by `line`.
+    pub fn make_asynchronous(&mut self, line: &str) -> Result<()> {
+        self.is_synchronous = false;
+        self.edit_configuration(|text| text.replace("synchronous = true", line))
+    }
+
+    fn edit_configuration(&self, edit: impl Fn(&str) -> String) -> Result<()> {
         for node in 0..NODES.len() {
             let machine = self.machines.get(node)?;
-            machine.write(CONFIG, &format!("{}\n{line}\n", fs::read_to_string(machine.path(CONFIG))?))?;
+            machine.write(CONFIG, &edit(&fs::read_to_string(machine.path(CONFIG))?))?;
         }
         (0..NODES.len()).try_for_each(|node| self.sh(node, "xbeat reload").map(drop))
     }
@@ -174,6 +216,26 @@ impl Pair {
 
     pub fn admin(&self, node: usize, statement: &str) -> Result<String> {
         self.machines.get(node)?.exec(&self.kind.admin(statement))
+    }
+
+    /// Changes a setting of a PostgreSQL server.
+    pub fn alter_system(&self, node: usize, setting: &str) -> Result<()> {
+        self.admin(node, &format!("ALTER SYSTEM SET {setting}"))?;
+        self.admin(node, "SELECT pg_reload_conf()").map(drop)
+    }
+
+    /// Fills WAL segments of 16 MB on a PostgreSQL primary.
+    pub fn write_wal(&self, node: usize, segments: usize) -> Result<()> {
+        (0..segments).try_for_each(|_| {
+            self.admin(node, "SELECT pg_logical_emit_message(true, 'filler', ''); SELECT pg_switch_wal()")
+                .map(drop)
+        })
+    }
+
+    /// Returns a text that changes only when a node's data is replaced by a clone.
+    pub fn data_identity(&self, node: usize) -> Result<String> {
+        let file = if self.kind.is_postgresql() { "." } else { "ibdata1" };
+        self.sh(node, &format!("stat -c '%i %w' {}/{file}", self.kind.directory()))
     }
 
     /// Boots a machine after a power loss, and starts its enabled units.
@@ -199,6 +261,12 @@ impl Pair {
         find_problem(&self.status(node), code).is_some()
     }
 
+    /// Waits until a node's status lists a problem with this code, and returns it.
+    pub fn wait_problem(&self, node: usize, code: &str) -> Result<Value> {
+        clock::wait_every(POLL, code, TIMEOUT, || Ok(find_problem(&self.status(node), code).cloned()))
+            .with_context(|| self.describe(60))
+    }
+
     /// Returns the node that reports that it serves.
     pub fn holder(&self) -> Option<usize> {
         SERVERS.into_iter().find(|node| self.status(*node)["groups"][0]["state"] == "serving")
@@ -214,7 +282,7 @@ impl Pair {
     /// Returns whether the other node streams from `holder`, synchronously if the database supports that.
     pub fn has_replica(&self, holder: usize) -> bool {
         let database = &self.status(holder)["groups"][0]["databases"][0];
-        let commits = if self.kind == Kind::Redis { "local" } else { "replicated" };
+        let commits = if self.is_synchronous { "replicated" } else { "local" };
         database["nodes"][1 - holder]["state"] == "follows" && database["commits"] == commits
     }
 
@@ -236,7 +304,7 @@ impl Pair {
                 format!("return redis.call('zrangebyscore', '{TABLE}', {first}, '+inf')"),
                 format!("return redis.call('zcount', '{TABLE}', '-inf', '({first}')"),
             ],
-            Kind::Postgresql | Kind::Mariadb(_) => [
+            Kind::Postgresql(_) | Kind::Mariadb(_) => [
                 format!("SELECT number FROM {TABLE} WHERE number >= {first}"),
                 format!("SELECT count(*) FROM {TABLE} WHERE number < {first}"),
             ],
@@ -248,7 +316,7 @@ impl Pair {
     /// Returns a checksum of all that the clients and the ballast have written to a node's server.
     pub fn checksum(&self, node: usize) -> Result<String> {
         match self.kind {
-            Kind::Postgresql => {
+            Kind::Postgresql(_) => {
                 let sums = [TABLE, "ballast"].map(|table| {
                     format!("(SELECT count(*) || ' ' || sum(hashtextextended(t::text, 0)) FROM {table} t)")
                 });
@@ -280,10 +348,8 @@ impl Pair {
 }
 
 fn boot(kind: Kind, routing: Option<Routing>) -> Result<Machines> {
-    let layers = match kind {
-        Kind::Postgresql | Kind::Redis => [Some("databases"), Some("databases"), None],
-        Kind::Mariadb(server) => [Some(server.image()); 3],
-    };
+    let image = Some(kind.image());
+    let layers = [image, image, image.filter(|_| matches!(kind, Kind::Mariadb(_)))];
     let mut machines = Machines::boot_with(layers, routing)?;
     for node in SERVERS {
         if let Kind::Mariadb(server) = kind {
