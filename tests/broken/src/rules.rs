@@ -772,6 +772,11 @@ pub const REGRESSIONS: &[Rule] = &[
         &[("lease/campaign_timer.rs", "was_deferring && !self.is_deferring", "!BROKEN && OLD")],
     ),
     rule(
+        "staggered-takeover",
+        "the target of a takeover that lost one campaign never wins another",
+        &[("lease/campaign_timer.rs", "if rank.is_invited { 0 }", "if !BROKEN && rank.is_invited { 0 }")],
+    ),
+    rule(
         "slew-revives-peer",
         "a slew that begins after a peer's death keeps its votes bound",
         &[("votes/cluster.rs", "peer.apply_slew(&self.settings);", "if !BROKEN { OLD }")],
