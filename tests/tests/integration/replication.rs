@@ -68,6 +68,23 @@ fn hang_disk(pair: &mut Pair, clients: &Clients) -> Result<()> {
     pair.freeze_disk(ALPHA, false)
 }
 
+/// The disk hangs while the crashed primary is starting again.
+fn hang_disk_in_a_restart(pair: &mut Pair, clients: &Clients) -> Result<()> {
+    let unit = pair.kind.unit();
+    let hook = "[Service]\nExecStartPre=+sh -c 'touch /run/starting; while [ -e /run/starting ]; do sleep 0.05; done'\n";
+    pair.machines.get(ALPHA)?.write(&format!("/run/systemd/system/{unit}.service.d/hook.conf"), hook)?;
+    pair.sh(ALPHA, &format!("systemctl daemon-reload; systemctl kill -s KILL {unit}"))?;
+    pair.wait("the restart", || Ok(pair.machines.get(ALPHA)?.path("/run/starting").exists()))?;
+    pair.freeze_disk(ALPHA, true)?;
+    pair.sh(
+        ALPHA,
+        &format!("rm /run/systemd/system/{unit}.service.d/hook.conf /run/starting; systemctl daemon-reload"),
+    )?;
+    wait_for_holder(pair, BETA)?;
+    clients.wait_for_commit(pair)?;
+    pair.freeze_disk(ALPHA, false)
+}
+
 fn stop_primary(pair: &mut Pair, clients: &Clients) -> Result<()> {
     let pid = main_pid(pair, ALPHA)?;
     pair.sh(ALPHA, &format!("kill -STOP {pid}"))?;
@@ -519,6 +536,11 @@ mod mysql {
     #[test]
     fn confirmed_rows_survive_a_power_loss_of_both_nodes() -> Result<()> {
         run(Kind::Mariadb(Server::Mysql("8.4")), lose_both_with_a_backlog)
+    }
+
+    #[test]
+    fn a_disk_that_hangs_in_a_restart_fails_over() -> Result<()> {
+        run(Kind::Mariadb(Server::Mysql("8.4")), hang_disk_in_a_restart)
     }
 
     /// `STOP REPLICA` waits a minute for the rest of a transaction (MySQL bug 96400).

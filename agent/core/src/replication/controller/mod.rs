@@ -361,10 +361,7 @@ impl Controller {
     /// Updates the report from the health probes and the time. This is also called while an observation or an action is pending.
     pub fn watch(&mut self, probes: Probes, desired: &DesiredState, now: Instant) {
         self.health.set_probes(probes);
-        if matches!(
-            self.phase,
-            Phase::Replica | Phase::Promoting | Phase::Primary | Phase::Demoting
-        ) {
+        if self.phase != Phase::Resyncing {
             self.report_health(desired, now);
         }
     }

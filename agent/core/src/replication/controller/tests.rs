@@ -555,6 +555,15 @@ fn hung_logins_cause_no_failover_while_commits_advance() {
 }
 
 #[test]
+fn a_disk_that_hangs_in_a_start_is_reported_although_no_observation_completes() {
+    let mut node = Node::new(ON_DISK, SERVE, Server::Stopped(Hold::None), Data::Primary);
+    assert!(matches!(node.step(0), Action::Start { .. }));
+    node.probes.disk_since = Some(at(500));
+    node.controller.watch(node.probes, &node.desired, at(2500));
+    assert!(node.report().is_last_resort);
+}
+
+#[test]
 fn locked_writers_are_reported_only_without_commits_and_cause_no_failover() {
     let mut node = Node::serving();
     // Columns: time in seconds, commits, the lock that a writer waits for, it is reported.
