@@ -158,7 +158,7 @@ impl Reports {
             return true;
         }
         self.watermarks = newest;
-        let Some(bytes) = watermarks::encode(self.exchange.me().raw(), &self.watermarks) else {
+        let Some(bytes) = encode_watermarks(self.exchange.me().raw(), &self.watermarks) else {
             return false;
         };
         self.exchange.add(bytes, Origin::Watermarks, NodeSet::EMPTY);
@@ -261,7 +261,7 @@ impl Reports {
             }
             Item::Watermarks { newest, .. } => {
                 self.watermarks_from.insert(peer);
-                Some(watermarks::decode(newest, rest))
+                Some(watermarks::join(newest, rest))
             }
             Item::Fact { group, fact } => {
                 if self.facts.contains_key(&group) {
@@ -270,6 +270,16 @@ impl Reports {
                 None
             }
         }
+    }
+}
+
+fn encode_watermarks(sender: u8, watermarks: &GroupWatermarks) -> Option<Vec<u8>> {
+    let (newest, lags) = watermarks::split(watermarks);
+    let item = Item::Watermarks { sender, newest };
+    if lags.is_empty() {
+        encode(&item)
+    } else {
+        encode(&(item, lags))
     }
 }
 

@@ -205,10 +205,10 @@ fn watermarks_neither_wait_for_a_long_report_nor_starve_it() {
 fn the_encoding_of_watermarks_is_stable() {
     const RELEASED: &[u8] = b"\x02\x07\x01\x03web\x03\x09\0\x01a\0\x01\x02\x05\0\0";
     let mut newest = watermarks(9);
-    assert_eq!(watermarks::encode(7, &newest).unwrap(), RELEASED);
+    assert_eq!(encode_watermarks(7, &newest).unwrap(), RELEASED);
     newest.get_mut(WEB).unwrap().lags.insert("b".to_owned(), 6);
     assert_eq!(
-        watermarks::encode(7, &newest).unwrap(),
+        encode_watermarks(7, &newest).unwrap(),
         [RELEASED, b"\x01\x03web\x01\x01b\x06"].concat()
     );
 

@@ -1,10 +1,8 @@
-//! Encodes the watermarks. Their lags follow the item, where release 0.5.0 ignores them.
+//! Converts the watermarks to their wire format, and back. Their lags follow the item, where release 0.5.0 ignores them.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
-use alloc::vec::Vec;
 
-use super::{GroupWatermarks, Item};
 use crate::replication::{Position, Watermark, WatermarkKind};
 
 /// The fields of a [`Watermark`], without its lags.
@@ -20,7 +18,7 @@ pub(super) type Fields = (
 /// The lags by group and node.
 type Lags = BTreeMap<String, BTreeMap<String, u64>>;
 
-pub(super) fn encode(sender: u8, watermarks: &GroupWatermarks) -> Option<Vec<u8>> {
+pub(super) fn split(watermarks: &BTreeMap<String, Watermark>) -> (BTreeMap<String, Fields>, Lags) {
     let mut newest = BTreeMap::new();
     let mut all_lags = Lags::new();
     for (group, watermark) in watermarks.clone() {
@@ -39,18 +37,13 @@ pub(super) fn encode(sender: u8, watermarks: &GroupWatermarks) -> Option<Vec<u8>
         }
         newest.insert(group, (era, number, kind, node, position, unrelated, abandoned));
     }
-    let item = Item::Watermarks { sender, newest };
-    if all_lags.is_empty() {
-        super::encode(&item)
-    } else {
-        super::encode(&(item, all_lags))
-    }
+    (newest, all_lags)
 }
 
 /// `rest` is what follows the item.
-pub(super) fn decode(newest: BTreeMap<String, Fields>, rest: &[u8]) -> GroupWatermarks {
+pub(super) fn join(newest: BTreeMap<String, Fields>, rest: &[u8]) -> BTreeMap<String, Watermark> {
     let mut all_lags: Lags = postcard::from_bytes(rest).unwrap_or_default();
-    let mut watermarks = GroupWatermarks::new();
+    let mut watermarks = BTreeMap::new();
     for (group, (era, number, kind, node, position, unrelated, abandoned)) in newest {
         let lags = all_lags.remove(&group).unwrap_or_default();
         watermarks.insert(
