@@ -27,7 +27,8 @@ impl World {
             return;
         }
         let cloned = self.twins.map(|twins| twins.original);
-        if let Some(node) = packet.duplicates.iter().find(|node| Some(node.raw()) != cloned) {
+        let mut others = packet.duplicates.iter().filter(|node| Some(node.raw()) != cloned);
+        if let Some(node) = others.find(|node| !self.oracle.excuse_duplicate(packet, node.raw())) {
             let text = format!("node {} reports a clone of node {}, which has none", packet.node, node.raw());
             self.violate(Invariant::Duplicate, text);
         }

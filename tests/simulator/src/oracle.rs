@@ -35,6 +35,8 @@ pub(super) struct Oracle {
     candidacies: [[Candidacy; GROUPS]; NODES],
     /// By node and group: the only node that may hold the group, according to that node.
     reserved: [[Option<u8>; GROUPS]; NODES],
+    /// By node and group: the only member of the last sync set that it has advertised.
+    only_in_sync: [[Option<u8>; GROUPS]; NODES],
     /// By voter and peer: the last incarnation that the voter acknowledged.
     acked: [[u64; NODES]; NODES],
     epochs: [BTreeMap<u64, u8>; GROUPS],
@@ -45,6 +47,8 @@ pub(super) struct Oracle {
     /// By node: whether it has reused an incarnation. No guarantee holds for such a node until it detects
     /// that.
     pub(super) reused_incarnation: [bool; NODES],
+    /// By node: whether a peer has reported it as a duplicate while it accepted such an incarnation.
+    has_mixed_lives: [bool; NODES],
     /// By node: the true time until which its gate may overlap with another, because its clock was paused.
     exempt_until: [u64; NODES],
     /// Whether a machine was cloned or reverted. The records assume one history for each node, and so are void.
@@ -66,12 +70,14 @@ impl Oracle {
             promises: [[[Promise::default(); NODES]; GROUPS]; NODES],
             candidacies: [[Candidacy::default(); GROUPS]; NODES],
             reserved: [[None; GROUPS]; NODES],
+            only_in_sync: [[None; GROUPS]; NODES],
             acked: [[0; NODES]; NODES],
             epochs: std::array::from_fn(|_| BTreeMap::new()),
             last_holder: [None; GROUPS],
             open_from: [[None; GROUPS]; NODES],
             served: [0; GROUPS],
             reused_incarnation: [false; NODES],
+            has_mixed_lives: [false; NODES],
             exempt_until: [0; NODES],
             has_fork: false,
             coverage: Coverage::default(),
@@ -99,7 +105,7 @@ impl Oracle {
         for group in 0..self.groups {
             let claim = packet.claims[group];
             self.record_candidacy(packet, group);
-            self.reserved[me][group] = only_candidate(&claim);
+            self.record_reservation(me, group, &claim);
             if claim.epoch == 0 {
                 continue;
             }
@@ -127,6 +133,20 @@ impl Oracle {
             }
         }
         Ok(())
+    }
+
+    /// Records the only candidate that the sender of `claim` may vote for, if a stored reservation or sync set
+    /// restricts it to one.
+    fn record_reservation(&mut self, me: usize, group: usize, claim: &Claim) {
+        let in_sync = claim.sync_set();
+        let known = &mut self.only_in_sync[me][group];
+        *known = if in_sync.version == 0 {
+            // While a voter stores its holder's next set, it advertises none. Its disk still has the last one.
+            known.filter(|node| claim.epoch != 0 && claim.candidate == *node)
+        } else {
+            in_sync.nodes.iter().next().filter(|_| in_sync.nodes.len() == 1).map(NodeId::raw)
+        };
+        self.reserved[me][group] = claim.is_reserved().then_some(claim.candidate).or(*known);
     }
 
     fn record_candidacy(&mut self, packet: &Packet, group: usize) {
@@ -338,6 +358,16 @@ impl Oracle {
         !self.reused_incarnation[node] && self.sent[node].is_steady()
     }
 
+    /// Returns whether the duplicate `node` that `packet` reports may be an earlier life of it. If the reporter has
+    /// accepted an incarnation that was used twice, replays of its first use look like a second host.
+    pub(super) fn excuse_duplicate(&mut self, packet: &Packet, node: u8) -> bool {
+        let index = usize::from(node);
+        let is_accepted =
+            packet.ack_for(node).is_some_and(|ack| ack.incarnation == self.sent[index].incarnation);
+        self.has_mixed_lives[index] |= is_accepted && self.reused_incarnation[index];
+        self.has_mixed_lives[index]
+    }
+
     /// Records that the clock of `node` is slewed by `ppm` from now on, and that its agent knows.
     pub(super) fn record_slew(&mut self, node: u8, ppm: i64) {
         self.sent[usize::from(node)].slew(ppm.unsigned_abs());
@@ -442,12 +472,4 @@ impl Oracle {
     pub(super) fn epoch_count(&self, group: usize) -> usize {
         self.epochs[group].len()
     }
-}
-
-/// Returns the only candidate that the sender of `claim` may vote for, if a stored reservation or sync set
-/// restricts it to one.
-fn only_candidate(claim: &Claim) -> Option<u8> {
-    let in_sync = claim.sync_set().nodes;
-    let only_in_sync = in_sync.iter().next().filter(|_| in_sync.len() == 1);
-    claim.is_reserved().then_some(claim.candidate).or(only_in_sync.map(NodeId::raw))
 }
