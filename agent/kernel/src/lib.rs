@@ -16,6 +16,7 @@ pub mod mounts;
 pub mod net;
 pub mod netlink;
 pub mod notify;
+pub mod page_cache;
 pub mod procfs;
 pub mod sched;
 pub mod script;

@@ -1,30 +1,16 @@
 //! Checks that realtime threads never wait for a disk: all that they use is locked in memory, including what
 //! only a failover needs. The cold parts of the packaged binary are not locked, and no thread touches them.
 
-use std::fs::{self, File};
-use std::io::Write as _;
+use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
 use agent_tests::lab::agent::xbeat_binary;
 use agent_tests::lab::installation;
+use agent_tests::lab::netns::Netns;
 use agent_tests::lab::process::{self, Faults, Mapping};
 use agent_tests::lab::{Spec, TIMEOUT, clock, scenario};
 use anyhow::{Result, ensure};
-
-/// The smallest page size.
-const PAGE_BYTES: usize = 4096;
-
-/// Copies a file so that the page cache holds it in single pages. Larger writes create large folios, which
-/// compaction may split, and a split unmaps even locked pages (`unmap_folio` in mm/huge_memory.c). The manual's
-/// requirements state this limit.
-fn copy_page_by_page(from: &Path, to: &Path) -> Result<()> {
-    let mut copy = File::create(to)?;
-    for page in fs::read(from)?.chunks(PAGE_BYTES) {
-        copy.write_all(page)?;
-    }
-    Ok(copy.set_permissions(from.metadata()?.permissions())?)
-}
 
 /// Returns how many pages the kernel has isolated for compaction, or `None` if it is built without.
 fn compacted_pages() -> Result<Option<u64>> {
@@ -74,6 +60,18 @@ fn expect_only_cold_parts_unlocked(pid: u32, binary: &Path, locked_percent: u64)
     Ok(())
 }
 
+/// Checks that a socket's queue refers to the agent's locked code, which keeps compaction from unmapping it.
+fn expect_pinned(host: &Netns, pid: u32) -> Result<()> {
+    let mappings = process::mappings(pid)?;
+    let code = mappings.iter().filter(|mapping| mapping.is_code() && mapping.is_locked());
+    let code_kib: u64 = code.map(|mapping| mapping.size_kib).sum();
+    let sockets = String::from_utf8(host.command("ss").arg("-xHnp").output()?.stdout)?;
+    let own = sockets.lines().filter(|line| line.contains(&format!("pid={pid},")));
+    let queued: u64 = own.filter_map(|line| line.split_whitespace().nth(2)?.parse::<u64>().ok()).sum();
+    ensure!(queued / 1024 >= code_kib, "{code_kib} KiB of code are locked:\n{sockets}");
+    Ok(())
+}
+
 #[test]
 fn a_failover_causes_no_page_faults() -> Result<()> {
     fail_over_with(&xbeat_binary()?, "built", 100)
@@ -85,7 +83,9 @@ fn fail_over_with(original: &Path, name: &str, locked_percent: u64) -> Result<()
         [0, 1].map(|node| Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("xbeat-{name}-{node}")));
     let outcome = scenario(Spec::default(), |cluster| {
         for (node, binary) in binaries.iter().enumerate() {
-            copy_page_by_page(original, binary)?;
+            // Like an installation, this leaves large folios in the page cache.
+            fs::copy(original, binary)?;
+            fs::File::open(binary)?.sync_all()?;
             cluster.agent_mut(node)?.set_binary(binary);
         }
         cluster.edit_config(0, |text| text.replace("realtime = true", "realtime = false"))?;
@@ -106,6 +106,7 @@ fn fail_over_with(original: &Path, name: &str, locked_percent: u64) -> Result<()
 
         let pid = cluster.agent(1)?.pid()?;
         expect_only_cold_parts_unlocked(pid, &binaries[1], locked_percent)?;
+        expect_pinned(cluster.host(1)?, pid)?;
         process::page_out(pid)?;
         let before = process::faults(pid)?;
         cluster.kill_agent(0)?;

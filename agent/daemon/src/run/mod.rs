@@ -14,8 +14,8 @@ pub use crate::run::session::run;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use agent_common::{Addresses, GroupId, GroupSet, NodeId};
@@ -31,6 +31,7 @@ use agent_kernel::net::changes::Changes;
 use agent_kernel::net::neighbours::Neighbours;
 use agent_kernel::net::packet::PacketSocket;
 use agent_kernel::netlink::Netlink;
+use agent_kernel::page_cache::PinnedPages;
 use agent_kernel::waker::Waker;
 use agent_kernel::watchdog::{Watchdog, WatchdogError};
 use agent_kernel::xdp::gate::GateLifecycle;
@@ -364,11 +365,26 @@ fn lock_memory(settings: &Settings, stats: &Stats) {
         return;
     }
     match sched::lock_memory() {
-        Ok(()) => stats.memory_locked.store(1, Ordering::Relaxed),
+        Ok(()) => {
+            stats.memory_locked.store(1, Ordering::Relaxed);
+            pin_code(settings);
+        }
         // A witness runs no services, so it can afford to be late.
         Err(_) if settings.is_witness() => {}
         Err(errno) => {
             warn!("memory is not locked: {errno} (LimitMEMLOCK=infinity in the unit, or CAP_IPC_LOCK)");
+        }
+    }
+}
+
+/// Pins the locked code for the life of the process.
+fn pin_code(settings: &Settings) {
+    static PAGES: OnceLock<PinnedPages> = OnceLock::new();
+    match PinnedPages::from_locked_files() {
+        Ok(pages) => drop(PAGES.set(pages)),
+        Err(_) if settings.is_witness() => {}
+        Err(error) => {
+            warn!("cannot pin the agent's code in memory, so a failover may wait for the disk: {error}")
         }
     }
 }
