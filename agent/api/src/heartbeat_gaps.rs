@@ -125,6 +125,10 @@ pub struct Tuning {
     /// Candidate deadtimes, shortest first, including the current and the proposed one.
     pub deadtimes: Vec<Deadtime>,
     pub proposal: Proposal,
+    /// A `max_deadtime` that would ride out the bursts of loss among the gaps, with the configured deadtime.
+    /// Absent if there were none, or the configured one is enough.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_deadtime_us: Option<u64>,
 }
 
 /// The effect that a candidate deadtime would have had.

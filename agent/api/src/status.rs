@@ -93,6 +93,9 @@ pub struct Status {
     pub maintenance_since: Option<Timestamp>,
     /// This node's BGP sessions.
     pub bgp: Vec<SessionStatus>,
+    /// The configured `max_deadtime`; `null` without it.
+    #[serde(rename = "max_deadtime_ms", with = "millis")]
+    pub max_deadtime: Option<Duration>,
     /// Sentences with the addresses of missing clients. Only the CLI adds them, for operators, because
     /// readers and the web page get this status too.
     #[serde(skip)]
@@ -167,6 +170,9 @@ pub struct NodeStatus {
     /// Time since its last valid heartbeat; 0 for this node.
     #[serde(rename = "last_heard_ms", with = "millis")]
     pub last_seen: Option<Duration>,
+    /// The deadtime in force: the time of silence after which it counts as dead. `null` until it has been seen.
+    #[serde(rename = "deadtime_ms", with = "millis", default)]
+    pub deadtime: Option<Duration>,
     /// The links that this node shares with it; none for this node itself.
     pub links: Vec<LinkStatus>,
     /// Whether it joined without being listed. It has no vote.

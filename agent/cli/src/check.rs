@@ -375,8 +375,11 @@ fn describe(settings: &Settings) -> Vec<Line> {
                 "{earliest} to {deadtime} after a node died it is declared dead; moving a virtual IP takes a few ms more"
             ),
         ),
-        ("quorum", quorum(settings)),
     ]);
+    lines.extend(timing.max_deadtime.map(show_duration).map(|longest| {
+        ("backoff", format!("after a holder has regained a lapsed lease, its deadtime is {longest}, until a minute passes without a gap"))
+    }));
+    lines.push(("quorum", quorum(settings)));
     lines.extend(settings.links.iter().map(|link| ("link", link_line(settings, link))));
     for group in &settings.groups {
         lines.push(("group", group_line(settings, group)));

@@ -72,9 +72,11 @@ const fn title(part: CommonSection) -> &'static str {
 fn text(part: CommonSection, settings: &Settings) -> String {
     match part {
         CommonSection::Timing => {
-            let Timing { keepalive, deadtime, warntime, initdead } = settings.timing;
+            let Timing { keepalive, deadtime, warntime, initdead, max_deadtime } = settings.timing;
+            // Without the key, the text is that of the releases which lack it.
+            let backoff = max_deadtime.map_or_else(String::new, |longest| format!(" {longest:?}"));
             format!(
-                "Timing {{ keepalive: {keepalive:?}, deadtime: {deadtime:?}, warntime: {warntime:?}, initdead: {initdead:?} }} {:?}",
+                "Timing {{ keepalive: {keepalive:?}, deadtime: {deadtime:?}, warntime: {warntime:?}, initdead: {initdead:?} }} {:?}{backoff}",
                 settings.reachtime
             )
         }

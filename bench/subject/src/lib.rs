@@ -182,6 +182,7 @@ fn config(nodes: u8) -> Option<Config> {
         wall_ms_at_zero: 1_700_000_000_000,
         seed: 1,
         timing: Timing {
+            max_deadtime: None,
             keepalive: KEEPALIVE,
             deadtime: Duration::from_millis(50),
             warntime: Duration::from_millis(25),

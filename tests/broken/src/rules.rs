@@ -23,6 +23,7 @@ pub const LATER_INCARNATION: &str = "later-incarnation";
 pub const RESTARTED_HOLDER: &str = "restarted-holder";
 pub const NO_POLLS: &str = "no-polls";
 pub const NO_ANSWERS: &str = "no-answers";
+pub const DEAD_VOTERS_UNPOLLED: &str = "dead-voters-unpolled";
 pub const LOST_TIMER: &str = "lost-timer";
 pub const LEAD_ENDS_AT_ONCE: &str = "lead-ends-at-once";
 pub const NO_RESTART_GRACE: &str = "no-restart-grace";
@@ -585,7 +586,83 @@ pub const MUTATIONS: &[Rule] = &[
     rule(
         NO_POLLS,
         "an overdue peer is not polled",
-        &[("node/poller.rs", "peer.is_alive()", "!BROKEN && OLD")],
+        &[
+            ("node/poller.rs", "peer.is_alive()", "!BROKEN && OLD"),
+            ("node/poller.rs", "!peer.was_leaving()", "!BROKEN && OLD"),
+        ],
+    ),
+    rule(
+        DEAD_VOTERS_UNPOLLED,
+        "a voter that a burst has made dead is not polled",
+        &[("node/poller.rs", "let was_just_heard =", "OLD !BROKEN &&")],
+    ),
+    rule(
+        "no-polls-after-giving-up",
+        "a holder that has given up its lapsed lease does not poll",
+        &[("node/mod.rs", "self.groups.has_lapse()", "!BROKEN && OLD")],
+    ),
+    rule(
+        "no-tokens-for-lapse",
+        "no polls are left for a lease that has lapsed",
+        &[(
+            "node/poller.rs",
+            "token_at(LAPSE_BURST_KEEPALIVES)",
+            "token_at(if BROKEN { BURST_KEEPALIVES } else { LAPSE_BURST_KEEPALIVES })",
+        )],
+    ),
+    rule(
+        "no-backoff",
+        "a regained lease does not lengthen the deadtime",
+        &[("node/handover.rs", "promises.backoff.begin(cluster.now);", "if !BROKEN { OLD }")],
+    ),
+    rule(
+        "endless-backoff",
+        "the backoff does not end",
+        &[("votes/backoff.rs", "let has_gap =", "OLD BROKEN ||")],
+    ),
+    rule(
+        "backoff-ignores-gaps",
+        "a gap does not prolong the backoff",
+        &[("votes/backoff.rs", "if has_gap", "OLD && !BROKEN")],
+    ),
+    rule(
+        "late-polls-in-backoff",
+        "in the backoff, polls begin only before the longer lease expires",
+        &[("node/poller.rs", "expiry.before(lead)", "if BROKEN { expiry.before(self.window) } else { OLD }")],
+    ),
+    rule(
+        "backoff-without-lease",
+        "the backoff outlasts the leases",
+        &[("node/handover.rs", "groups.has_candidacy()", "(BROKEN || OLD)")],
+    ),
+    rule(
+        "backoff-lost-in-restart",
+        "a restart of the agent ends the backoff",
+        &[("votes/mod.rs", "handover.backoff_ends_at", "OLD.filter(|_| !BROKEN)")],
+    ),
+    rule(
+        "backoff-after-failover",
+        "a lease counts as regained although another node has held it",
+        &[("lease/mod.rs", "context.claims.holder.is_some()", "!BROKEN && OLD")],
+    ),
+    rule(
+        "unacked-backoff",
+        "a tie-break supports a longer deadtime that the peer does not know",
+        &[("votes/log.rs", "sent.until.before(sent.backoff)", "if BROKEN { sent.until } else { OLD }")],
+    ),
+    rule(
+        "fence-race-in-backoff",
+        "the second node to fence does not allow for its own longer deadtime",
+        &[(
+            "votes/cluster.rs",
+            "peer.deadtime().max(own_deadtime)",
+            "if BROKEN { peer.deadtime() } else { OLD }",
+        )],
+    ),
+    rule(
+        "unseen-pause",
+        "a node that has backed off to initdead pauses before its peers know",
+        &[("operator/mod.rs", "promises.advertised_backoff.is_zero()", "(BROKEN || OLD)")],
     ),
     rule(
         NO_ANSWERS,

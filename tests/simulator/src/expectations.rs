@@ -41,6 +41,10 @@ impl World {
             Counter::Resets => machines.map(|machine| machine.counts.resets).sum(),
             Counter::Exits => machines.map(|machine| machine.counts.exits).sum(),
             Counter::Served => machines.map(|machine| self.served_groups(machine)).sum(),
+            Counter::DeadtimeMs => {
+                let agents = machines.filter_map(|machine| machine.agent.as_ref());
+                agents.map(|agent| u64::from(agent.node.outgoing().deadtime_us) / 1000).sum()
+            }
             Counter::Faults => machines.map(|machine| self.own_faults(machine)).sum(),
         }
     }

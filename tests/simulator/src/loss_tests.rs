@@ -8,6 +8,7 @@ use agent_config::loss::{Loss, PollFailure, false_deaths, lost_leases};
 use agent_core::Config;
 use agent_core::config::{Policy, TieBreak};
 use agent_core::polling::POLLS_MAX;
+use test_support::rng::Rng;
 
 use super::directed::{quiet_plan, serving};
 use super::plan::{MS, Plan, SECOND, US};
@@ -109,6 +110,28 @@ fn loss_statistics_stay_right_and_a_serial_line_carries_nothing_extra() {
     }
 }
 
+/// Loses all frames for this share of `seconds`, in bursts of 20 ms on average, as `bench loss` does. Returns the
+/// milliseconds without service.
+fn unserved_in_bursts(world: &mut World, loss: f64, seconds: u64, seed: u64) -> u64 {
+    let mut rng = Rng::new(seed);
+    let mut unserved = 0;
+    let mut is_burst = false;
+    let mut switch_at = world.now;
+    for _ in 0..seconds * 1000 {
+        while world.now >= switch_at {
+            is_burst = !is_burst;
+            let mean_ms = if is_burst { 20.0 } else { 20.0 * (1.0 - loss) / loss };
+            let uniform = (1 + rng.below(1_000_000)) as f64 / 1e6;
+            switch_at += (-uniform.ln() * mean_ms * MS as f64) as u64;
+        }
+        world.net.paths().for_each(|path| path.loss = 1000 * u64::from(is_burst));
+        world.advance(MS);
+        world.take_trace();
+        unserved += u64::from(world.served_by().is_empty());
+    }
+    unserved
+}
+
 /// Tests that count rare events.
 mod rates {
     use super::*;
@@ -127,6 +150,29 @@ mod rates {
         let plain = measure(&mut without_witness(50, Some(agent_core::NO_POLLS)), 0.3, 60);
         let polled = measure(&mut without_witness(50, Some(agent_core::NO_ANSWERS)), 0.3, 60);
         assert!(polled.lapses < plain.lapses && polled.deaths < plain.deaths, "{polled:?}, {plain:?}");
+    }
+
+    #[test]
+    fn polls_of_dead_voters_and_a_backoff_save_time_in_bursts() {
+        for (loss, has_witness) in [(0.1, true), (0.1, false), (0.5, true), (0.5, false)] {
+            let unserved = |max_deadtime_ms, broken| -> u64 {
+                let run = |seed| {
+                    let mut plan = Plan { witnesses: 0b100, ..plan(3, 50) };
+                    plan.timing.max_deadtime = Duration::from_millis(max_deadtime_ms);
+                    let mut world = serving(plan, seed, |_| {});
+                    agent_core::break_rule(broken);
+                    if !has_witness {
+                        world.lose_power(2);
+                    }
+                    unserved_in_bursts(&mut world, loss, 60, seed)
+                };
+                (1..=3).map(run).sum()
+            };
+            let unpolled = unserved(0, Some(agent_core::DEAD_VOTERS_UNPOLLED));
+            let [polled, backed_off] = [0, 200].map(|max_deadtime_ms| unserved(max_deadtime_ms, None));
+            println!("loss {loss}, witness {has_witness}: {unpolled}, {polled} and {backed_off} ms");
+            assert!(polled * 10 <= unpolled * 9 && backed_off * 10 <= unpolled);
+        }
     }
 
     #[test]

@@ -88,11 +88,21 @@ pub(super) struct Timing {
     pub(super) keepalive: Duration,
     pub(super) deadtime: Duration,
     pub(super) initdead: Duration,
+    /// Zero without a backoff.
+    pub(super) max_deadtime: Duration,
+}
+
+impl Timing {
+    pub(super) const fn new(keepalive: Duration, deadtime: Duration, initdead: Duration) -> Self {
+        Self { keepalive, deadtime, initdead, max_deadtime: Duration::ZERO }
+    }
 }
 
 impl From<Timing> for config::Timing {
-    fn from(Timing { keepalive, deadtime, initdead }: Timing) -> Self {
-        Self { keepalive, deadtime, initdead, warntime: Duration::from_micros(nanos(deadtime) * 6 / 10 / US) }
+    fn from(Timing { keepalive, deadtime, initdead, max_deadtime }: Timing) -> Self {
+        let warntime = Duration::from_micros(nanos(deadtime) * 6 / 10 / US);
+        let max_deadtime = Some(max_deadtime).filter(|longest| !longest.is_zero());
+        Self { keepalive, deadtime, initdead, warntime, max_deadtime }
     }
 }
 
@@ -215,7 +225,7 @@ impl Default for Plan {
             pings: 0,
             path: Path::QUIET,
             hosts: [Host::default(); NODES],
-            timing: Timing { keepalive, deadtime, initdead },
+            timing: Timing::new(keepalive, deadtime, initdead),
             first_initdead: Duration::ZERO,
             late: 0,
             interrupted: 0,

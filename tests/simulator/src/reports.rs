@@ -338,7 +338,8 @@ impl World {
         if self.plan.policy != Policy::Majority {
             return None;
         }
-        let tolerance = self.plan.timing.deadtime + self.reporting.as_ref()?.longest_transit;
+        let deadtime = self.plan.timing.deadtime.max(self.plan.timing.max_deadtime);
+        let tolerance = deadtime + self.reporting.as_ref()?.longest_transit;
         let node = (0..self.plan.total()).find(|node| self.reported_history(*node, 0).is_some())?;
         for group in 0..usize::from(self.plan.groups) {
             let history = self.reported_history(node, group)?;

@@ -34,6 +34,7 @@ pub struct Spec {
     pub witnesses: usize,
     pub keepalive: Duration,
     pub deadtime: Duration,
+    pub max_deadtime: Option<Duration>,
     /// The deadtime after a start, which also limits a reload. An unoptimized agent needs seconds on a busy
     /// machine.
     pub initdead: Duration,
@@ -128,6 +129,7 @@ impl Default for Spec {
             group: String::new(),
             runtime: String::new(),
             monitored: true,
+            max_deadtime: None,
             time_scale: 1,
         }
     }
@@ -198,10 +200,13 @@ impl Spec {
     }
 
     fn head(&self, me: usize, directory: &Path) -> String {
+        let backoff =
+            self.max_deadtime.map(|longest| format!("max_deadtime = \"{}us\"\n", longest.as_micros()));
+        let backoff = backoff.unwrap_or_default();
         format!(
             "[cluster]\nname = \"{}\"\nkey_file = \"{}/keys.toml\"\nnode = \"{}\"\n\
              [timing]\nkeepalive = \"{}us\"\ndeadtime = \"{}us\"\nwarntime = \"{}us\"\ninitdead = \"{}us\"\n\
-             reachtime = \"{}us\"\n",
+             reachtime = \"{}us\"\n{backoff}",
             self.cluster,
             directory.display(),
             self.names().get(me).unwrap_or(&"nobody"),

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use agent_tests::lab::{Cluster, LinkSpec, PingSpec, Policy, Port, Spec, Xdp, clock, scenario};
+use agent_tests::lab::{Cluster, LinkSpec, PingSpec, Policy, Port, Spec, TIMEOUT, Xdp, clock, scenario};
 use anyhow::{Result, ensure};
 
 /// The nft expression for a heartbeat: "XBT" after the UDP header.
@@ -47,6 +47,38 @@ fn a_lease_survives_lost_acks_with_ebpf() -> Result<()> {
 #[test]
 fn a_lease_survives_lost_acks_with_sockets() -> Result<()> {
     lease_survives_lost_acks(Xdp::Off)
+}
+
+#[test]
+fn after_a_lapse_the_deadtime_backs_off_and_rides_out_a_longer_burst() -> Result<()> {
+    let [keepalive, deadtime, max_deadtime] = [100, 1_000, 5_000].map(Duration::from_millis);
+    let spec = Spec { keepalive, deadtime, max_deadtime: Some(max_deadtime), ..Spec::with_witness() };
+    scenario(spec, |cluster| {
+        cluster.start_on(0)?;
+        cluster.kill_agent(2)?;
+        let burst = format!("{HEARTBEAT} drop");
+        let deadtime_ms =
+            |observer| Ok::<_, anyhow::Error>(cluster.peer_status(observer, 0)?["deadtime_ms"].clone());
+        ensure!(deadtime_ms(1)? == 1_000);
+
+        cluster.network().filter(&[&burst])?;
+        cluster.wait_state(0, 1, "dead", TIMEOUT)?;
+        cluster.network().filter(&[])?;
+        cluster.wait_service_from(0, TIMEOUT)?;
+        cluster.agent(0)?.cli(&["reload"])?;
+        clock::wait_until(
+            "the longer deadtime",
+            || Ok(deadtime_ms(0)? == 5_000 && deadtime_ms(1)? == 5_000),
+        )?;
+        ensure!(cluster.count(0, "xbeat_deadtime_seconds", &[])? == 5.0);
+
+        let from = clock::now_ns();
+        cluster.network().filter(&[&burst])?;
+        clock::pause(2 * deadtime)?;
+        cluster.network().filter(&[])?;
+        clock::pause(deadtime)?;
+        cluster.client().expect_no_loss(from)
+    })
 }
 
 /// Returns a pair with an IPv4 link on bridge 0, an IPv6 link on bridge 1, and a ping target on each.

@@ -47,7 +47,7 @@ pub fn wait(
     mut poll: impl FnMut() -> Result<Option<Regression>, Failure>,
 ) -> Result<(), Failure> {
     // Nodes that can no longer communicate notice it after one deadtime.
-    park_timeout(new.timing.deadtime);
+    park_timeout(new.timing.longest_deadtime());
     let start = clock::now();
     let (mut is_healthy, mut since) = (false, start);
     loop {

@@ -70,6 +70,25 @@ fn write_nodes(status: &Status, out: &mut String) {
         status.nodes.iter().map(|node| node_row(status, node)),
         out,
     );
+    write_deadtimes(status, out);
+}
+
+/// Lists the live nodes by their deadtime, if that can back off.
+fn write_deadtimes(status: &Status, out: &mut String) {
+    let Some(longest) = status.max_deadtime else { return };
+    let mut by_deadtime: BTreeMap<Duration, Vec<&str>> = BTreeMap::new();
+    for node in
+        status.nodes.iter().filter(|node| matches!(node.state, Known(PeerState::Up | PeerState::Late)))
+    {
+        if let Some(deadtime) = node.deadtime {
+            by_deadtime.entry(deadtime).or_default().push(&node.name);
+        }
+    }
+    let parts = by_deadtime.iter().rev().map(|(deadtime, nodes)| {
+        let reason = if *deadtime == longest { " (max_deadtime)" } else { "" };
+        format!("{} ms on {}{reason}", deadtime.as_millis(), nodes.join(", "))
+    });
+    let _ = writeln!(out, "Deadtime: {}", Vec::from_iter(parts).join("; "));
 }
 
 fn node_row(status: &Status, node: &NodeStatus) -> [String; 6] {

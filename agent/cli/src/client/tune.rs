@@ -7,6 +7,7 @@ use std::time::Duration;
 use agent_api::heartbeat_gaps::{Deadtime, GapHistogram, HeartbeatGap, Tuning};
 use agent_api::request::{Request, Response};
 use agent_api::time::{precise, span};
+use agent_config::value::show_duration;
 use clap::Args;
 
 use crate::client::table::columns;
@@ -55,7 +56,15 @@ fn render(tuning: &Tuning) -> String {
     columns(["DEADTIME", "FALSE ALARMS", "FAILOVER DELAY", ""], rows, &mut out);
     out += "Clients also wait for the services to start.\n\n";
     let _ = writeln!(out, "{} You have {}.", describe_longest_gap(tuning), format_us(tuning.deadtime_us));
-    out + &advice(tuning)
+    out + &advice(tuning) + &tuning.max_deadtime_us.map(backoff_advice).unwrap_or_default()
+}
+
+fn backoff_advice(max_deadtime_us: u64) -> String {
+    format!(
+        "\nHeartbeats were lost in bursts. To keep your deadtime, and lengthen it only after a lease has lapsed, write this instead:\n\n\
+         max_deadtime = \"{}\"\n",
+        show_duration(Duration::from_micros(max_deadtime_us))
+    )
 }
 
 fn observation_time(tuning: &Tuning) -> String {
@@ -210,6 +219,7 @@ mod tests {
                 lines: vec!["deadtime = \"100ms\"".to_owned(), "warntime = \"50ms\"".to_owned()],
                 needs_stop: false,
             },
+            max_deadtime_us: None,
         }
     }
 
@@ -217,6 +227,14 @@ mod tests {
     fn the_output_matches_the_manual() {
         let text = render(&tuning());
         assert!(include_str!("../../../../docs/tune.md").contains(&text), "{text}");
+    }
+
+    #[test]
+    fn the_advice_for_bursts_matches_the_manual() {
+        let text = render(&Tuning { max_deadtime_us: Some(300_000), ..tuning() });
+        let advice = text.strip_prefix(&render(&tuning())).unwrap().trim_start();
+        assert!(advice.ends_with("max_deadtime = \"300ms\"\n"), "{advice}");
+        assert!(include_str!("../../../../docs/tune.md").contains(advice), "{advice}");
     }
 
     #[test]

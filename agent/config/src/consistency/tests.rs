@@ -50,6 +50,14 @@ fn connection_resets_must_match_on_all_nodes() {
 }
 
 #[test]
+fn max_deadtime_must_match_on_all_nodes() {
+    let file = include_str!("full.toml");
+    let with = |key: &str| hashed_text(&file.replacen("[timing]\n", &format!("[timing]\n{key}"), 1));
+    assert_ne!(with("max_deadtime = \"1s\"\n"), with(""));
+    assert_ne!(with("max_deadtime = \"1s\"\n"), with("max_deadtime = \"900ms\"\n"));
+}
+
+#[test]
 fn a_failback_delay_is_hashed_only_if_it_is_set() {
     let file = include_str!("full.toml");
     let name = "[[group]]\n";

@@ -201,6 +201,8 @@ fn one_mistake_gives_one_error() {
         (timing("keepalive = true"), "keepalive = true", "not an interval"),
         (timing("warntime = \"50ms\""), "warntime", "never warn"),
         (timing("initdead = \"40ms\""), "initdead", "below deadtime"),
+        (timing("max_deadtime = \"40ms\""), "max_deadtime", "below deadtime"),
+        (timing("max_deadtime = \"3s\""), "max_deadtime", "exceeds initdead"),
         (with("\"two-node\"", "\"three-node\""), "three-node", "valid values are `majority`"),
         (with("\"two-node\"", "\"majority\""), "tie_break = ", "needs no `tie_break`"),
         (with("tie_break = \"always\"", ""), "[quorum]", "lacks `tie_break`"),

@@ -18,17 +18,20 @@ const INITDEAD_BOUNDS: RangeInclusive<Duration> = Duration::from_millis(1)..=Dur
 const REACHTIME_BOUNDS: RangeInclusive<Duration> = Duration::from_millis(100)..=Duration::from_secs(3600);
 /// Default deadtime, in keepalives.
 const MISSES: u32 = 5;
+/// The `max_deadtime` that messages suggest, in deadtimes.
+const BACKOFF_DEADTIMES: u32 = 4;
 /// Snapshots and migrations can pause a virtual machine for this long.
 const VM_PAUSE: Duration = Duration::from_secs(3);
 
 pub(super) fn timing(root: &Section<'_>) -> (Timing, Option<At<Duration>>) {
-    let keys = ["keepalive", "deadtime", "warntime", "initdead", "reachtime"];
+    let keys = ["keepalive", "deadtime", "max_deadtime", "warntime", "initdead", "reachtime"];
     let Some(section) = root.table("timing", "[timing]", &keys) else {
         return (defaults(KEEPALIVE), None);
     };
     let reachtime = section.duration("reachtime", REACHTIME_BOUNDS);
     let keepalive = section.short_duration("keepalive", KEEPALIVE_BOUNDS);
     let deadtime = section.short_duration("deadtime", DEADTIME_BOUNDS);
+    let max_deadtime = section.short_duration("max_deadtime", DEADTIME_BOUNDS);
     let warntime =
         section.short_duration("warntime", KEEPALIVE_BOUNDS.start().to_owned()..=*DEADTIME_BOUNDS.end());
     let initdead = section.duration("initdead", INITDEAD_BOUNDS);
@@ -47,9 +50,38 @@ pub(super) fn timing(root: &Section<'_>) -> (Timing, Option<At<Duration>>) {
         check_deadtime(&timing, span, root.findings);
         deadtime_bounds(&timing, warntime.as_ref(), initdead.as_ref(), root.findings);
     }
+    let has_valid_initdead = initdead.is_some() == section.has("initdead");
     timing.warntime = warntime.map_or(timing.warntime, |at| at.value);
     timing.initdead = initdead.map_or(timing.initdead, |at| at.value);
+    if let Some(max_deadtime) = max_deadtime.filter(|_| readable && has_valid_initdead) {
+        check_max_deadtime(&timing, &max_deadtime, root.findings);
+        timing.max_deadtime = Some(max_deadtime.value);
+    }
     (timing, reachtime)
+}
+
+fn check_max_deadtime(timing: &Timing, At { value, span }: &At<Duration>, findings: &Findings<'_>) {
+    let [longest, deadtime, initdead] = [*value, timing.deadtime, timing.initdead].map(show);
+    let usual = show((timing.deadtime * BACKOFF_DEADTIMES).min(timing.initdead));
+    let remedy = format!("write max_deadtime = \"{usual}\", or leave it out");
+    if *value > timing.initdead {
+        let message = format!(
+            "max_deadtime {longest} exceeds initdead {initdead}, the longest deadtime that nodes accept"
+        );
+        findings.error(
+            span.clone(),
+            message,
+            format!("write max_deadtime = \"{initdead}\" or less, or initdead = \"{longest}\""),
+        );
+    } else if *value < timing.deadtime {
+        findings.error(span.clone(), format!("max_deadtime {longest} is below deadtime {deadtime}"), remedy);
+    } else if *value == timing.deadtime {
+        findings.warn(
+            span.clone(),
+            format!("max_deadtime {longest} equals the deadtime, and so has no effect"),
+            remedy,
+        );
+    }
 }
 
 /// Warns if a pause of this virtual machine would get it fenced, and its exclusive groups failed over.
@@ -69,7 +101,13 @@ pub(super) fn warn_of_vm_pauses(root: &Section<'_>, settings: &Settings, machine
 
 fn defaults(keepalive: Duration) -> Timing {
     let deadtime = keepalive * MISSES;
-    Timing { keepalive, deadtime, warntime: deadtime / 2, initdead: default_initdead(deadtime) }
+    Timing {
+        keepalive,
+        deadtime,
+        warntime: deadtime / 2,
+        initdead: default_initdead(deadtime),
+        max_deadtime: None,
+    }
 }
 
 fn check_deadtime(timing: &Timing, span: std::ops::Range<usize>, findings: &Findings<'_>) {

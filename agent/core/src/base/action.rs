@@ -159,6 +159,8 @@ pub enum Change {
         until: Instant,
         until_there: Option<Instant>,
         is_exact: bool,
+        /// The time by which the backoff has lengthened this node's leases.
+        added_deadtime: Duration,
     },
     /// This node acquired or lost a group's lease.
     Lease {

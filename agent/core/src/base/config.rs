@@ -142,7 +142,7 @@ pub enum GateKind {
     Userspace,
 }
 
-/// Heartbeat timing. Requires `keepalive * 2 < deadtime <= initdead` and `warntime < deadtime`.
+/// Heartbeat timing. Requires `keepalive * 2 < deadtime <= max_deadtime <= initdead` and `warntime < deadtime`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timing {
     pub keepalive: Duration,
@@ -152,6 +152,15 @@ pub struct Timing {
     pub warntime: Duration,
     /// The deadtime after a start, and the longest that a node may advertise.
     pub initdead: Duration,
+    /// The deadtime that a holder advertises after it has regained a lapsed lease.
+    pub max_deadtime: Option<Duration>,
+}
+
+impl Timing {
+    /// Returns the longest time for which the peers wait for a node that is not restarting.
+    pub fn longest_deadtime(&self) -> Duration {
+        self.max_deadtime.unwrap_or(self.deadtime)
+    }
 }
 
 /// A configuration item that should be identical on all nodes.

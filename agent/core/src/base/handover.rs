@@ -45,6 +45,9 @@ pub struct HandoverState {
     pub slew: Slew,
     /// The latest tie-break results, in a two-node cluster.
     pub tie_break: TieBreakState,
+    /// The end of the deadtime's backoff, if it is on.
+    #[cfg_attr(feature = "serde", serde(skip_serializing_if = "Option::is_none"))]
+    pub backoff_ends_at: Option<Instant>,
     /// Heartbeats sent, oldest first.
     pub sent: Vec<HandoverHeartbeat>,
     /// Indexed by group id.

@@ -93,6 +93,8 @@ pub struct Snapshot {
     pub reboot_lock: RebootLock,
     /// True if this node is shutting down.
     pub leaving: bool,
+    /// The part of this node's deadtime that the backoff adds.
+    pub added_deadtime: Duration,
     /// Indexed by node id. The local node's entry is always up.
     pub nodes: Vec<NodeView>,
     /// Indexed by group id.
@@ -146,6 +148,8 @@ pub struct NodeView {
     pub incarnation: u64,
     /// The receive time of the last valid heartbeat.
     pub valid_at: Option<Instant>,
+    /// The last time at which its agent was seen to restart without losing its incarnation.
+    pub paused_at: Instant,
     /// True if the latest heartbeat was discarded because it was delayed by a deadtime or more.
     pub is_delayed: bool,
     /// True if the node considers the local node dead.

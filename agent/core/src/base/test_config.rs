@@ -41,6 +41,7 @@ pub(crate) fn config_with_groups(nodes: u8, groups: u8) -> Config {
         timing: Timing {
             keepalive,
             deadtime: Duration::from_millis(50),
+            max_deadtime: None,
             warntime: Duration::from_millis(25),
             initdead: Duration::from_secs(2),
         },

@@ -73,6 +73,8 @@ struct Reported {
 #[derive(Clone, Debug)]
 pub(crate) struct Groups {
     pub(crate) entries: Vec<GroupEntry>,
+    /// Set when a lapsed lease is regained.
+    pub(crate) has_regained: bool,
     /// The time of the next timer-driven evaluation.
     pub(crate) next_wakeup: Instant,
 }
@@ -86,6 +88,7 @@ impl Groups {
             .collect();
         Self {
             entries,
+            has_regained: false,
             next_wakeup: Instant::NEVER,
         }
     }
@@ -288,6 +291,11 @@ impl Groups {
         self.entries.iter().any(|entry| entry.lease.is_candidate())
     }
 
+    /// Returns whether a lease has lapsed here, and no node has held its group since.
+    pub(crate) fn has_lapse(&self) -> bool {
+        self.entries.iter().any(|entry| entry.lease.has_lapsed())
+    }
+
     /// Returns whether a group is waiting for the tie-break to allow a failover from the dead peer.
     pub(crate) fn await_tie_break(&self) -> bool {
         self.entries
@@ -335,9 +343,10 @@ impl Groups {
 
     /// Evaluates every group.
     pub(crate) fn evaluate(&mut self, cluster: &Cluster, out: &mut ActionQueue) {
-        self.entries
-            .iter_mut()
-            .for_each(|entry| entry.evaluate(cluster, out));
+        for entry in &mut self.entries {
+            entry.evaluate(cluster, out);
+            self.has_regained |= entry.lease.take_regained();
+        }
         self.next_wakeup = self
             .entries
             .iter()

@@ -142,6 +142,7 @@ impl GroupEntry {
                 until,
                 until_there,
                 is_exact,
+                added_deadtime: cluster.promises.advertised_backoff,
             },
         );
     }

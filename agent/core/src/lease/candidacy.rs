@@ -134,7 +134,9 @@ impl Candidacy {
     /// deadtime.
     pub(super) fn raises_epoch_at(&self, highest_epoch: u64, cluster: &Cluster) -> Instant {
         if highest_epoch > self.epoch {
-            self.outbid_at.unwrap_or(self.raised_at).after(cluster.deadtime())
+            self.outbid_at
+                .unwrap_or(self.raised_at)
+                .after(cluster.deadtime_in_force())
         } else {
             Instant::NEVER
         }

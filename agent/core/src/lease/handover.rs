@@ -18,7 +18,7 @@ use super::reservation::Reservation;
 use super::split_brain::SplitBrainDetector;
 use super::switchover::Switchover;
 use super::sync_set::SyncSetTracker;
-use super::{Lease, LeasePhase};
+use super::{Lapse, Lease, LeasePhase};
 
 impl Lease {
     /// Creates the lease. Without earlier state it starts idle, with no vote and a closed gate.
@@ -51,6 +51,7 @@ impl Lease {
             since: now,
             until: Instant::ZERO,
             former_voters_until: Instant::ZERO,
+            lapse: Lapse::None,
             candidacy: Candidacy::default(),
             ballot: Ballot::default(),
             reservation: Reservation::new(reserved_for, is_reserved, has_newest_data),

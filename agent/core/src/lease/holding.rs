@@ -7,7 +7,7 @@ use crate::base::{
 use crate::votes::Cluster;
 
 use super::candidacy::epoch_above;
-use super::{GroupContext, Lease, LeaseEvent, LeasePhase};
+use super::{GroupContext, Lapse, Lease, LeaseEvent, LeasePhase};
 
 impl Lease {
     /// Renews the lease: the fast path for rounds in which only promises were extended. Returns false if a
@@ -106,6 +106,9 @@ impl Lease {
         let reason = self.win_reason(context);
         self.candidacy.is_resuming = false;
         self.stepped_down_for = None;
+        if self.lapse == Lapse::Lapsed {
+            self.lapse = Lapse::Regained;
+        }
         self.campaign_timer.won();
         self.enter(LeaseEvent::Won, cluster.now);
         self.reason = None;
@@ -158,6 +161,10 @@ impl Lease {
     fn lose(&mut self, group: &Group, cluster: &Cluster, out: &mut ActionQueue) {
         self.enter(LeaseEvent::Expired, cluster.now);
         self.reason = Some(Reason::LeaseLost);
+        // Longer promises would not help against a health check that is overdue.
+        if self.candidacy.promised_until(cluster) <= cluster.now {
+            self.lapse = Lapse::Lapsed;
+        }
         self.write_gate(GateActor::Kernel, group.id, cluster.now, out);
         let change = Change::Lease {
             group: group.id,

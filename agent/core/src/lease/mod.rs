@@ -132,6 +132,15 @@ impl LeasePhase {
     }
 }
 
+/// Whether this node's promises have run out. A regained lease begins the backoff of the deadtime.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Lapse {
+    None,
+    /// They have, and no other node is known to have held the group since.
+    Lapsed,
+    Regained,
+}
+
 #[derive(Clone, Debug)]
 pub(crate) struct Lease {
     pub(crate) phase: LeasePhase,
@@ -141,6 +150,7 @@ pub(crate) struct Lease {
     until: Instant,
     /// The expiry of the promises from the previous membership. A membership change does not end a lease.
     former_voters_until: Instant,
+    lapse: Lapse,
 
     /// This node's vote for itself.
     candidacy: Candidacy,
@@ -222,6 +232,19 @@ impl Lease {
         let votes = self.candidacy.votes;
         cluster
             .is_majority(|peer| votes.contains(peer.id()) && peer.table_is_known() && peer.acked >= Some(seq))
+    }
+
+    pub(crate) fn has_lapsed(&self) -> bool {
+        self.lapse == Lapse::Lapsed
+    }
+
+    /// Returns whether a lapsed lease was regained since the last call.
+    pub(crate) fn take_regained(&mut self) -> bool {
+        let is_regained = self.lapse == Lapse::Regained;
+        if is_regained {
+            self.lapse = Lapse::None;
+        }
+        is_regained
     }
 
     /// Handles a membership change. The current lease stays valid until its expiry.
@@ -373,6 +396,9 @@ impl Lease {
         let local = context.local;
         let cluster = context.cluster;
         self.highest_epoch = self.highest_epoch.max(context.claims.highest_epoch);
+        if context.claims.holder.is_some() {
+            self.lapse = Lapse::None;
+        }
         self.reservation.update_saved(cluster);
         self.update_services(context);
         self.update_sync_set(context);

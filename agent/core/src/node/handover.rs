@@ -1,5 +1,8 @@
 //! Prepares a restart of the agent without a failover: exports the handover state for the next process, and
-//! advertises a long deadtime so that the pause in heartbeats ends no lease.
+//! advertises a long deadtime so that the pause in heartbeats ends no lease. The backoff after a lapse uses the
+//! same mechanism.
+
+use core::time::Duration;
 
 use agent_common::Beat;
 
@@ -38,6 +41,7 @@ impl Node {
                 .two_node
                 .map(|two_node| two_node.state)
                 .unwrap_or_default(),
+            backoff_ends_at: promises.backoff.ends_at,
             sent: sent.collect(),
             groups: groups.map(|entry| entry.handover_state(cluster)).collect(),
             peers: peers.collect(),
@@ -54,11 +58,29 @@ impl Node {
         }
         let is_long = may_stop || self.cluster.promises.is_resuming || self.depends_on_paused();
         let longest = self.cluster.settings.longest_deadtime;
-        let deadtime = if is_long { longest } else { self.cluster.deadtime() };
-        if self.cluster.promises.advertise(deadtime, self.cluster.now) {
+        let (normal, backoff) = if is_long {
+            (longest, Duration::ZERO)
+        } else {
+            let backoff = self.cluster.promises.added_deadtime(&self.cluster.settings);
+            (self.cluster.deadtime(), backoff)
+        };
+        if self.cluster.promises.advertise(normal, backoff, self.cluster.now) {
             self.groups.forget_former_voters();
             self.work = self.work.max(Work::Leases);
             self.pacer.send_soon();
+        }
+    }
+
+    /// *Backoff*: begins, prolongs or ends it.
+    pub(super) fn evaluate_backoff(&mut self) {
+        let Self { cluster, groups, .. } = self;
+        let promises = &mut cluster.promises;
+        if core::mem::take(&mut groups.has_regained) && cluster.settings.timing.max_deadtime.is_some() {
+            promises.backoff.begin(cluster.now);
+        }
+        if promises.backoff.is_on() {
+            let normal_expiry = groups.has_candidacy().then(|| promises.normal_expiry());
+            promises.backoff.observe(normal_expiry, cluster.now);
         }
     }
 

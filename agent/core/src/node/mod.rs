@@ -267,6 +267,7 @@ impl Node {
             self.groups.next_wakeup,
             self.cluster.lifecycle.next_wakeup(),
             self.cluster.promises.voters.next_wakeup(),
+            self.cluster.promises.backoff.ends_at.unwrap_or(Instant::NEVER),
             self.commands.next_wakeup(),
             self.cluster.reboots.next_wakeup(self.cluster.settings.me),
             self.fence_at,
@@ -300,6 +301,7 @@ impl Node {
         out.maintenance_command = cluster.maintenance;
         out.reboot_lock = cluster.reboots.lock;
         out.leaving = cluster.lifecycle.is_leaving();
+        out.added_deadtime = cluster.promises.added_deadtime(&cluster.settings);
         out.nodes.clear();
         out.nodes.resize(cluster.peers.len() + 1, NodeView::default());
         for peer in &cluster.peers {
@@ -315,7 +317,7 @@ impl Node {
         if let Some(own) = out.nodes.get_mut(cluster.settings.me.index()) {
             own.state = PeerState::Up;
             own.incarnation = cluster.settings.incarnation;
-            own.deadtime = cluster.deadtime();
+            own.deadtime = cluster.deadtime_in_force();
             own.score = cluster.score;
             own.is_leaving = out.leaving;
             own.is_duplicated = cluster.is_duplicated();
@@ -386,6 +388,7 @@ impl Node {
         {
             self.work = Work::Everything;
         }
+        self.evaluate_backoff();
         self.advertise_deadtime();
         self.evaluate_groups();
         self.request_etcd_vote();
@@ -467,7 +470,7 @@ impl Node {
         if self.groups.report_reservations(&self.cluster, out) {
             self.cluster.persistent_version = self.cluster.persistent_version.wrapping_add(1);
         }
-        self.poller.needs_acks = self.groups.has_candidacy();
+        self.poller.needs_acks = self.groups.has_candidacy() || self.groups.has_lapse();
         self.request_fencing();
         for entry in &mut self.groups.entries {
             let claim = entry.claim(&self.cluster, entry.status(&self.cluster));

@@ -3,7 +3,7 @@
 //! | overdue | polled | until |
 //! |---|---|---|
 //! | a peer's heartbeat | that peer | [`POLLS_MAX`] intervals have passed |
-//! | the acknowledgements for a lease that is about to expire | the voters that owe one | a deadtime after the expiry |
+//! | the acknowledgements for a lease that is about to expire | the voters that owe one, also those just declared dead | [`LAPSE_DEADTIMES`] after the expiry |
 //!
 //! Polls and answers are ordinary heartbeats, so no safety rule knows of them. They go to all peers on all network
 //! links that carry every heartbeat, because receivers count a missing sequence number as loss. One token bucket
@@ -16,14 +16,21 @@ use agent_common::{Beat, LinkSet, NodeSet};
 use crate::base::polling::{POLLS_MAX, PollRate, overdue_ack_age, overdue_gap};
 use crate::base::{Instant, Settings};
 use crate::peers::Peer;
-use crate::votes::Cluster;
+use crate::votes::{Cluster, Promises};
 
 use super::pacer::Pacer;
 
 /// The size of the token bucket, in keepalives at the sustained rate.
+const LAPSE_BURST_KEEPALIVES: u32 = 96;
+/// The part of that which answers and running leases may use. The rest is kept for a lease that has lapsed, since
+/// clients wait for it.
 const BURST_KEEPALIVES: u32 = 64;
-/// The part of that which polls for a missing heartbeat may use. The rest is kept for leases and answers.
+/// The part which polls for a missing heartbeat may use.
 const GAP_BURST_KEEPALIVES: u32 = 40;
+
+/// The time after a promise's expiry for which its voter is polled, in deadtimes. The holder gives the lease up
+/// after the first, but needs acknowledgements to campaign again.
+const LAPSE_DEADTIMES: u32 = 3;
 
 /// The peers that are overdue now, or else the time at which one may be.
 #[derive(Clone, Copy, Debug)]
@@ -57,14 +64,13 @@ pub(super) struct Poller {
     rate: PollRate,
     /// The time that [`POLLS_MAX`] polls take.
     window: Duration,
-    /// True while this node holds a lease, or campaigns for one.
+    /// True while this node holds a lease, campaigns for one, or may regain one that has lapsed.
     pub(super) needs_acks: bool,
     must_answer: bool,
     /// The time at which the token bucket is full again.
     refilled_at: Instant,
-    /// The earliest times that the rate limits allow.
-    gap_poll_from: Instant,
-    ack_poll_from: Instant,
+    /// The earliest times that the intervals allow.
+    poll_from: Instant,
     answer_from: Instant,
     pub(super) next_wakeup: Instant,
 }
@@ -80,8 +86,7 @@ impl Poller {
             needs_acks: false,
             must_answer: false,
             refilled_at: Instant::ZERO,
-            gap_poll_from: Instant::ZERO,
-            ack_poll_from: Instant::ZERO,
+            poll_from: Instant::ZERO,
             answer_from: Instant::ZERO,
             next_wakeup: Instant::NEVER,
         }
@@ -111,9 +116,12 @@ impl Poller {
         let mut extra = Retransmission::default();
         // A poll would make the heartbeat longer.
         let is_serial = !(due & cluster.settings.serial_links).is_empty();
-        for (overdue, allowed_from) in [(gaps, self.gap_poll_from), (acks, self.ack_poll_from)] {
-            if allowed_from <= now && !is_serial {
-                extra.polled = extra.polled | overdue.peers;
+        if !is_serial {
+            let [gap_poll_at, ack_poll_at] = self.polls_at(gaps, acks, cluster);
+            for (overdue, poll_at) in [(gaps, gap_poll_at), (acks, ack_poll_at)] {
+                if poll_at <= now {
+                    extra.polled = extra.polled | overdue.peers;
+                }
             }
         }
         let is_answer = self.must_answer && self.answer_from <= now;
@@ -127,8 +135,7 @@ impl Poller {
         } else {
             Instant::NEVER
         };
-        let gap_poll_at = gaps.from.max(self.gap_poll_from);
-        let ack_poll_at = acks.from.max(self.ack_poll_from);
+        let [gap_poll_at, ack_poll_at] = self.polls_at(gaps, acks, cluster);
         self.next_wakeup = answer_at
             .min(gap_poll_at)
             .min(ack_poll_at)
@@ -139,21 +146,31 @@ impl Poller {
     /// Advances the rate limits. A poll in a regular heartbeat also costs a token, since it wakes every peer.
     fn take_token(&mut self, is_poll: bool, now: Instant) {
         self.refilled_at = self.refilled_at.max(now).after(self.rate.sustained_interval);
-        let token_at = self
-            .refilled_at
-            .before(self.keepalive.saturating_mul(BURST_KEEPALIVES));
-        let gap_token_at = self
-            .refilled_at
-            .before(self.keepalive.saturating_mul(GAP_BURST_KEEPALIVES));
         // With half an interval, jitter delays no answer to a series of polls.
-        self.answer_from = token_at.max(now.after(self.rate.interval / 2));
-        let poll_from = if is_poll {
-            now.after(self.rate.interval)
-        } else {
-            self.ack_poll_from
-        };
-        self.ack_poll_from = poll_from.max(token_at);
-        self.gap_poll_from = poll_from.max(gap_token_at);
+        self.answer_from = self
+            .token_at(BURST_KEEPALIVES)
+            .max(now.after(self.rate.interval / 2));
+        if is_poll {
+            self.poll_from = now.after(self.rate.interval);
+        }
+    }
+
+    /// Returns when there is a token for a use that may take this much of the bucket.
+    fn token_at(&self, keepalives: u32) -> Instant {
+        self.refilled_at.before(self.keepalive.saturating_mul(keepalives))
+    }
+
+    /// Returns when the rate limits allow the next poll for a heartbeat, and for an acknowledgement.
+    fn polls_at(&self, gaps: Overdue, acks: Overdue, cluster: &Cluster) -> [Instant; 2] {
+        if self.refilled_at <= cluster.now {
+            return [gaps.from, acks.from];
+        }
+        let lapse_token_at = self.token_at(LAPSE_BURST_KEEPALIVES).max(promised_until(cluster));
+        [
+            gaps.from.max(self.token_at(GAP_BURST_KEEPALIVES)),
+            acks.from.max(self.token_at(BURST_KEEPALIVES).min(lapse_token_at)),
+        ]
+        .map(|at| at.max(self.poll_from))
     }
 
     fn overdue_heartbeats(&self, cluster: &Cluster) -> Overdue {
@@ -180,23 +197,26 @@ impl Poller {
         }
         let Cluster { promises, now, .. } = cluster;
         let voters = promises.voters.nodes();
-        let expiry = promises
-            .acks
-            .lease_expiry(voters, promises.voters.others_needed());
-        if *now >= expiry.after(promises.advertised) {
+        let expiry = promised_until(cluster);
+        let polled_for = promises.advertised.saturating_mul(LAPSE_DEADTIMES);
+        if *now >= expiry.after(polled_for) {
             return Overdue::NEVER;
         }
         let ack_due_at = expiry
             .before(promises.advertised)
             .after(overdue_ack_age(self.keepalive));
-        let earliest = ack_due_at.max(expiry.before(self.window));
+        // Polls begin as early as without the backoff. Otherwise it would cause the gaps that prolong it.
+        let lead = self.window.saturating_add(promises.advertised_backoff);
+        let earliest = ack_due_at.max(expiry.before(lead));
         if earliest > now.after(self.keepalive) {
             return Overdue::later(earliest);
         }
         let mut overdue = Overdue::NEVER;
         for peer in cluster.peers.iter().filter(|peer| voters.contains(peer.id())) {
             let promised_until = promises.acks.promised_until(peer.id());
-            if promised_until > expiry || !self.may_poll(peer) {
+            // After a burst, the voter or its links may count as dead.
+            let was_just_heard = peer.heard_at_on(self.links) > Some(now.before(polled_for));
+            if promised_until > expiry || !(was_just_heard && is_running(peer) || self.may_poll(peer)) {
                 continue;
             }
             // A distant voter is not overdue, and neither is one behind a queue that polls would only lengthen.
@@ -214,4 +234,15 @@ impl Poller {
     fn may_poll(&self, peer: &Peer) -> bool {
         peer.is_alive() && !peer.has_flag(Beat::PAUSE) && peer.is_reachable_on(self.links)
     }
+}
+
+/// Returns the time until which a majority has promised.
+fn promised_until(cluster: &Cluster) -> Instant {
+    let Promises { acks, voters, .. } = &cluster.promises;
+    acks.lease_expiry(voters.nodes(), voters.others_needed())
+}
+
+/// Returns whether the peer has announced neither its departure nor a restart.
+fn is_running(peer: &Peer) -> bool {
+    !peer.was_leaving() && !peer.has_flag(Beat::PAUSE)
 }

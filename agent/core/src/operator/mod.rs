@@ -681,7 +681,9 @@ fn may_pause(groups: &Groups, cluster: &Cluster) -> bool {
 /// long. With two nodes, the tie-break determines the leases instead.
 pub(crate) fn leases_outlast_pause(groups: &Groups, cluster: &Cluster) -> bool {
     let promises = &cluster.promises;
-    let is_longest = promises.advertised == cluster.settings.longest_deadtime;
+    // A backoff may reach the same deadtime, but does not tell the peers of the pause.
+    let is_longest =
+        promises.advertised == cluster.settings.longest_deadtime && promises.advertised_backoff.is_zero();
     if !is_longest || !cluster.deadtime_is_known() {
         return false;
     }

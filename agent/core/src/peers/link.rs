@@ -64,7 +64,7 @@ pub(crate) struct LinkTiming {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Link {
     state: LinkState,
-    at: Option<Instant>,
+    pub(super) at: Option<Instant>,
     frames: u64,
     /// The frame count at the last long gap.
     frames_at_fault: u64,

@@ -88,6 +88,8 @@ struct End {
     /// The same time on the holder's clock.
     there: Instant,
     is_exact: bool,
+    /// The time from the last renewal of this node's lease to its expiry.
+    deadtime: Duration,
 }
 
 /// The last change in a peer's life, which explains why its lease vanishes.
@@ -149,8 +151,20 @@ impl Recorder {
                 until: at,
                 until_there,
                 is_exact,
+                added_deadtime,
                 ..
-            } => self.end_service(until_there.map(|there| End { at, there, is_exact }), env),
+            } => {
+                let deadtime = env.timing().deadtime.saturating_add(added_deadtime);
+                self.end_service(
+                    until_there.map(|there| End {
+                        at,
+                        there,
+                        is_exact,
+                        deadtime,
+                    }),
+                    env,
+                )
+            }
             Change::Peer {
                 peer,
                 from,
@@ -364,9 +378,7 @@ impl Recorder {
         let Some((lease, at, fault)) = &self.loss else {
             return Vec::new();
         };
-        let service = self
-            .end_of(lease)
-            .map(|(since, end)| own_end(since, end, fault, env));
+        let service = self.end_of(lease).map(|(since, end)| own_end(since, end, fault));
         let loss = Loss {
             service,
             at: env.wall_time(*at),
@@ -409,7 +421,7 @@ impl Recorder {
             return None;
         }
         let fault = loss.map_or_else(|| env.interruption(end.at), |(_, _, fault)| fault);
-        let end = own_end(previous.since, end, &fault, env);
+        let end = own_end(previous.since, end, &fault);
         let (onset, accuracy) = end
             .if_cut_off
             .map_or((end.at, end.accuracy), |at| (at, Accuracy::AtMost));
@@ -515,16 +527,16 @@ pub fn attribution(lease: &LeaseId, cause: CauseDetails) -> Fact {
 }
 
 /// Returns when this node's clients lost the service that began at `since`.
-fn own_end(since: Instant, end: End, fault: &Fault, env: &impl Environment) -> ServiceEnd {
+fn own_end(since: Instant, end: End, fault: &Fault) -> ServiceEnd {
     let end = if end.is_exact {
-        fault.service_end(end.at, Accuracy::Measured, env.timing().deadtime)
+        fault.service_end(end.at, Accuracy::Measured, end.deadtime)
     } else {
         // The services had failed before the lease could lapse.
         Fault {
             lapse: Lapse::Served,
             ..fault.clone()
         }
-        .service_end(end.at, Accuracy::AtMost, env.timing().deadtime)
+        .service_end(end.at, Accuracy::AtMost, end.deadtime)
     };
     ServiceEnd {
         at: end.at.max(since),

@@ -193,9 +193,15 @@ impl Cluster {
         self.peers.get(self.peer_index(id)?)
     }
 
-    /// Returns this node's own deadtime.
+    /// Returns this node's own deadtime, without the backoff.
     pub(crate) fn deadtime(&self) -> Duration {
         self.promises.deadtime(&self.settings)
+    }
+
+    /// Returns the deadtime that this node advertises, unless a node restarts.
+    pub(crate) fn deadtime_in_force(&self) -> Duration {
+        self.deadtime()
+            .saturating_add(self.promises.added_deadtime(&self.settings))
     }
 
     /// *Grace*: returns the end of `peer`'s grace period. Until then it is not fenced, and its exclusive
@@ -309,7 +315,10 @@ impl Cluster {
             _ if has_third => Instant::ZERO,
             Some(_) if goes_first => Instant::ZERO,
             Some(seen_at) => {
-                let begins_at = seen_at.after(peer.deadtime()).max(self.grace_until(peer));
+                // *Backoff*: the peer may be waiting out the longer deadtime of this node.
+                let own_deadtime = self.settings.timing.max_deadtime.unwrap_or_default();
+                let deadtime = peer.deadtime().max(own_deadtime);
+                let begins_at = seen_at.after(deadtime).max(self.grace_until(peer));
                 begins_at.after(self.settings.fencing.fence_timeout)
             }
             None => Instant::NEVER,

@@ -18,6 +18,8 @@ pub(crate) struct SentBeat {
     pub(crate) deadtime: Duration,
     /// `until(seq)`: the expiry of this heartbeat, or of a later one if that is earlier.
     until: Instant,
+    /// The part of the deadtime that the backoff has added.
+    backoff: Duration,
 }
 
 /// A ring buffer of this incarnation's latest heartbeats, oldest first, with consecutive sequence numbers.
@@ -55,7 +57,15 @@ impl SentLog {
             at,
             deadtime,
             until,
+            backoff: Duration::ZERO,
         });
+    }
+
+    /// Records that `backoff` of the latest heartbeat's deadtime was added by the backoff.
+    pub(crate) fn mark_backoff(&mut self, backoff: Duration) {
+        if let Some(newest) = self.beats.back_mut() {
+            newest.backoff = backoff;
+        }
     }
 
     /// Returns the expiry of heartbeat `seq`, if it is in the log.
@@ -78,10 +88,11 @@ impl SentLog {
         self.beats.back().map_or(Instant::ZERO, |sent| sent.until)
     }
 
-    /// Returns the expiry of the latest heartbeat sent by `at`, or [`Instant::ZERO`] if there is none.
+    /// Returns the expiry of the latest heartbeat sent by `at`, or [`Instant::ZERO`] if there is none. *Backoff*:
+    /// this leaves out the added time, since a peer that has missed the heartbeat does not wait for it.
     pub(crate) fn until_sent_by(&self, at: Instant) -> Instant {
         let sent = self.beats.iter().rev().find(|sent| sent.at <= at);
-        sent.map_or(Instant::ZERO, |sent| sent.until)
+        sent.map_or(Instant::ZERO, |sent| sent.until.before(sent.backoff))
     }
 
     /// Withdraws the latest heartbeat, which failed on every link, so that nothing depends on it. Its

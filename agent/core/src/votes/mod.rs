@@ -3,6 +3,7 @@
 //! until it expires.
 
 mod acks;
+mod backoff;
 mod cluster;
 mod commit;
 pub mod etcd_vote;
@@ -19,6 +20,7 @@ use agent_common::{NodeId, NodeSet};
 use crate::base::{Config, Instant, LeaseReason, Policy, Settings, Slew, Start, TieBreak, ppm_of};
 
 use acks::Acks;
+use backoff::Backoff;
 use hold_off::HoldOff;
 use log::SentLog;
 use voters::Voters;
@@ -39,6 +41,9 @@ pub(crate) struct Promises {
     pub(crate) two_node: Option<TwoNode>,
     /// The deadtime that the next heartbeat advertises.
     pub(crate) advertised: Duration,
+    pub(crate) backoff: Backoff,
+    /// The part of `advertised` that the backoff has added.
+    pub(crate) advertised_backoff: Duration,
     /// The sequence number of the first heartbeat with that deadtime.
     pub(crate) advertised_from: u64,
     /// True while the previous process's deadtime is still advertised, until enough nodes have acknowledged
@@ -70,6 +75,8 @@ impl Promises {
             slew,
             two_node: tie_break.map(|tie_break| TwoNode::new(tie_break, tie_break_state)),
             advertised: config.timing.deadtime,
+            backoff: Backoff::new(handover.and_then(|handover| handover.backoff_ends_at)),
+            advertised_backoff: Duration::ZERO,
             advertised_from: 1,
             is_resuming: false,
             unsent: 0,
@@ -98,13 +105,14 @@ impl Promises {
         let deadtime = promises.deadtime(settings);
         promises.advertise(
             promises.advertised.max(deadtime).min(settings.longest_deadtime),
+            Duration::ZERO,
             now,
         );
         promises.is_resuming = promises.advertised != deadtime;
         promises
     }
 
-    /// Returns this node's deadtime: the configured one, extended if a slow ping group is the tie-break.
+    /// Returns this node's normal deadtime: the configured one, extended if a slow ping group is the tie-break.
     pub(crate) fn deadtime(&self, settings: &Settings) -> Duration {
         let deadtime = settings.timing.deadtime;
         let extra = self
@@ -114,6 +122,28 @@ impl Promises {
         deadtime
             .saturating_add(extra.unwrap_or_default())
             .min(settings.longest_deadtime)
+    }
+
+    /// *Backoff*: returns the time that is added to the normal deadtime now.
+    pub(crate) fn added_deadtime(&self, settings: &Settings) -> Duration {
+        let longest = settings.timing.max_deadtime.filter(|_| self.backoff.is_on());
+        longest.map_or(Duration::ZERO, |longest| {
+            longest
+                .min(settings.longest_deadtime)
+                .saturating_sub(self.deadtime(settings))
+        })
+    }
+
+    /// *Backoff*: returns when a lease with all votes would expire if the normal deadtime had been advertised.
+    pub(crate) fn normal_expiry(&self) -> Instant {
+        let voters = self.voters.nodes();
+        match &self.two_node {
+            Some(two_node) => {
+                let acked_until = self.acks.any_acked_until(voters).before(self.advertised_backoff);
+                two_node.lease_expiry(&self.log, acked_until)
+            }
+            None => self.lease_expiry(voters).before(self.advertised_backoff),
+        }
     }
 
     /// Returns whether leases depend only on this node's own heartbeats, so that sending extends them.
@@ -132,6 +162,7 @@ impl Promises {
     /// Records heartbeat `seq`. `now` must have been read before it is passed to the kernel.
     pub(crate) fn sent(&mut self, seq: u64, now: Instant) {
         self.log.append(seq, now, self.advertised, self.slew.margin_ppm());
+        self.log.mark_backoff(self.advertised_backoff);
     }
 
     /// Records that the latest heartbeat failed on every link. The only voter keeps its lease anyway, since
@@ -149,12 +180,16 @@ impl Promises {
         self.unsent != 0 && self.log.newest() <= self.unsent.saturating_add(1)
     }
 
-    /// Advertises `deadtime` from the next heartbeat on, and returns whether it changed. *Promise*: a shorter
-    /// deadtime also shortens the existing promises, and with them the gate, before the heartbeat is sent. No
-    /// later heartbeat expires before this bound.
-    pub(crate) fn advertise(&mut self, deadtime: Duration, now: Instant) -> bool {
+    /// Advertises `normal` plus `backoff` from the next heartbeat on, and returns whether either changed. A
+    /// restart thus waits for new acknowledgements even if the sum stays the same.
+    ///
+    /// *Promise*: a shorter deadtime also shortens the existing promises, and with them the gate, before the
+    /// heartbeat is sent. No later heartbeat expires before this bound.
+    pub(crate) fn advertise(&mut self, normal: Duration, backoff: Duration, now: Instant) -> bool {
+        let deadtime = normal.saturating_add(backoff);
         let before = core::mem::replace(&mut self.advertised, deadtime);
-        if deadtime == before {
+        let has_same_backoff = core::mem::replace(&mut self.advertised_backoff, backoff) == backoff;
+        if deadtime == before && has_same_backoff {
             return false;
         }
         self.advertised_from = self.log.newest().saturating_add(1);

@@ -146,9 +146,13 @@ impl TwoNode {
     /// the heartbeat sent before its request, not the time from the request on: if the holder loses the peer
     /// and the ping group at once, the peer has received no later heartbeat, and counts its deadtime from
     /// that one.
+    ///
+    /// Only an acknowledgement supports the time that the backoff adds.
     pub(crate) fn lease_expiry(&self, sent: &SentLog, acked_until: Instant) -> Instant {
         match self.tie_break {
-            TieBreak::Always | TieBreak::Fence => sent.newest_until(),
+            TieBreak::Always | TieBreak::Fence => sent
+                .newest_until()
+                .min(sent.until_sent_by(Instant::NEVER).max(acked_until)),
             // The lease needs two of three votes.
             TieBreak::Etcd => sent
                 .newest_until()

@@ -86,7 +86,7 @@ pub struct VirtualIp {
 
 /// Returns all configured VIPs, in configuration order.
 pub fn all(settings: &Settings) -> Vec<VirtualIp> {
-    let lifetime = settings.timing.deadtime.saturating_add(LIFETIME_MARGIN);
+    let lifetime = settings.timing.longest_deadtime().saturating_add(LIFETIME_MARGIN);
     let mut all = Vec::new();
     for (group, id) in settings.groups.iter().zip(GroupId::all()) {
         let mut networks = Vec::new();

@@ -68,6 +68,7 @@ fn state() -> HandoverState {
     };
     let at = Instant(10_000_000_000);
     HandoverState {
+        backoff_ends_at: None,
         incarnation: 7,
         seq: 1_000,
         votes_version: 3,

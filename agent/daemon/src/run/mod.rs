@@ -349,7 +349,7 @@ fn open_watchdog(settings: &Settings, startup: Duration) -> Result<Option<Watchd
     if let Some(timeout) = settings.watchdog_fences {
         return Ok(Some(Watchdog::deferred(path, timeout)));
     }
-    let watchdog = Watchdog::open(path, settings.timing.deadtime, startup)?;
+    let watchdog = Watchdog::open(path, settings.timing.longest_deadtime(), startup)?;
     watchdog.diagnostics.iter().for_each(|warning| info!("{warning}"));
     Ok(Some(watchdog))
 }

@@ -75,7 +75,7 @@ pub fn run(settings: Settings, invocation: Invocation) -> Result<(), RunError> {
         leftovers::remove_all(&settings);
         if error.is_startup_error() {
             // The previous process may have left the watchdog armed. Opening and dropping it disarms it.
-            let _ = super::open_watchdog(&settings, settings.timing.deadtime);
+            let _ = super::open_watchdog(&settings, settings.timing.longest_deadtime());
         }
     })
 }

@@ -89,6 +89,7 @@ fn settings(me: u8, port: u16) -> Settings {
             .map(|name| NodeSettings { name: name.to_owned(), witness: false, joined: false })
             .to_vec(),
         timing: Timing {
+            max_deadtime: None,
             keepalive: Duration::from_millis(2),
             deadtime: Duration::from_millis(200),
             warntime: Duration::from_millis(100),

@@ -371,6 +371,8 @@ words! {
         Served "served",
         /// By node: the faults that it has now, for the first group.
         Faults "faults",
+        /// By node: the deadtime of its last heartbeat, in milliseconds.
+        DeadtimeMs "deadtime-ms",
     }
 }
 

@@ -37,6 +37,7 @@ impl Plan {
         let timing = vec![
             ("keepalive", Field::Duration(&mut self.timing.keepalive)),
             ("deadtime", Field::Duration(&mut self.timing.deadtime)),
+            ("max-deadtime", Field::Duration(&mut self.timing.max_deadtime)),
             ("initdead", Field::Duration(&mut self.timing.initdead)),
             ("first-initdead", Field::Duration(&mut self.first_initdead)),
             ("late-timers", Field::Share(&mut self.late)),

@@ -89,6 +89,11 @@ impl Plan {
                         && (timing.deadtime..timing.initdead).contains(&self.first_initdead),
                 "`first-initdead` is for storms, from `deadtime` to below `initdead`",
             ),
+            (
+                timing.max_deadtime.is_zero()
+                    || (timing.deadtime..=timing.initdead).contains(&timing.max_deadtime),
+                "`max-deadtime` is from `deadtime` to `initdead`",
+            ),
             (is_in_range && is_whole, "`keepalive` is from 1ms to 10s, and all timing in whole microseconds"),
             (
                 timing.deadtime >= timing.keepalive.mul_f64(keepalives_min),

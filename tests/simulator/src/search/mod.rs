@@ -97,7 +97,9 @@ impl Search {
             return Script { plan, steps: random_faults::into_steps(faults) };
         }
         let mut seeds = Rng::new(seed);
-        let plan = Plan::random(&mut seeds.fork());
+        let mut plan_rng = seeds.fork();
+        let mut plan = Plan::random(&mut plan_rng);
+        plan.draw_backoff(&mut plan_rng);
         let period = plan.fault_period() / if self.short { 3 } else { 1 };
         Script { steps: random_faults::steps(&plan, period, &mut seeds), plan }
     }

@@ -202,7 +202,7 @@ fn random_plan(theme: Theme, rng: &mut Rng) -> Plan {
         has_gateway,
         probes_always: has_gateway && (nodes == 2 || rng.chance(300)),
         pings: if theme == Theme::PingGroup || rng.chance(200) { 2 } else { 0 },
-        timing: Timing { keepalive, deadtime, initdead },
+        timing: Timing::new(keepalive, deadtime, initdead),
         auto_failback: rng.chance(500),
         has_managed_services,
         checks: if has_service && !has_managed_services { rng.pick(&[1, 1, 2]) } else { 0 },

@@ -52,6 +52,14 @@ impl Plan {
         plan
     }
 
+    /// Gives some storms a `max_deadtime`, which is often the largest that is allowed.
+    pub(super) fn draw_backoff(&mut self, rng: &mut Rng) {
+        let Timing { deadtime, initdead, .. } = self.timing;
+        if !self.kind.is_single_fault() && initdead > deadtime && rng.chance(400) {
+            self.timing.max_deadtime = initdead.min(deadtime * rng.pick(&[2, 4, 8]));
+        }
+    }
+
     fn draw_nodes(&mut self, rng: &mut Rng) {
         let is_fixed_storm = !self.kind.is_single_fault() && !self.kind.changes_voters();
         self.nodes = if is_fixed_storm { random_node_count(rng) } else { rng.pick(&[3, 3, 3, 4, 5]) };
@@ -182,7 +190,7 @@ fn random_timing(rng: &mut Rng, kind: ScenarioKind) -> Timing {
     let deadtime = Duration::from_nanos(round(keepalive * factor - rng.below(keepalive / 3), 3));
     let deadtimes = if kind == ScenarioKind::Restarts { 8 } else { rng.pick(&[1, 2, 3, 8]) };
     let keepalive = Duration::from_nanos(keepalive);
-    Timing { keepalive, deadtime, initdead: deadtime * deadtimes }
+    Timing::new(keepalive, deadtime, deadtime * deadtimes)
 }
 
 /// Returns a clock drift in parts per million. The extremes are frequent, since they matter most.

@@ -43,7 +43,7 @@ pub(super) enum Cause {
     )]
     NodeId,
     #[error(
-        "the `deadtime` of one would exceed the `initdead` of the other. Stop xbeat on all nodes, repeat the change, \
+        "the `deadtime` or `max_deadtime` of one would exceed the `initdead` of the other. Stop xbeat on all nodes, repeat the change, \
          and start them"
     )]
     Deadtime,
@@ -206,7 +206,7 @@ fn check_heartbeat(
         Err(Cause::ClusterName)
     } else if listed_id(receiver.settings, sender.name).is_some_and(|id| id != sender.id) {
         Err(Cause::NodeId)
-    } else if sender.settings.timing.deadtime > receiver.settings.timing.initdead.max(accepted) {
+    } else if sender.settings.timing.longest_deadtime() > receiver.settings.timing.initdead.max(accepted) {
         Err(Cause::Deadtime)
     } else if !links.iter().any(|link| arrives(*link, sender, receiver)) {
         Err(Cause::Links)

@@ -99,6 +99,14 @@ impl Peer {
         links.filter_map(|link| link.round_trip.smoothed()).min()
     }
 
+    /// Returns when a frame of the peer last arrived on one of these links.
+    pub(crate) fn heard_at_on(&self, links: LinkSet) -> Option<Instant> {
+        let selected = LinkId::all()
+            .zip(&self.links)
+            .filter(|(id, _)| links.contains(*id));
+        selected.filter_map(|(_, link)| link.at).max()
+    }
+
     /// Returns whether the peer is reachable on one of these links.
     pub(crate) fn is_reachable_on(&self, links: LinkSet) -> bool {
         LinkId::all()

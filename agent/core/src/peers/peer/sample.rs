@@ -237,6 +237,9 @@ impl Peer {
             pair: PairMode::No,
         };
         self.known.flags = beat.flags & !Beat::POLL;
+        if beat.flags & Beat::PAUSE != 0 {
+            self.paused_at = at;
+        }
         self.known.score = beat.score;
         self.considers_dead = beat.dead_nodes.unwrap_or_default();
         // A heartbeat that is also sent on a slow link has no report, so the last one stays for a while.

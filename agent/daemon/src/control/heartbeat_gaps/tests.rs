@@ -96,6 +96,24 @@ fn a_deadtime_that_covers_snapshots_is_kept() {
 }
 
 #[test]
+fn max_deadtime_is_suggested_for_repeated_bursts_of_loss() {
+    let bursts = [loss(60), one_second_later(loss(120))];
+    for (gaps, timing, expected_ms) in [
+        (&bursts[..], "", Some(300)),
+        (&bursts[..1], "", None),
+        (&[stall(60_000), one_second_later(stall(120_000))], "", None),
+        (&bursts, "deadtime = \"500ms\"", None),
+        (&bursts, "max_deadtime = \"100ms\"", Some(300)),
+        (&bursts, "max_deadtime = \"300ms\"", None),
+        (&[loss(600), one_second_later(loss(700))], "initdead = \"1s\"", Some(1_000)),
+    ] {
+        let settings = settings(timing);
+        let tuning = tune(&replay(gaps.iter().copied(), &settings), &settings);
+        assert_eq!(tuning.max_deadtime_us, expected_ms.map(|ms| ms * 1_000), "{timing}: {gaps:?}");
+    }
+}
+
+#[test]
 fn planned_gaps_are_ignored() {
     let settings = settings("deadtime = \"500ms\"");
     let mut tracker = replay([Gap { deadtime_us: 2_000_000, ..stall(300_000) }], &settings);
@@ -217,6 +235,7 @@ proptest! {
         longest in 15_001..3_000_000_u64,
         timing in prop::sample::select(vec![
             "deadtime = \"50ms\"",
+            "deadtime = \"50ms\"\nmax_deadtime = \"200ms\"",
             "deadtime = \"5s\"",
             "deadtime = \"5s\"\nwarntime = \"4s\"",
             "deadtime = \"1s\"\ninitdead = \"30s\"",

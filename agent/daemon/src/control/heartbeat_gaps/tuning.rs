@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use agent_api::heartbeat_gaps::{Deadtime, GapHistogram, HeartbeatGap, Proposal, Tuning};
+use agent_api::states::{GapCause, Word};
 use agent_api::time::{precise, saturating_u64};
 use agent_config::settings::{Settings, default_initdead};
 use agent_config::value::show_duration;
@@ -52,10 +53,25 @@ pub(in crate::control) fn recommend(
         deadtimes: table(&node_histograms, proposed, settings),
         outage_us: saturating_u64(histograms::outage_threshold(&settings.timing).as_micros()),
         proposal: proposal(proposed, reason, &settings.timing),
+        max_deadtime_us: max_deadtime(&sum.longest, &settings.timing)
+            .map(|time| saturating_u64(time.as_micros())),
         histograms: sum.histograms,
         longest: sum.longest,
         omitted: sum.omitted,
     }
+}
+
+/// Returns a `max_deadtime` if loss has repeatedly silenced one node for long enough to end a lease.
+fn max_deadtime(gaps: &[HeartbeatGap], timing: &Timing) -> Option<Duration> {
+    // The last acknowledged heartbeat can be a keepalive older than the gap.
+    let is_burst = |gap: &&HeartbeatGap| {
+        gap.cause == Word::Known(GapCause::Link) && gap.duration() + timing.keepalive >= timing.deadtime
+    };
+    let bursts = || gaps.iter().filter(is_burst);
+    let recurs = |one: &&HeartbeatGap| bursts().filter(|other| other.node == one.node).count() > 1;
+    let longest = bursts().filter(recurs).map(HeartbeatGap::duration).max()?;
+    let suggested = round_from(longest.max(timing.deadtime) * 2).next()?.min(timing.initdead);
+    (suggested > timing.longest_deadtime()).then_some(suggested)
 }
 
 /// Returns one row for each round deadtime up to the proposed one, and one for the current deadtime.
@@ -132,6 +148,10 @@ fn proposal(deadtime: Duration, reason: String, current: &Timing) -> Proposal {
     let mut lines = vec![line("deadtime", deadtime)];
     if current.warntime >= deadtime {
         lines.push(line("warntime", deadtime / 2));
+    }
+    if current.max_deadtime.is_some_and(|longest| longest <= deadtime) {
+        let limit = if deadtime > current.initdead { default_initdead(deadtime) } else { current.initdead };
+        lines.push(line("max_deadtime", limit.min(deadtime * 2)));
     }
     if deadtime > current.initdead {
         lines.push(line("initdead", default_initdead(deadtime)));

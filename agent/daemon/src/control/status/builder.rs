@@ -134,6 +134,7 @@ impl StatusInputs<'_> {
             node: settings.node_name(settings.me).to_owned(),
             cluster: settings.cluster.clone(),
             quorum: snapshot.quorum,
+            max_deadtime: settings.timing.max_deadtime,
             gate: Known(agent.gate),
             xdp: interfaces.iter().filter_map(receives).collect(),
             nodes: settings.known_nodes().map(|(id, _)| self.node_status(id)).collect(),
@@ -276,6 +277,7 @@ impl StatusInputs<'_> {
             witness: known.is_some_and(|node| node.witness),
             incarnation: if own { self.snapshot.incarnation } else { view.incarnation },
             last_seen: if own { Some(Duration::ZERO) } else { view.valid_at.map(|at| self.now.since(at)) },
+            deadtime: Some(view.deadtime).filter(|_| view.incarnation != 0),
             links: shared.map(|shared| self.link_status(shared, &view)).collect(),
             joined: known.is_some_and(|node| node.joined),
             score: view.score,
@@ -459,7 +461,8 @@ impl StatusInputs<'_> {
         });
         let policy = self.policy();
         let breaks_tie = settings.tie_break_ping == Some(index) && policy == Policy::TwoNode(TieBreak::Ping);
-        let extension = self.view(settings.me).deadtime.saturating_sub(settings.timing.deadtime);
+        let normal_deadtime = self.view(settings.me).deadtime.saturating_sub(self.snapshot.added_deadtime);
+        let extension = normal_deadtime.saturating_sub(settings.timing.deadtime);
         let last_reply = view.last_reply.map(|at| self.now.since(at));
         // The lease of a lone node ends long before the ping group counts as dead.
         let is_stranded = self.reachable_peers().next().is_none()

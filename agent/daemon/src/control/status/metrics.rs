@@ -31,7 +31,7 @@ use crate::channels::stats::{self, BUCKETS_US, Stats};
 use crate::control::status::inputs::{AgentInfo, StatusInputs};
 
 /// All metrics in output order, each with its name (without the `xbeat_` prefix), type and help text.
-const METRICS: [(&str, MetricType, &str); 91] = [
+const METRICS: [(&str, MetricType, &str); 92] = [
     ("heartbeats_sent", Counter, "Frames passed to the kernel, one per destination"),
     ("heartbeats_send_failed", Counter, "Frames that the kernel refused to send"),
     ("heartbeats_received", Counter, "Heartbeats newer than all received before"),
@@ -153,6 +153,11 @@ const METRICS: [(&str, MetricType, &str); 91] = [
     ("ping_received", Counter, "Valid echo replies"),
     ("ping_failed", Counter, "Echo requests that the kernel refused to send"),
     ("node_score", Gauge, "Number of ping groups that the node reaches, as last reported"),
+    (
+        "deadtime_seconds",
+        Gauge,
+        "The deadtime in force for this node, which `max_deadtime` may have lengthened",
+    ),
     ("ping_ignored", Counter, "Ignored echo replies: foreign, duplicate, or too late"),
     ("build_info", Gauge, "Always 1, with the version and the commit of the agent"),
     (
@@ -264,6 +269,7 @@ fn nodes(agent: &AgentInfo, status: &Status, scrape: &mut Scrape) {
     for ((id, _), node) in agent.settings.known_nodes().zip(&status.nodes) {
         scrape.gauge("node_score", &[("node", &node.name)], node.score);
         if node.name == status.node {
+            scrape.seconds("deadtime_seconds", &[], node.deadtime);
             continue;
         }
         let peer = ("peer", node.name.as_str());

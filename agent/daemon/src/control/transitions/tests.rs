@@ -178,7 +178,10 @@ impl Cluster {
     /// Reports that the service ended `ago_ms` earlier.
     fn stop_serving(&mut self, nodes: &[usize], ago_ms: u64, is_exact: bool) {
         let until = self.now.before(ms(ago_ms));
-        self.change(nodes, Change::Unserved { group: WEB, until, until_there: Some(until), is_exact });
+        self.change(
+            nodes,
+            Change::Unserved { group: WEB, until, until_there: Some(until), is_exact, added_deadtime: ms(0) },
+        );
     }
 
     fn lose_lease(&mut self, holder: usize, reason: LeaseReason) {
