@@ -250,6 +250,37 @@ fn connections_are_synchronized_over_any_kind_of_link() -> Result<()> {
 /// The old holder reports its youngest connections as its gate closes. Here that report loses the race with the
 /// election.
 #[test]
+fn an_idle_holder_falls_silent_and_still_informs_a_restarted_peer() -> Result<()> {
+    /// Longer than the intervals of both lists.
+    const QUIET_TIME: Duration = Duration::from_secs(3);
+    scenario(Spec::with_witness(), |cluster| {
+        cluster.start_on(0)?;
+        cluster.network().filter(&[&DROP_MESSAGES.replace("drop", "counter")])?;
+        let counters = |cluster: &Cluster| -> Result<Vec<u8>> {
+            Ok(cluster.network().switch().command("nft").args(["list", "ruleset"]).output()?.stdout)
+        };
+        let wait_silent = |cluster: &Cluster| {
+            clock::wait_until("the holder to send no lists", || {
+                let before = counters(cluster)?;
+                clock::pause(QUIET_TIME)?;
+                Ok(counters(cluster)? == before)
+            })
+        };
+        let first = counters(cluster)?;
+        wait_silent(cluster)?;
+        cluster.agent(1)?.cli(&["reload"])?;
+        wait_known(cluster, 1, 0)?;
+        wait_silent(cluster)?;
+        cluster.kill_agent(1)?;
+        cluster.start_agent(1)?;
+        cluster.wait_healthy()?;
+        wait_known(cluster, 1, 0)?;
+        ensure!(counters(cluster)? != first, "the filter counts no messages");
+        Ok(())
+    })
+}
+
+#[test]
 fn connections_that_are_reported_after_the_switchover_are_reset() -> Result<()> {
     scenario(Spec::default(), |cluster| {
         let _services = services(cluster, Ipv4Addr::UNSPECIFIED.into())?;

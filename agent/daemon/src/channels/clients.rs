@@ -3,6 +3,7 @@
 //! accept connection messages. The `clients` thread publishes the client tables for the control thread.
 
 use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -62,6 +63,8 @@ pub struct Leases {
     /// The links on which each node is reachable.
     links: [LinkSet; MAX_NODES],
     pub dead: NodeSet,
+    /// A hash that changes when a peer may have missed or forgotten this node's lists.
+    pub audience: u64,
     /// The nodes whose release does not understand connection messages. An unknown one counts as capable: learning it
     /// can take 64 heartbeats, for which a drain cannot wait.
     too_old: NodeSet,
@@ -142,6 +145,7 @@ pub fn ends(clients: &Waker) -> (RtEnd, Reader<Leases>) {
         closed_at: [Instant::ZERO; MAX_GROUPS],
         links: [LinkSet::EMPTY; MAX_NODES],
         dead: NodeSet::EMPTY,
+        audience: audience(&Snapshot::default()),
         too_old: NodeSet::EMPTY,
         is_muted: false,
         incarnation: 0,
@@ -158,8 +162,9 @@ impl RtEnd {
         let links = view.nodes.iter().map(live_links);
         let dead = NodeId::all().zip(&view.nodes).filter(|(_, node)| node.state == PeerState::Dead);
         let dead: NodeSet = dead.map(|(id, _)| id).collect();
+        let audience = audience(view);
         let last = self.leases.get();
-        let is_unchanged = (last.dead, last.incarnation) == (dead, view.incarnation)
+        let is_unchanged = (last.dead, last.audience, last.incarnation) == (dead, audience, view.incarnation)
             && lease_states(view, open).all(|(id, lease)| last.get(id) == lease)
             && links.clone().zip(&last.links).all(|(live, before)| live == *before);
         if is_unchanged {
@@ -167,6 +172,7 @@ impl RtEnd {
         }
         self.leases.update(|leases| {
             leases.dead = dead;
+            leases.audience = audience;
             leases.incarnation = view.incarnation;
             lease_states(view, open).for_each(|(id, lease)| leases.set(id, lease, now));
             links.zip(&mut leases.links).for_each(|(live, slot)| *slot = live);
@@ -192,6 +198,15 @@ impl RtEnd {
 
 fn lease_states(view: &Snapshot, open: GroupSet) -> impl Iterator<Item = (GroupId, LeaseState)> {
     GroupId::all().zip(&view.groups).map(move |(id, group)| (id, LeaseState::new(group, open.contains(id))))
+}
+
+fn audience(view: &Snapshot) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    for node in &view.nodes {
+        let is_apart = node.state == PeerState::Dead || node.considers_us_dead;
+        (node.incarnation, node.paused_at.0, is_apart).hash(&mut hasher);
+    }
+    hasher.finish()
 }
 
 fn live_links(node: &NodeView) -> LinkSet {

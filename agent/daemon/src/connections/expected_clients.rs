@@ -12,20 +12,25 @@ use agent_core::Instant;
 
 use crate::connections::client_table::{ClientTable, ExpectedClient, Minute};
 use crate::connections::connection::{Connection, Endpoint};
+use crate::connections::list_timer::ListTimer;
 use crate::connections::message::{Batch, MessageKind};
 
 /// The sending position in one group's list.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug)]
 pub struct ListCursor {
-    /// Start time of the next repetition.
-    next_at: Instant,
+    pub timer: ListTimer,
     /// The last client of the previous chunk; `None` at the start of the list.
     last: Option<IpAddr>,
 }
 
 impl ListCursor {
-    pub fn is_due(&self, now: Instant) -> bool {
-        self.last.is_some() || self.next_at <= now
+    /// Creates the cursor of the group with this `index` among `count` groups.
+    pub fn new(minute: Minute, index: usize, count: usize) -> Self {
+        Self { timer: ListTimer::new(2 * minute.sample_interval(), index, count), last: None }
+    }
+
+    pub fn is_due(&self, table: &ClientTable, now: Instant) -> bool {
+        self.last.is_some() || self.timer.is_due(table.is_empty(), now)
     }
 
     /// Returns the next chunk, if one is due.
@@ -35,12 +40,12 @@ impl ListCursor {
         now: Instant,
         minute: Minute,
     ) -> Option<(MessageKind, Batch)> {
+        if !self.is_due(table, now) {
+            return None;
+        }
         let is_first = self.last.is_none();
         if is_first {
-            if now < self.next_at {
-                return None;
-            }
-            self.next_at = now.after(2 * minute.sample_interval());
+            self.timer.start(table.is_empty(), now);
         }
         let mut batch = Batch::default();
         let is_last =
@@ -93,7 +98,7 @@ mod tests {
         let mut clients: Vec<_> = four.chain(six).map(expected).collect();
         clients[7].missing_for = Some(Duration::from_secs(23 * 3600));
         let (mut alpha, mut beta, mut cursor) =
-            (ClientTable::default(), ClientTable::default(), ListCursor::default());
+            (ClientTable::default(), ClientTable::default(), ListCursor::new(minute, 0, 1));
         alpha.apply_chunk(&clients, true, true, now);
         let mut chunks = 0;
         while let Some((kind, batch)) = cursor.next(&alpha, now, minute) {

@@ -22,6 +22,7 @@ pub mod connection;
 mod drain;
 pub mod expected_clients;
 pub mod groups;
+pub mod list_timer;
 pub mod message;
 mod messenger;
 mod sockets;

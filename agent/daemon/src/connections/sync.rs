@@ -9,6 +9,7 @@ use agent_common::GroupId;
 use agent_core::Instant;
 
 use crate::connections::connection::Connection;
+use crate::connections::list_timer::ListTimer;
 use crate::connections::message::{Batch, MessageKind};
 use crate::connections::table::Connections;
 
@@ -25,7 +26,7 @@ const CONNECTIONS_PER_EXTRA_CHUNK: usize = 5_000;
 /// A callback that sends a message and returns its length.
 pub type SendFn<'s> = &'s mut dyn FnMut(GroupId, MessageKind, &Batch) -> usize;
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct SyncScheduler {
     send_at: Instant,
     /// Bytes sent that still count against the budget.
@@ -33,14 +34,28 @@ pub struct SyncScheduler {
     lists: BTreeMap<GroupId, List>,
 }
 
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug)]
 struct List {
-    next_at: Instant,
+    timer: ListTimer,
     /// The last connection of the previous chunk; `None` at the start of the list.
     last: Option<Connection>,
 }
 
 impl SyncScheduler {
+    pub fn new(groups: &[GroupId]) -> Self {
+        let lists = groups.iter().enumerate().map(|(index, id)| {
+            (*id, List { timer: ListTimer::new(LIST_INTERVAL, index, groups.len()), last: None })
+        });
+        Self { send_at: Instant::ZERO, sent: 0, lists: lists.collect() }
+    }
+
+    /// Repeats a group's list even if it is empty, because a peer may not know that.
+    pub fn wake(&mut self, id: GroupId) {
+        if let Some(list) = self.lists.get_mut(&id) {
+            list.timer.wake();
+        }
+    }
+
     /// Sends the messages that are due for the groups that this node holds.
     pub fn send_due(&mut self, now: Instant, groups: &mut [(GroupId, &mut Connections)], send: SendFn<'_>) {
         if now < self.send_at {
@@ -61,8 +76,9 @@ impl SyncScheduler {
 
     /// Returns whether a held group has more to send before its next full list.
     pub fn is_busy(&self, id: GroupId, connections: &Connections, now: Instant) -> bool {
-        let is_listing = self.lists.get(&id).is_none_or(|list| list.last.is_some() || list.next_at <= now);
-        is_listing || connections.has_unsent()
+        let is_listing =
+            |list: &List| list.last.is_some() || list.timer.is_due(connections.count() == 0, now);
+        self.lists.get(&id).is_some_and(is_listing) || connections.has_unsent()
     }
 
     /// Sends all new connections at once. Called when the gate closes, because another node may be about to
@@ -86,6 +102,7 @@ impl SyncScheduler {
                 return;
             }
             self.sent += send(id, MessageKind::Opened, &batch);
+            self.wake(id);
         }
     }
 
@@ -101,14 +118,15 @@ impl SyncScheduler {
     }
 
     fn send_list(&mut self, id: GroupId, connections: &Connections, now: Instant, send: SendFn<'_>) {
-        let list = self.lists.entry(id).or_default();
+        let Some(list) = self.lists.get_mut(&id) else { return };
+        let is_empty = connections.count() == 0;
         for _ in 0..=connections.count() / CONNECTIONS_PER_EXTRA_CHUNK {
             let is_first = list.last.is_none();
-            if self.sent >= BYTES_PER_INTERVAL || is_first && now < list.next_at {
+            if self.sent >= BYTES_PER_INTERVAL || is_first && !list.timer.is_due(is_empty, now) {
                 return;
             }
             if is_first {
-                list.next_at = now.after(LIST_INTERVAL);
+                list.timer.start(is_empty, now);
             }
             let mut batch = Batch::default();
             let is_last = connections.fill_list(list.last.as_ref(), &mut batch);
@@ -163,7 +181,7 @@ mod tests {
 
     #[test]
     fn new_connections_are_sent_once_and_the_list_each_second() {
-        let (mut scheduler, mut connections) = (SyncScheduler::default(), Connections::default());
+        let (mut scheduler, mut connections) = (SyncScheduler::new(&[WEB]), Connections::default());
         connections.opened(client(1), START, 9);
         let all = sent_messages(&mut scheduler, &mut connections, START, 20);
         let kinds: Vec<MessageKind> = all.iter().map(|(kind, _)| *kind).collect();
@@ -176,7 +194,7 @@ mod tests {
 
     #[test]
     fn longest_list_takes_ten_seconds_at_100_kb_a_second() {
-        let (mut scheduler, mut connections) = (SyncScheduler::default(), with(65_536));
+        let (mut scheduler, mut connections) = (SyncScheduler::new(&[WEB]), with(65_536));
         let all = sent_messages(&mut scheduler, &mut connections, START, 100);
         let ends =
             |(kind, _): &&(MessageKind, usize)| matches!(kind, MessageKind::Listed { is_last: true, .. });
@@ -187,7 +205,7 @@ mod tests {
 
     #[test]
     fn flood_is_rate_limited_and_the_flush_is_immediate() {
-        let (mut scheduler, mut connections) = (SyncScheduler::default(), Connections::default());
+        let (mut scheduler, mut connections) = (SyncScheduler::new(&[WEB]), Connections::default());
         (0..10_000).for_each(|number| connections.opened(client(number), START, usize::MAX));
         let at = START.after(Duration::from_secs(1));
         let bytes: usize =

@@ -77,6 +77,7 @@ impl Group {
         config: &GroupSettings,
         tracker: TransitionTracker,
         client_table: ClientTable,
+        list_cursor: ListCursor,
     ) -> Self {
         Self {
             id,
@@ -89,7 +90,7 @@ impl Group {
             tickle_job: None,
             is_known: false,
             client_table,
-            list_cursor: ListCursor::default(),
+            list_cursor,
             missing: 0,
             connected_at: probed_ports(config).into_iter().map(|port| (port, Instant::ZERO)).collect(),
         }
@@ -123,6 +124,8 @@ pub(super) struct Clients {
     /// `None` if no group has `drain`.
     drains: Option<Drains>,
     sync_scheduler: SyncScheduler,
+    /// The last observed [`crate::channels::clients::Leases::audience`].
+    audience: u64,
     limiter: RateLimiter,
     queues: Queues,
     stats: Arc<Stats>,
@@ -143,13 +146,21 @@ impl Clients {
         let drains = drains.map(|end| Drains::new(&settings, end));
         let mut client_tables = state_files::take_client_tables(&settings.runtime.state_dir);
         let mut groups = Vec::new();
-        for (id, config) in tracked(&settings) {
+        let minute = client_tracking::minute();
+        let ids: Vec<GroupId> = tracked(&settings).map(|(id, _)| id).collect();
+        for (index, (id, config)) in tracked(&settings).enumerate() {
             let client_table = client_tables.remove(&config.name).filter(|_| is_resumed).unwrap_or_default();
             let tracker = match drains.as_ref().and_then(|drains| drains.draining_peer(id)) {
                 Some(node) => TransitionTracker::from_draining_peer(settings.me, node),
                 None => TransitionTracker::new(settings.me),
             };
-            groups.push(Group::new(id, config, tracker, client_table));
+            groups.push(Group::new(
+                id,
+                config,
+                tracker,
+                client_table,
+                ListCursor::new(minute, index, ids.len()),
+            ));
         }
         let services = groups.iter().enumerate();
         let services: BTreeMap<IpAddr, usize> = services
@@ -167,14 +178,15 @@ impl Clients {
             received_at: [Instant::ZERO; 2],
             drains,
             messenger: Messenger::new(&settings, &keyring),
-            sync_scheduler: SyncScheduler::default(),
+            sync_scheduler: SyncScheduler::new(&ids),
+            audience: 0,
             limiter: RateLimiter::default(),
             queues,
             stats,
             housekeeping_at: Instant::ZERO,
             next_hops_at: Instant::ZERO,
             untracked: 0,
-            minute: client_tracking::minute(),
+            minute,
             count_at: Instant::ZERO,
             client_list_at: Instant::ZERO,
             settings,
@@ -239,7 +251,7 @@ impl Clients {
     fn has_unsent(&self, group: &Group, now: Instant) -> bool {
         let has_connections =
             group.tracker.is_sender() && self.sync_scheduler.is_busy(group.id, &group.connections, now);
-        has_connections || group.tracker.is_holder() && group.list_cursor.is_due(now)
+        has_connections || group.tracker.is_holder() && group.list_cursor.is_due(&group.client_table, now)
     }
 
     fn run_drains(&mut self, now: Instant) {
@@ -395,7 +407,14 @@ impl Clients {
     }
 
     fn sync_to_peers(&mut self, now: Instant) {
-        let Self { groups, sync_scheduler, messenger, queues, .. } = self;
+        let Self { groups, sync_scheduler, messenger, queues, audience, .. } = self;
+        let current = queues.leases.read().audience;
+        let has_new_audience = std::mem::replace(audience, current) != current;
+        // A group that is held elsewhere stays awake for when it arrives.
+        for group in groups.iter_mut().filter(|group| has_new_audience || !group.tracker.is_sender()) {
+            sync_scheduler.wake(group.id);
+            group.list_cursor.timer.wake();
+        }
         let held = groups.iter_mut().filter(|group| group.tracker.is_sender());
         let mut held: Vec<_> = held.map(|group| (group.id, &mut group.connections)).collect();
         sync_scheduler.send_due(now, &mut held, &mut |id, kind, batch| {
