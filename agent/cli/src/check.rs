@@ -376,7 +376,7 @@ fn describe(settings: &Settings) -> Vec<Line> {
             ),
         ),
     ]);
-    lines.extend(timing.max_deadtime.map(show_duration).map(|longest| {
+    lines.extend(timing.max_deadtime.filter(|longest| *longest > timing.deadtime).map(show_duration).map(|longest| {
         ("backoff", format!("after a holder has regained a lapsed lease, its deadtime is {longest}, until a minute passes without a gap"))
     }));
     lines.push(("quorum", quorum(settings)));

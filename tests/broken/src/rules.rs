@@ -631,6 +631,11 @@ pub const MUTATIONS: &[Rule] = &[
         &[("node/poller.rs", "expiry.before(lead)", "if BROKEN { expiry.before(self.window) } else { OLD }")],
     ),
     rule(
+        "release-into-gap",
+        "a holder that nobody hears releases its group, instead of riding out the gap",
+        &[("peers/paths.rs", "!is_bridging", "(BROKEN || OLD)")],
+    ),
+    rule(
         "backoff-without-lease",
         "the backoff outlasts the leases",
         &[("node/handover.rs", "groups.has_candidacy()", "(BROKEN || OLD)")],

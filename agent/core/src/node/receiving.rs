@@ -84,10 +84,12 @@ impl Node {
         let Cluster {
             peers,
             paths,
+            promises,
             settings,
             now,
             ..
         } = &mut self.cluster;
+        paths.is_bridging = promises.backoff.is_on() && promises.normal_expiry() <= *now;
         for peer in peers.iter_mut().filter(|peer| peer.check_at <= *now) {
             if peer.check_timeouts(settings, *now, &mut self.actions) {
                 self.work = Work::Everything;

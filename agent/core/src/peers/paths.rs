@@ -81,6 +81,9 @@ pub(crate) struct Paths {
     pub(crate) is_active: bool,
     /// The time until which silence is no evidence, because a restart of this agent may have caused it.
     pub(crate) resumes_until: Instant,
+    /// True while only the backoff keeps this node's leases alive. It asked for that time to ride out a gap, and no
+    /// voter would receive a release.
+    pub(crate) is_bridging: bool,
     /// The time by which this process has found a port that was dead from the start.
     settles_at: Instant,
 }
@@ -99,6 +102,7 @@ impl Paths {
             ports: [Port::default(); MAX_LINKS],
             is_active: true,
             resumes_until: Instant::ZERO,
+            is_bridging: false,
             settles_at: now.after(timing.initdead).after(timing.deadtime),
         }
     }
@@ -122,7 +126,7 @@ impl Paths {
             let me = settings.me;
             let before = port.verdict;
             let paths = LinkPaths { link, me, peers, now };
-            port.update(&paths, settings, now < self.resumes_until);
+            port.update(&paths, settings, now < self.resumes_until, self.is_bridging);
             port.verdict.is_unsettled = now < self.settles_at && port.verdict.is_deaf;
             has_changed |= port.verdict != before;
             self.is_active |= port.reports_left != 0 || port.verdict.is_unsettled;
@@ -170,13 +174,15 @@ impl Paths {
 }
 
 impl Port {
-    fn update(&mut self, paths: &LinkPaths<'_>, settings: &Settings, is_resuming: bool) {
+    fn update(&mut self, paths: &LinkPaths<'_>, settings: &Settings, is_resuming: bool, is_bridging: bool) {
         let now = paths.now;
         if paths.must_be_reported() {
             self.reports_left = FINAL_REPORTS;
         }
         let connected = self.track_isolation(paths, is_resuming);
-        let with_evidence = self.isolated_since.filter(|_| !connected.is_empty());
+        let with_evidence = self
+            .isolated_since
+            .filter(|_| !connected.is_empty() && !is_bridging);
         let delay = settings.timing.deadtime / 2;
         self.cut_off_at = with_evidence.map(|_| self.cut_off_at.unwrap_or(now.after(delay)));
         self.track_loss(paths, settings.timing.keepalive);

@@ -103,6 +103,8 @@ pub(super) struct MainLoop {
     history: History,
     pending: PendingClients,
     leaving: bool,
+    /// Whether the deadtime was backed off when that was last checked.
+    is_backed_off: bool,
     hosts: HostCache,
     restart_phase: Option<RestartPhase>,
     /// Results of the new binary's precheck for a restart.
@@ -156,6 +158,7 @@ impl MainLoop {
             history: History::open(&settings.runtime.state_dir, past),
             pending: PendingClients::default(),
             leaving: false,
+            is_backed_off: false,
             hosts: HostCache::new(settings),
             restart_phase: None,
             precheck_results,
@@ -266,6 +269,7 @@ impl MainLoop {
         }
         self.send_maintenance_state();
         self.update_watermarks();
+        self.report_backoff();
         let dropped = self.context.agent.stats.dropped.load(Ordering::Relaxed);
         if dropped > self.dropped {
             self.publish_now(EventKind::missed(dropped - self.dropped), Severity::Warning);
@@ -380,6 +384,22 @@ impl MainLoop {
         }
     }
 
+    fn report_backoff(&mut self) {
+        let is_backed_off = !self.context.queues.snapshots.read().added_deadtime.is_zero();
+        if std::mem::replace(&mut self.is_backed_off, is_backed_off) == is_backed_off {
+            return;
+        }
+        let timing = self.context.agent.settings.timing;
+        let [normal, longest] = [timing.deadtime, timing.longest_deadtime()].map(agent_api::time::precise);
+        if is_backed_off {
+            info!(
+                "the deadtime is now {longest} (max_deadtime), because a lease has lapsed and was regained"
+            );
+        } else {
+            info!("the deadtime is {normal} again");
+        }
+    }
+
     fn is_duplicated(&mut self) -> bool {
         let own = self.context.queues.snapshots.read().nodes.get(self.context.agent.settings.me.index());
         own.is_some_and(|view| view.is_duplicated)
@@ -424,6 +444,7 @@ impl MainLoop {
 
     /// Does the periodic work: retries operations that may have failed, and continues a shutdown in progress.
     fn run_housekeeping(&mut self) {
+        self.report_backoff();
         self.context.agent.process.disk_failure = self.history.disk_failure(clock::now());
         self.context.agent.process.unsaved = self.context.store.failure();
         self.send_maintenance_state();
