@@ -92,6 +92,28 @@ struct End {
     deadtime: Duration,
 }
 
+impl End {
+    /// Returns the end of service that `change` reports, if its time is known on the holder's clock.
+    fn from_change(change: Change, timing: Timing) -> Option<Self> {
+        let Change::Unserved {
+            until,
+            until_there,
+            is_exact,
+            added_deadtime,
+            ..
+        } = change
+        else {
+            return None;
+        };
+        Some(Self {
+            at: until,
+            there: until_there?,
+            is_exact,
+            deadtime: timing.deadtime.saturating_add(added_deadtime),
+        })
+    }
+}
+
 /// The last change in a peer's life, which explains why its lease vanishes.
 #[derive(Clone, Copy, Debug)]
 enum PeerEvent {
@@ -147,23 +169,8 @@ impl Recorder {
                 facts.extend(self.begin_service(since, is_observed, env));
                 facts
             }
-            Change::Unserved {
-                until: at,
-                until_there,
-                is_exact,
-                added_deadtime,
-                ..
-            } => {
-                let deadtime = env.timing().deadtime.saturating_add(added_deadtime);
-                self.end_service(
-                    until_there.map(|there| End {
-                        at,
-                        there,
-                        is_exact,
-                        deadtime,
-                    }),
-                    env,
-                )
+            Change::Unserved { .. } => {
+                self.end_service(End::from_change(transition.change, env.timing()), env)
             }
             Change::Peer {
                 peer,
