@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use agent_tests::lab::agent::xbeat_binary;
 use agent_tests::lab::clock;
-use agent_tests::lab::machines::{Machines, NODES};
+use agent_tests::lab::machines::{Machines, NODES, SERVERS};
 use agent_tests::lab::mariadb::{self, Server};
 use agent_tests::lab::postgresql::{self, ADDRESS, Writers};
 use agent_tests::lab::replicated::Kind;
@@ -39,6 +39,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const WARMUP: Duration = Duration::from_secs(2);
 /// Time for which a node stays isolated or hung after the failover.
 const DOWNTIME: Duration = Duration::from_secs(3);
+/// A node gives way only once in ten minutes, so every second such run must start a new cluster.
+const NO_RECOVERY_RUNS_MAX: usize = 6;
 
 /// Measure write downtime and data loss when a database primary fails; about an hour
 #[derive(clap::Args)]
@@ -132,6 +134,8 @@ enum Variant {
     Baseline,
     /// The current binary with `recovery_timeout = "1s"`.
     RecoveryTimeout,
+    /// The current binary with `recovery_timeout = "100ms"`, which promotes instead of restarting.
+    NoRecovery,
 }
 
 /// Patroni's failure detection timeouts.
@@ -228,6 +232,12 @@ impl Args {
         let runs = match software {
             Software::Xbeat(Variant::Baseline) if self.baseline.is_none() => 0,
             Software::Xbeat(Variant::RecoveryTimeout) if fault != Fault::Recovery => 0,
+            Software::Xbeat(Variant::NoRecovery)
+                if fault != Fault::Killed || self.database != Database::Mariadb =>
+            {
+                0
+            }
+            Software::Xbeat(Variant::NoRecovery) => self.runs.min(NO_RECOVERY_RUNS_MAX),
             Software::Xbeat(_) => self.runs,
             Software::Patroni(_) => self.patroni_runs,
             Software::Galera => self.galera_runs,
@@ -250,7 +260,7 @@ impl Args {
 
     fn program(&self, variant: Variant) -> Result<PathBuf> {
         match variant {
-            Variant::Current | Variant::RecoveryTimeout => xbeat_binary(),
+            Variant::Current | Variant::RecoveryTimeout | Variant::NoRecovery => xbeat_binary(),
             Variant::Baseline => self.baseline.clone().context("there is no baseline"),
         }
     }
@@ -334,6 +344,7 @@ impl Software {
             Self::Xbeat(Variant::Current) => "xbeat",
             Self::Xbeat(Variant::Baseline) => "xbeat, baseline",
             Self::Xbeat(Variant::RecoveryTimeout) => "xbeat, recovery_timeout 1s",
+            Self::Xbeat(Variant::NoRecovery) => "xbeat, recovery_timeout 100ms",
             Self::Patroni(Timeouts::Default) => "Patroni",
             Self::Patroni(Timeouts::Shortest) => "Patroni, shortest timeouts",
             Self::Galera => "Galera, shortest timeouts",
@@ -354,7 +365,9 @@ impl Software {
     fn variants(self) -> Vec<Self> {
         match self {
             Self::Xbeat(_) => {
-                [Variant::Current, Variant::RecoveryTimeout, Variant::Baseline].map(Self::Xbeat).into()
+                [Variant::Current, Variant::RecoveryTimeout, Variant::NoRecovery, Variant::Baseline]
+                    .map(Self::Xbeat)
+                    .into()
             }
             Self::Patroni(_) | Self::Galera => vec![self],
         }
@@ -362,6 +375,7 @@ impl Software {
 
     fn start(self, args: &Args, synchronous: bool) -> Result<Box<dyn Manager>> {
         Ok(match self {
+            Self::Xbeat(Variant::NoRecovery) => Box::new(xbeat::start_mariadb_without_recovery()?),
             Self::Xbeat(variant) => {
                 xbeat::start(&args.program(variant)?, args.database.server(), synchronous)?
             }
@@ -410,10 +424,15 @@ fn series(software: Software, synchronous: bool, faults: &[Fault], args: &Args) 
     let mut clusters = BTreeMap::new();
     // `recovery_timeout` needs synchronous commits.
     for fault in faults.iter().copied().filter(|fault| synchronous || *fault != Fault::Recovery) {
-        let variants = software.variants().into_iter().filter(|variant| args.runs(*variant, fault) > 0);
+        let is_possible =
+            |variant: &Software| synchronous || *variant != Software::Xbeat(Variant::NoRecovery);
+        let variants = software.variants().into_iter().filter(is_possible);
+        let variants = variants.filter(|variant| args.runs(*variant, fault) > 0);
         let mut results: Vec<(Software, Vec<Run>)> = variants.map(|variant| (variant, Vec::new())).collect();
         'runs: for number in 1..=args.runs(software, fault) {
-            for (variant, runs) in &mut results {
+            for (variant, runs) in
+                results.iter_mut().filter(|(variant, _)| number <= args.runs(*variant, fault))
+            {
                 let what = format!(
                     "{}, {}, synchronous = {synchronous}, run {number}",
                     fault.title(),
@@ -443,6 +462,9 @@ fn series(software: Software, synchronous: bool, faults: &[Fault], args: &Args) 
                         break 'runs;
                     }
                 }
+            }
+            if number.is_multiple_of(SERVERS.len()) {
+                clusters.remove(Software::Xbeat(Variant::NoRecovery).label());
             }
             if results.iter().all(|(_, runs)| args.slow_runs.end(runs.iter().map(Run::downtime_ms))) {
                 break;

@@ -1,7 +1,9 @@
 //! Runs xbeat for the databases benchmark, with `type = "postgresql"`, `"mariadb"` or `"mysql"`.
 
+use std::fs;
 use std::path::Path;
 
+use agent_tests::lab::agent::xbeat_binary;
 use agent_tests::lab::machines::{Machines, SERVERS};
 use agent_tests::lab::mariadb::{Cluster, Server};
 use agent_tests::lab::postgresql::{Databases, GROUP, Settings};
@@ -22,6 +24,16 @@ pub(super) fn start_postgresql(program: &Path, synchronous: bool) -> Result<Data
     pair.join_with(program)?;
     pair.wait_healthy()?;
     Ok(pair)
+}
+
+pub(super) fn start_mariadb_without_recovery() -> Result<Cluster> {
+    const FILE: &str = "/etc/xbeat/xbeat.toml";
+    let cluster = Cluster::start_release(Server::Mariadb, settings(true), &xbeat_binary()?)?;
+    for machine in cluster.machines.running() {
+        machine.write(FILE, &(fs::read_to_string(machine.path(FILE))? + "recovery_timeout = \"100ms\"\n"))?;
+    }
+    cluster.machines.running().try_for_each(|machine| machine.exec(&["xbeat", "reload"]).map(drop))?;
+    Ok(cluster)
 }
 
 const fn settings(synchronous: bool) -> Settings {

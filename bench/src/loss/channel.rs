@@ -20,8 +20,6 @@ const BURST: Duration = Duration::from_millis(20);
 /// Interval at which one-way loss follows the holder. If it stayed on one port, a single failover would end
 /// the experiment.
 const FOLLOW: Duration = Duration::from_millis(100);
-/// Fixed, so that two runs have the same bursts.
-const SEED: u64 = 1;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum)]
 pub(super) enum Pattern {
@@ -69,9 +67,9 @@ impl Pattern {
     }
 
     /// Returns an endless schedule. Bursts and their gaps are exponentially distributed, which is Gilbert's
-    /// model in continuous time.
-    fn steps(self, loss: f64) -> impl Iterator<Item = Step> {
-        let mut random = Xoshiro256PlusPlus::seed_from_u64(SEED);
+    /// model in continuous time. The same `seed` gives the same bursts.
+    fn steps(self, loss: f64, seed: u64) -> impl Iterator<Item = Step> {
+        let mut random = Xoshiro256PlusPlus::seed_from_u64(seed);
         [false, true].into_iter().cycle().map(move |is_burst| {
             if self != Self::Bursts || loss == 0.0 {
                 return Step { loss, length: FOLLOW };
@@ -125,13 +123,14 @@ pub(super) fn run(
     pattern: Pattern,
     percent: u8,
     duration: Duration,
+    seed: u64,
 ) -> Result<(Range<u64>, Vec<Counts>)> {
     realtime::with_fifo(PRIORITY, || {
         let before = channels.iter().map(|channel| channel.counts_since(Counts::default()));
         let before = before.collect::<Result<Vec<_>>>()?;
         let mut due_ns = clock::now_ns();
         let period = due_ns..due_ns + clock::ns(duration);
-        for step in pattern.steps(f64::from(percent) / 100.0) {
+        for step in pattern.steps(f64::from(percent) / 100.0, seed) {
             channels.iter_mut().try_for_each(|channel| channel.set(pattern, step.loss))?;
             due_ns += clock::ns(step.length);
             clock::sleep_until(due_ns.min(period.end));
@@ -152,7 +151,7 @@ mod tests {
     #[test]
     fn bursts_have_the_requested_share_and_length() {
         for loss in [0.01, 0.3, 0.5] {
-            let steps: Vec<Step> = Pattern::Bursts.steps(loss).take(20_000).collect();
+            let steps: Vec<Step> = Pattern::Bursts.steps(loss, 1).take(20_000).collect();
             let all: f64 = steps.iter().map(|step| step.length.as_secs_f64()).sum();
             let lost: f64 = steps.iter().map(|step| step.length.as_secs_f64() * step.loss).sum();
             assert!((lost / all / loss - 1.0).abs() < 0.05, "{lost} of {all} s at {loss}");

@@ -4,6 +4,7 @@ use std::ops::Range;
 
 use agent_core::LeaseReason;
 use agent_tests::lab::clock;
+use agent_tests::lab::connections::BusyClient;
 use agent_tests::lab::loss::Counts;
 
 use crate::rig::{Rig, RoleChange};
@@ -17,13 +18,15 @@ pub(super) struct Outcome {
     pub lease_lapses: Option<usize>,
     /// The client's unanswered probes, as a share of the period.
     pub lost_ms: Option<f64>,
+    /// Times that the TCP client had to connect again.
+    pub broken_connections: Option<usize>,
     /// Time without a BFD session or a common membership, in which there can be no further failover.
     pub apart_ms: Option<f64>,
     pub frames: Counts,
 }
 
 impl Outcome {
-    pub(super) fn from_rig(rig: &Rig, period: &Range<u64>, frames: Counts) -> Self {
+    pub(super) fn from_rig(rig: &Rig, tcp: Option<&BusyClient>, period: &Range<u64>, frames: Counts) -> Self {
         let changes = rig.role_changes();
         let deaths = (0..2).flat_map(|node| rig.detections(node, period.start));
         let expired = [("event", "lease"), ("to", "lost"), ("reason", LeaseReason::Expired.text())];
@@ -35,6 +38,7 @@ impl Outcome {
             false_deaths: count_within(deaths, period),
             lease_lapses: rig.setup.is_xbeat().then(|| count_within(lapses, period)),
             lost_ms: rig.setup.manages_vip().then_some(lost_ms),
+            broken_connections: tcp.map(|client| client.lost(period.start)),
             apart_ms: (!rig.setup.manages_vip()).then(|| both_serving_ms(&changes, period)),
             frames,
         }

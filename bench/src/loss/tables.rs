@@ -5,7 +5,7 @@ use serde_json::Value;
 use super::channel::Pattern;
 use super::outcome::Outcome;
 use crate::plot::{Panel, Plot};
-use crate::report::{Report, rounded};
+use crate::report::{Report, Summary, rounded};
 
 #[derive(Clone, Copy)]
 pub(super) struct Condition {
@@ -17,17 +17,18 @@ pub(super) struct Condition {
 
 pub(super) struct Row {
     pub condition: Condition,
-    /// One for each cluster; `None` if its software cannot have this timing.
-    pub outcomes: Vec<Option<Outcome>>,
+    /// The runs of each cluster; none if its software cannot have this timing.
+    pub outcomes: Vec<Vec<Outcome>>,
     pub stalls: usize,
 }
 
 /// A figure derived from an outcome and its duration in seconds.
 type Metric = fn(&Outcome, f64) -> Option<f64>;
 
-const TABLES: [(&str, Metric); 7] = [
+const TABLES: [(&str, Metric); 8] = [
     ("False failovers", |outcome, _| Some(outcome.false_failovers as f64)),
     ("The client's lost time, ms", |outcome, _| outcome.lost_ms),
+    ("Broken TCP connections", |outcome, _| Some(outcome.broken_connections? as f64)),
     ("Lease lapses", |outcome, _| Some(outcome.lease_lapses? as f64)),
     ("False deaths", |outcome, _| Some(outcome.false_deaths as f64)),
     ("Time without a session, %", |outcome, seconds| Some(outcome.apart_ms? / 10.0 / seconds)),
@@ -58,8 +59,10 @@ impl Condition {
 }
 
 impl Row {
+    /// Returns the median of the runs.
     fn value(&self, column: usize, metric: Metric, seconds: u64) -> Option<f64> {
-        metric(self.outcomes[column].as_ref()?, seconds as f64)
+        let values = self.outcomes[column].iter().filter_map(|outcome| metric(outcome, seconds as f64));
+        Some(Summary::from_samples(values).median).filter(|median| median.is_finite())
     }
 
     fn cells(&self, columns: &[usize], metric: Metric, seconds: u64) -> Vec<Value> {
@@ -71,7 +74,8 @@ impl Row {
     }
 }
 
-pub(super) fn add(report: &mut Report, labels: &[&str], rows: &[Row], seconds: u64) {
+pub(super) fn add(report: &mut Report, labels: &[&str], rows: &[Row], runs: u64, seconds: u64) {
+    let runs = if runs == 1 { "one run".to_owned() } else { format!("median of {runs} runs") };
     for (title, metric) in TABLES {
         let mut columns: Vec<usize> = (0..labels.len()).collect();
         columns.retain(|column| rows.iter().any(|row| row.value(*column, metric, seconds).is_some()));
@@ -81,7 +85,7 @@ pub(super) fn add(report: &mut Report, labels: &[&str], rows: &[Row], seconds: u
         let names = columns.iter().map(|column| labels[*column]);
         let headings: Vec<&str> = ["loss", "timing"].into_iter().chain(names).chain(["stalls"]).collect();
         let cells = rows.iter().map(|row| row.cells(&columns, metric, seconds));
-        report.table(format!("{title}, one run of {seconds} s"), &headings, cells.collect());
+        report.table(format!("{title}, {runs} of {seconds} s"), &headings, cells.collect());
     }
     report.plot = plot(labels, rows, seconds);
 }

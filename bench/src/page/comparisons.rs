@@ -26,6 +26,7 @@ pub(super) enum Unit {
 }
 
 const TIME: Unit = Unit::Milliseconds { resolution: 1.0 };
+const LOST_TIME: Unit = Unit::Milliseconds { resolution: 3.0 };
 
 pub(super) const COMPARISONS: &[Comparison] = &[
     Comparison {
@@ -83,13 +84,31 @@ pub(super) const COMPARISONS: &[Comparison] = &[
         unit: Unit::Count,
     },
     Comparison {
-        what: "10 % packet loss in bursts, with a witness: lost time",
-        region: "loss",
+        what: "10 % packet loss in bursts: broken TCP connections",
+        region: "bursts",
+        table: "Broken",
+        ours: Cell { row: &["10 % bursts"], column: "xbeat, witness" },
+        theirs: Cell { row: &["10 % bursts"], column: "keepalived" },
+        peer: "keepalived",
+        unit: Unit::Count,
+    },
+    Comparison {
+        what: "10 % packet loss in bursts: lost time",
+        region: "bursts",
         table: "The client's lost time",
         ours: Cell { row: &["10 % bursts"], column: "xbeat, witness" },
         theirs: Cell { row: &["10 % bursts"], column: "keepalived" },
         peer: "keepalived",
-        unit: Unit::Milliseconds { resolution: 3.0 },
+        unit: LOST_TIME,
+    },
+    Comparison {
+        what: "10 % packet loss in bursts, `max_deadtime = \"200ms\"`: lost time",
+        region: "bursts",
+        table: "The client's lost time",
+        ours: Cell { row: &["10 % bursts"], column: "xbeat, witness, max 200" },
+        theirs: Cell { row: &["10 % bursts"], column: "keepalived" },
+        peer: "keepalived",
+        unit: LOST_TIME,
     },
     Comparison {
         what: "50 % random packet loss, witness down: lost time",
@@ -98,16 +117,34 @@ pub(super) const COMPARISONS: &[Comparison] = &[
         ours: Cell { row: &["50 % random"], column: "xbeat, witness down" },
         theirs: Cell { row: &["50 % random"], column: "keepalived" },
         peer: "keepalived",
-        unit: Unit::Milliseconds { resolution: 3.0 },
+        unit: LOST_TIME,
     },
     Comparison {
-        what: "50 % packet loss in bursts, witness down: lost time",
-        region: "loss",
+        what: "50 % in bursts, witness down: broken TCP connections",
+        region: "bursts",
+        table: "Broken",
+        ours: Cell { row: &["50 % bursts"], column: "xbeat, witness down" },
+        theirs: Cell { row: &["50 % bursts"], column: "keepalived" },
+        peer: "keepalived",
+        unit: Unit::Count,
+    },
+    Comparison {
+        what: "50 % in bursts, witness down: lost time",
+        region: "bursts",
         table: "The client's lost time",
         ours: Cell { row: &["50 % bursts"], column: "xbeat, witness down" },
         theirs: Cell { row: &["50 % bursts"], column: "keepalived" },
         peer: "keepalived",
-        unit: Unit::Milliseconds { resolution: 3.0 },
+        unit: LOST_TIME,
+    },
+    Comparison {
+        what: "50 % in bursts, witness down, `max_deadtime = \"200ms\"`: lost time",
+        region: "bursts",
+        table: "The client's lost time",
+        ours: Cell { row: &["50 % bursts"], column: "xbeat, witness down, max 200" },
+        theirs: Cell { row: &["50 % bursts"], column: "keepalived" },
+        peer: "keepalived",
+        unit: LOST_TIME,
     },
     Comparison {
         what: "planned moves of HAProxy, with `drain`: failed requests",
@@ -161,11 +198,26 @@ pub(super) const COMPARISONS: &[Comparison] = &[
         unit: TIME,
     },
     Comparison {
-        what: "the daemon is killed, and its node with a shared disk is fenced",
-        region: "shared-disk",
+        what: "the daemon is killed and fenced, after a grace period of 1 s",
+        region: "fencing",
         table: "",
         ours: Cell {
             row: &["PostgreSQL, cluster software killed, node fenced", "xbeat"],
+            column: "downtime",
+        },
+        theirs: Cell {
+            row: &["PostgreSQL, cluster software killed, node fenced", "Pacemaker, monitors every 1s"],
+            column: "downtime",
+        },
+        peer: "Pacemaker",
+        unit: TIME,
+    },
+    Comparison {
+        what: "the daemon is killed and fenced, `after = \"100ms\"`",
+        region: "fencing",
+        table: "",
+        ours: Cell {
+            row: &["PostgreSQL, cluster software killed, node fenced", "xbeat, after 100ms"],
             column: "downtime",
         },
         theirs: Cell {
@@ -194,8 +246,8 @@ pub(super) const COMPARISONS: &[Comparison] = &[
         unit: TIME,
     },
     Comparison {
-        what: "the MariaDB server is killed",
-        region: "mariadb",
+        what: "the MariaDB server is killed, and restarts in place",
+        region: "mariadb-killed",
         table: "",
         ours: Cell { row: &["server process is killed", "xbeat"], column: "downtime" },
         theirs: Cell { row: &["server process is killed", "Galera, shortest timeouts"], column: "downtime" },
@@ -203,7 +255,19 @@ pub(super) const COMPARISONS: &[Comparison] = &[
         unit: TIME,
     },
     Comparison {
-        what: "a switchover of MariaDB",
+        what: "the MariaDB server is killed, `recovery_timeout = \"100ms\"`",
+        region: "mariadb-killed",
+        table: "",
+        ours: Cell {
+            row: &["server process is killed", "xbeat, recovery_timeout 100ms"],
+            column: "downtime",
+        },
+        theirs: Cell { row: &["server process is killed", "Galera, shortest timeouts"], column: "downtime" },
+        peer: "Galera",
+        unit: TIME,
+    },
+    Comparison {
+        what: "a switchover of MariaDB; Galera promotes nothing",
         region: "mariadb",
         table: "",
         ours: Cell { row: &["switchover", "xbeat"], column: "downtime" },

@@ -37,7 +37,12 @@ pub(super) const SECTIONS: &[Section] = &[
     Section {
         name: "deadtime",
         command: "loss --peers --pattern random --loss 30 --deadtime 30,40,50,60,80,100 --seconds {60}",
-        omit: &["The client's lost time", "False deaths", "Time without a session", "Packets"],
+        omit: &["The client's lost time", "Broken", "False deaths", "Time without a session", "Packets"],
+    },
+    Section {
+        name: "bursts",
+        command: "loss --only witness,witness-down,keepalived --pattern bursts --loss 10,50 --max-deadtime 200 --runs 5 --seconds {60}",
+        omit: &["False deaths", "Packets"],
     },
     Section { name: "routed", command: "failover --routed --runs {20}", omit: &["p99"] },
     Section {
@@ -52,7 +57,12 @@ pub(super) const SECTIONS: &[Section] = &[
     },
     Section {
         name: "shared-disk",
-        command: "services --case move,fence,killed --runs {20} --slow-runs {5}",
+        command: "services --case move,fence --runs {20} --slow-runs {5}",
+        omit: &["p99"],
+    },
+    Section {
+        name: "fencing",
+        command: "services --case killed --runs {20} --slow-runs {5}",
         omit: &["p99"],
     },
     Section {
@@ -67,7 +77,12 @@ pub(super) const SECTIONS: &[Section] = &[
     },
     Section {
         name: "mariadb",
-        command: "databases --database mariadb --synchronous true --fault power,cut,killed,move --megabytes 100 --runs {20} --slow-runs {5} --moves {20} --galera-runs {20}",
+        command: "databases --database mariadb --synchronous true --fault power,cut,move --megabytes 100 --runs {20} --slow-runs {5} --moves {20} --galera-runs {20}",
+        omit: &["p99"],
+    },
+    Section {
+        name: "mariadb-killed",
+        command: "databases --database mariadb --synchronous true --fault killed --megabytes 100 --runs {6} --galera-runs {6}",
         omit: &["p99"],
     },
     Section {

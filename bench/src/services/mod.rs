@@ -113,8 +113,9 @@ pub fn run(args: &Args) -> Result<Report> {
          runs on the other node, as with xbeat's hot standby.",
     );
     report.versions = versions()?;
-    let managers: [&dyn Manager; 5] = [
+    let managers: [&dyn Manager; 6] = [
         &Xbeat::Managing,
+        &Xbeat::ShortGrace,
         &Xbeat::HotStandby,
         &Pacemaker { monitor: "1s" },
         &Pacemaker { monitor: "100ms" },

@@ -9,6 +9,8 @@ use super::testbed::{MOUNTED_ON, Testbed};
 use super::{Case, Manager};
 use crate::rig::VIP;
 
+const SHORT_GRACE: &str = "100ms";
+
 const NGINX: &str = r#"
 [[group.resource]]
 type = "systemd"
@@ -28,6 +30,8 @@ pub(super) enum Xbeat {
     Managing,
     /// nginx runs on both nodes, as with keepalived, and xbeat only checks it.
     HotStandby,
+    /// Like `Managing`, but a silent node is fenced at once, as Pacemaker does.
+    ShortGrace,
 }
 
 impl Manager for Xbeat {
@@ -35,6 +39,7 @@ impl Manager for Xbeat {
         match self {
             Self::Managing => "xbeat".to_owned(),
             Self::HotStandby => "xbeat, hot standby".to_owned(),
+            Self::ShortGrace => format!("xbeat, after {SHORT_GRACE}"),
         }
     }
 
@@ -43,7 +48,11 @@ impl Manager for Xbeat {
     }
 
     fn supports(&self, case: Case) -> bool {
-        *self == Self::Managing || case == Case::Failover
+        match self {
+            Self::Managing => true,
+            Self::HotStandby => case == Case::Failover,
+            Self::ShortGrace => case.is_fenced(),
+        }
     }
 
     fn start(&self, testbed: &Testbed, node: usize, case: Case) -> Result<()> {
@@ -148,7 +157,9 @@ exclusive = {exclusive}
 "#
         )
     });
-    let fence = |node| format!("\n[[fence]]\nnode = \"{node}\"\nagent = \"fence_test\"\n");
+    let grace =
+        if xbeat == Xbeat::ShortGrace { format!("after = \"{SHORT_GRACE}\"\n") } else { String::new() };
+    let fence = |node| format!("\n[[fence]]\nnode = \"{node}\"\nagent = \"fence_test\"\n{grace}");
     let fences = if case.is_fenced() { fence("n0") + &fence("n1") } else { String::new() };
     let tie_break = if case.is_fenced() { "fence" } else { "always" };
     format!(
