@@ -124,8 +124,8 @@ fn an_intercepted_header_cannot_be_reused_in_another_frame() -> Result<()> {
         let holder = cluster.start()?;
         let attack = Attack::on(cluster, holder)?;
         let port = Port { host: attack.target, bridge: 0 };
-        let cut_ns = clock::now_ns();
         cluster.network().cut(port)?;
+        let cut_ns = clock::now_ns();
         let missed = clock::wait_for("heartbeats withheld from the target", TIMEOUT, || {
             let beats = cluster.heartbeats(holder, cut_ns + 20_000_000)?;
             Ok((beats.len() >= 5).then_some(beats))
