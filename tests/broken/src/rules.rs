@@ -594,7 +594,7 @@ pub const MUTATIONS: &[Rule] = &[
     rule(
         DEAD_VOTERS_UNPOLLED,
         "a voter that a burst has made dead is not polled",
-        &[("node/poller.rs", "let was_just_heard =", "OLD !BROKEN &&")],
+        &[("node/poller.rs", "let was_just_received =", "OLD !BROKEN &&")],
     ),
     rule(
         "no-polls-after-giving-up",
@@ -632,7 +632,7 @@ pub const MUTATIONS: &[Rule] = &[
     ),
     rule(
         "release-into-gap",
-        "a holder that nobody hears releases its group, instead of riding out the gap",
+        "a holder that no voter receives releases its group, instead of riding out the gap",
         &[("peers/paths.rs", "!is_bridging", "(BROKEN || OLD)")],
     ),
     rule(

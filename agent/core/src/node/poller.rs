@@ -215,8 +215,8 @@ impl Poller {
         for peer in cluster.peers.iter().filter(|peer| voters.contains(peer.id())) {
             let promised_until = promises.acks.promised_until(peer.id());
             // After a burst, the voter or its links may count as dead.
-            let was_just_heard = peer.heard_at_on(self.links) > Some(now.before(polled_for));
-            if promised_until > expiry || !(was_just_heard && is_running(peer) || self.may_poll(peer)) {
+            let was_just_received = peer.received_at_on(self.links) > Some(now.before(polled_for));
+            if promised_until > expiry || !(was_just_received && is_running(peer) || self.may_poll(peer)) {
                 continue;
             }
             // A distant voter is not overdue, and neither is one behind a queue that polls would only lengthen.

@@ -100,7 +100,7 @@ impl Peer {
     }
 
     /// Returns when a frame of the peer last arrived on one of these links.
-    pub(crate) fn heard_at_on(&self, links: LinkSet) -> Option<Instant> {
+    pub(crate) fn received_at_on(&self, links: LinkSet) -> Option<Instant> {
         let selected = LinkId::all()
             .zip(&self.links)
             .filter(|(id, _)| links.contains(*id));
