@@ -1,4 +1,6 @@
 //! Compares new files with those of this node, without changing anything.
+//!
+//! It validates them, and asks the agent whether it would reload them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;

@@ -1,5 +1,9 @@
 //! `xbeat notice`: sends the notifications that `[[notice]]` configures, by mail or webhook. The executor
 //! keeps it running as a sidecar of the agent.
+//!
+//! It is a separate process to keep mail and HTTP clients out of the daemon. `monitor` polls `status` and
+//! `why` every two seconds, `incident` decides whether and from which node to notify, `notification` formats
+//! the message, and `outbox` queues it until it is delivered.
 
 mod incident;
 mod monitor;

@@ -8,6 +8,9 @@
 //! Polls and answers are ordinary heartbeats, so no safety rule knows of them. They go to all peers on all network
 //! links that carry every heartbeat, because receivers count a missing sequence number as loss. One token bucket
 //! limits them all.
+//!
+//! A flag in the poll makes the peer's replay window (`agent-common/src/receive/window.rs`) wake its agent.
+//! If a lease lapses all the same, `votes::backoff` asks for longer promises.
 
 use core::time::Duration;
 

@@ -12,6 +12,10 @@
 //! | `base::probation` | the backoff, for all that repeats |
 //! | `overrides` | what operators have decided |
 //! | `holder`, `standby` | the advice to release, and to request or campaign |
+//!
+//! A node's health for a group is an ordered set of faults, which `base::local_status` computes and the
+//! node's claim carries. `peers::paths` and `peers::gateways` infer the faults of its ports, and
+//! `groups::inquiry` may correct them. Votes and promises do not depend on health.
 
 mod common_fault;
 mod delays;

@@ -22,6 +22,23 @@
 //! An engine is the adapter for one kind of database: it observes the server and executes actions, but makes
 //! no decisions. The executor has three engines, and the simulator is a fourth
 //! (`tests/simulator/src/database_engine.rs`). The realtime thread never calls this code, so it may allocate.
+//!
+//! Of all this, the realtime thread learns only which nodes are in sync. The sync set travels as follows:
+//!
+//! ```text
+//! primary's executor   the engine reads each replica's position; `replicas` computes a new version of the set
+//!   ▼ socket
+//! primary's agent      `lease::sync_set` publishes it
+//!   ▼ heartbeats
+//! each voter           adopts the newest version, and acknowledges it once the `store` thread has written it
+//!   ▼ heartbeats
+//! primary's agent      a majority has stored it: the version is committed
+//!   ▼ socket
+//! primary's executor   commits wait only for the replicas in the set
+//! ```
+//!
+//! When the primary fails, only a node in the set gets votes. Its `promotion` first commits an empty set in the
+//! same way.
 
 mod controller;
 mod decision;

@@ -12,6 +12,9 @@
 //! | `history`, `lease` | derive a group's history from the facts |
 //! | `fact` | the facts, and how they merge |
 //! | `watermarks` | the wire format of the watermarks |
+//!
+//! Nodes exchange state, not changes, so a restart or a lost heartbeat leaves nothing to repair. Whoever
+//! detects a fault supplies its onset: the core (`groups::outage`), the executor or the control thread.
 
 mod exchange;
 mod fact;

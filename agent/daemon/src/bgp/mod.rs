@@ -10,6 +10,13 @@
 //! session, update      the protocol, without IO
 //! bid                  the preference that beats a previous holder's route
 //! ```
+//!
+//! The realtime thread publishes the groups that this node holds, and the peers' bids (`channels::routes`). A
+//! group without a usable session is reported to the core like one without a carrier. The core has no rule
+//! about routes, because the gate drops what a stale route delivers.
+//!
+//! The codec is the `rustbgpd-wire` crate. At a restart, the sessions go into the handover state, and the
+//! next process inherits their sockets (`agent_kernel::inherit`).
 
 mod bid;
 mod connection;

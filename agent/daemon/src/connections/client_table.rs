@@ -11,6 +11,8 @@
 //! The holder sends its long-lived clients to the other nodes. The next node to serve the group waits
 //! for them, and reports a client as *missing* if it has not reconnected after a minute. A client that connects too
 //! rarely to be expected within that minute never becomes long-lived, so it is never reported.
+//!
+//! `status` contains only a count. The addresses need a separate request, which is restricted to operators.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

@@ -4,6 +4,9 @@
 //! In a switchover the old holder closes its gate and stops its services, then the new holder starts serving,
 //! and only then are client connections reset. A client that reconnects too early is refused, or loses a
 //! second. A drain postpones all of that: the old holder's gate counts as open until it ends.
+//!
+//! No connection is reset before this node has also sent gratuitous ARP. A client does not see a connection
+//! close behind a closed gate, so a restart of the services needs the same resets as a failover.
 
 use agent_common::NodeId;
 

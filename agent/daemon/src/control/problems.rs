@@ -8,6 +8,12 @@
 //! causes         groups effects under their root causes, and formats the lines of `xbeat status`
 //! alarms         selects the problems that trigger notifications
 //! ```
+//!
+//! The executor raises problems too, in its report. Every consumer filters the one resulting list: `alarms`,
+//! `status --check`, `xbeat_problem`, drills, and the check after a reload.
+//!
+//! To add a problem, add a row to the table and a detector with a test. Then regenerate `docs/problems.md`
+//! with `UPDATE_PAGES=1 cargo xtask test explain`.
 
 mod alarms;
 mod causes;

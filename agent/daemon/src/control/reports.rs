@@ -1,4 +1,8 @@
 //! Keeps the reports of this node and its peers, and knows which are missing.
+//!
+//! A report has the problems that a node's peers cannot observe, and whether it is ready for each group. A
+//! missing report is a problem itself. A peer on a release before 0.5.0 sends none, and is reported as
+//! `release_unsupported`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -6,6 +6,11 @@
 //! Agent and executor restart independently. While the executor is unavailable, its last reports stay valid
 //! for ten seconds, after which the state of the services is unknown. The node then keeps a group as long as
 //! its services may be alive; see `processes`.
+//!
+//! A report goes three ways: to the core, which keeps the gate closed while the services are down and may
+//! hand the group over; through `events` to the log, the history and the hooks; and in full to `status`. In
+//! the other direction, a replicated group's holder, dead nodes and committed sync set are forwarded
+//! immediately, because commits wait for them.
 
 mod configuration;
 mod connection;

@@ -1,4 +1,7 @@
 //! Stores the preparation for a change of the configuration, so that it outlasts the reload, a rollback and a crash.
+//!
+//! The *preparation* is the largest `initdead`, and a planned holder for each group that not all nodes have.
+//! The core's placement leaves such a group to that node.
 
 use std::io;
 use std::path::PathBuf;

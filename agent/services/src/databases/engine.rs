@@ -3,6 +3,9 @@
 //! An engine observes its server and executes actions; the controller in `agent_core::replication` makes all
 //! decisions. Every action is idempotent, may be cancelled at any `await`, and is repeated until an
 //! observation shows its effect.
+//!
+//! `Capabilities` describes the intended differences between engines. `cargo xtask layers` checks that no
+//! engine refers to the controller's state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

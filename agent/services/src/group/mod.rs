@@ -11,6 +11,10 @@
 //! unknown_settings  skips settings that only a newer version knows
 //! state_writer      saves the state for the next executor
 //! ```
+//!
+//! Three sources detect a failed service: systemd's signal that a unit has exited, the cgroup of any other
+//! service, and the service's monitor. The sequence then checks the service immediately, and acts only on
+//! that result.
 
 pub mod backlog;
 pub mod checks;

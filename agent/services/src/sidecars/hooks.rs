@@ -6,6 +6,8 @@
 //! running.
 //!
 //! `group` and `role` events are level-triggered: see `levels.rs`.
+//!
+//! The progress of each hook is saved for the next executor.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;

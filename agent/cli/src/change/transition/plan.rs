@@ -1,5 +1,7 @@
 //! Plans a change of the configuration on all nodes: what clients will notice, how the agents must be prepared, and
 //! which nodes go last. It is a pure function of the nodes' files and status.
+//!
+//! `xbeat push` and the Ansible role both follow this plan.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Display};

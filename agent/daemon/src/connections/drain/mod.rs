@@ -10,6 +10,9 @@
 //!             (offers, probes and answers continue)
 //!   Ended     ── Ended ─────────────────────────────▶ stops forwarding, and resets the remaining clients
 //! ```
+//!
+//! The realtime thread writes the deadline to the kernel. The maps are pinned, so both roles survive a
+//! restart.
 
 mod answers;
 mod context;

@@ -1,5 +1,7 @@
 //! Forwards the heartbeat gaps that the eBPF program and the sockets measured, and this thread's own
 //! lateness, to the control thread. `xbeat tune` is based on them.
+//!
+//! The core is not involved. Measuring costs a punctual heartbeat one comparison.
 
 use std::time::Duration;
 
