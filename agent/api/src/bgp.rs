@@ -13,12 +13,13 @@ pub struct SessionStatus {
     /// The router's address, or its interface if it is unnumbered, with its port unless that is 179.
     pub router: String,
     pub state: Word<SessionState>,
-    /// The router's AS number; `null` unless the session is established, as are the two times.
+    /// The router's AS number; `null` unless the session is established.
     #[serde(rename = "as")]
     pub asn: Option<u32>,
+    /// The age of the session; `null` unless it is established.
     #[serde(rename = "uptime_ms", with = "millis")]
     pub uptime: Option<Duration>,
-    /// The negotiated hold time.
+    /// The negotiated hold time; `null` unless the session is established.
     #[serde(rename = "hold_time_ms", with = "millis")]
     pub hold_time: Option<Duration>,
     /// The address families that can be announced now: `ipv4` and `ipv6`.

@@ -21,9 +21,10 @@ const APPLY_LAG_MIN: Duration = Duration::from_secs(2);
 pub struct DatabaseStatus {
     /// The name of the service.
     pub name: String,
-    /// The commit mode; `null` if this node does not know it.
+    /// `replicated` is synchronous, `local` asynchronous, and `alone` synchronous but currently without a
+    /// replica. It is `null` if this node does not know the mode.
     pub commits: Option<Word<Commits>>,
-    /// In the order of `prefer`.
+    /// The database on each node, in the order of `prefer`.
     pub nodes: Vec<InstanceStatus>,
 }
 
@@ -47,7 +48,7 @@ pub struct InstanceStatus {
     /// Replication lag as a time.
     #[serde(rename = "behind_ms", with = "millis")]
     pub lag: Option<Duration>,
-    /// Age of the newest local write, while the replica is disconnected.
+    /// On a replica without a primary: the age of its newest write.
     #[serde(rename = "newest_age_ms", with = "millis")]
     pub newest_age: Option<Duration>,
     /// Bytes copied so far during a clone.
@@ -57,7 +58,7 @@ pub struct InstanceStatus {
     /// Whether this is a primary whose `problem` blocks writes.
     #[serde(skip)]
     pub is_unwritable: bool,
-    /// Human-readable problem that keeps the server from its role, with the remedy.
+    /// Why the server is not replicating or cannot take its role, with the remedy.
     #[serde(rename = "obstacle")]
     pub problem: Option<String>,
     /// The cause of `problem` on the local node.

@@ -16,7 +16,7 @@ pub struct DrainStatus {
     pub node: String,
     /// The connections that are left there, or were at the end.
     pub connections: u32,
-    /// `null` while the drain runs.
+    /// How the drain ended; `null` while it runs.
     pub outcome: Option<Word<DrainOutcome>>,
     /// Time until the deadline of a running drain.
     #[serde(rename = "remaining_ms", with = "millis")]

@@ -27,7 +27,7 @@ use crate::transitions::GroupTransition;
 pub struct Event {
     /// When it happened, in nanoseconds of CLOCK_MONOTONIC.
     pub t_ns: u64,
-    /// The same instant as wall-clock time, in UTC.
+    /// The same instant in UTC.
     #[serde(default)]
     pub time: Timestamp,
     #[serde(flatten)]
@@ -38,13 +38,14 @@ pub struct Event {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "event", rename_all = "snake_case")]
 pub enum EventKind {
-    /// A peer's state changed, or (`from` = `to`) the peer restarted.
+    /// A peer's state changed, or its agent restarted.
     Peer {
         peer: String,
         from: Word<PeerState>,
         to: Word<PeerState>,
         /// Time since the peer's last valid heartbeat.
         silent_ms: u64,
+        /// The same in microseconds.
         silent_us: u64,
         /// The deadtime that the peer advertised.
         deadtime_ms: u64,
@@ -52,13 +53,9 @@ pub enum EventKind {
         #[serde(skip_serializing_if = "Option::is_none")]
         incarnation: Option<u64>,
     },
-    Link {
-        peer: String,
-        link: String,
-        from: Word<LinkState>,
-        to: Word<LinkState>,
-    },
-    /// A late peer is reachable again, so the cause of the heartbeat gap is known.
+    /// The state of a link to a peer changed.
+    Link { peer: String, link: String, from: Word<LinkState>, to: Word<LinkState> },
+    /// A peer's heartbeats resumed after a gap longer than `warntime`.
     Late(HeartbeatGap),
     /// A group's local state or its holder changed.
     Group {
@@ -68,110 +65,128 @@ pub enum EventKind {
         /// The holder, in this node's view.
         #[serde(rename = "owner")]
         holder: Option<String>,
-        /// 0 for none.
+        /// The epoch of the holder's lease; 0 for none.
         epoch: u64,
     },
-    /// A failover or switchover, with its cause. It is repeated with the same `group` and `at` when more is
-    /// known.
+    /// A group moved to another node, was interrupted, or has no holder. The event is repeated with the same
+    /// `group` and `at` when more is known.
     Moved(GroupTransition),
-    /// A split brain has ended: two nodes served the group while they were partitioned.
+    /// A split brain between two nodes without a witness has ended.
     #[serde(rename = "both_served")]
     SplitBrain {
         group: String,
         /// The other node.
         node: String,
+        /// How long both nodes served the group.
         lasted_ms: u64,
     },
-    /// An outage has ended: no node served the group between `from` and `to`.
+    /// A group is served again after downtime.
     Outage {
         group: String,
+        /// The node on which the downtime began.
         from: String,
+        /// The node on which service resumed.
         to: String,
+        /// The downtime.
         lasted_ms: u64,
-        /// Whether that was measured, or is a bound. Absent before 0.5.0.
+        /// Whether that was measured, or is a bound or an estimate. Absent before 0.5.0.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         accuracy: Option<Word<Accuracy>>,
     },
+    /// A VIP changed on this node.
     Address {
         address: String,
+        /// `announced`: by gratuitous ARP. `vanished`: another program removed it. `defended`: against
+        /// another host, at most one event a minute.
         to: Word<AddressChange>,
         group: String,
+        /// The error, or with `defended` the other host's MAC address.
         #[serde(skip_serializing_if = "Option::is_none")]
         reason: Option<String>,
         /// Number of attempts so far, after a failure.
         #[serde(skip_serializing_if = "Option::is_none")]
         attempts: Option<u32>,
     },
-    /// This node won or lost the lease of a group.
+    /// This node acquired or lost the lease of a group.
     Lease {
         group: String,
         to: Word<LeaseChange>,
+        /// Why, as text.
         reason: String,
     },
+    /// The gate of a VIP opened or closed. A drain passes a closed gate.
     Gate {
         address: String,
         to: Word<GateState>,
+        /// Which of the two changed it.
         by: Word<GateActor>,
         #[serde(default)]
         group: String,
     },
-    /// This node's vote for a group.
+    /// This node's vote for a group changed.
     Vote {
         group: String,
-        /// 0 for none.
+        /// The epoch of the vote; 0 for none.
         epoch: u64,
+        /// The node that it votes for; `null` for none.
         candidate: Option<String>,
     },
     /// A network interface of the configuration changed on this node.
     Interface {
         interface: String,
+        /// `up` and `down` follow the carrier. `renewed`: xbeat has set it up again.
         to: Word<InterfaceChange>,
         /// The interface index; 0 if the interface does not exist.
         index: u32,
         /// The receive mode, if the interface carries a link.
         #[serde(rename = "receives", skip_serializing_if = "Option::is_none")]
         receive_mode: Option<String>,
-        /// The gate of its virtual IPs, if it has any: `kernel`, `userspace` or `missing`.
+        /// The gate of its VIPs, if it has any: `kernel`, `userspace` or `missing`.
         #[serde(skip_serializing_if = "Option::is_none")]
         gate: Option<String>,
     },
-    /// A serial line of this node.
+    /// A serial device of this node was opened or lost.
     Line {
         device: String,
         link: String,
         to: Word<LineState>,
+        /// Why it was lost.
         #[serde(skip_serializing_if = "Option::is_none")]
         reason: Option<String>,
     },
-    /// A node that the configuration file does not list.
+    /// An unlisted node joined, or was added, removed or refused; or two hosts have one node's ID.
     Node {
         node: String,
+        /// The node's ID.
         id: u8,
+        /// Any node is `duplicated` while two hosts have its ID, and then `unique` again.
         to: Word<NodeChange>,
+        /// The details, such as why it was refused.
         #[serde(skip_serializing_if = "Option::is_none")]
         reason: Option<String>,
     },
     /// Fencing of a node was requested or has ended, or its fence device changed state.
     Fence {
         node: String,
+        /// `off`: fencing succeeded. `spared`: it was cancelled, because the node returned. `failed`: its
+        /// result is unknown. `unavoidable`: this node cannot remove a VIP that it may not serve. Its
+        /// watchdog resets it; without one, **power it off**.
         to: Word<FenceChange>,
+        /// The details, as text.
         reason: String,
     },
-    /// A ping group.
-    Ping {
-        group: String,
-        from: Word<PingState>,
-        to: Word<PingState>,
-    },
-    /// A BGP session of this node was established or has failed.
+    /// The state of a ping group changed.
+    Ping { group: String, from: Word<PingState>, to: Word<PingState> },
+    /// A BGP session of this node is `established` or `idle`. Failed retries are not reported.
     Bgp {
+        /// The router, as in `bgp` of the status.
         router: String,
         to: Word<SessionState>,
         /// Why it is down or unusable.
         #[serde(skip_serializing_if = "Option::is_none")]
         reason: Option<String>,
     },
-    /// The combined state of a group's services.
+    /// The combined state of a group's services changed.
     Services {
         group: String,
         from: Word<ServicesState>,
@@ -180,6 +195,7 @@ pub enum EventKind {
         #[serde(skip_serializing_if = "Option::is_none")]
         reason: Option<String>,
     },
+    /// A service's state changed.
     Service {
         group: String,
         service: String,
@@ -189,55 +205,60 @@ pub enum EventKind {
         #[serde(skip_serializing_if = "Option::is_none")]
         reason: Option<String>,
     },
-    /// A health check of a group.
+    /// A health check passed or failed.
     Check {
         group: String,
         check: String,
         to: Word<CheckState>,
+        /// Why it failed.
         #[serde(skip_serializing_if = "Option::is_none")]
         reason: Option<String>,
     },
     /// The replication state of a database changed, on this node or on one of its replicas.
-    Database {
-        group: String,
-        service: String,
-        node: String,
-        to: Word<InstanceState>,
-    },
+    Database { group: String, service: String, node: String, to: Word<InstanceState> },
     /// The primary's commit mode changed.
     Commits {
         group: String,
         service: String,
+        /// Commits now wait for a replica (`replicated`), or do not (`alone`).
         to: Word<Commits>,
     },
-    /// A supervised program (`[[program]]`).
+    /// A supervised program (`[[program]]`) started or ended.
     Program {
+        /// The program's command.
         program: String,
         to: Word<ProgramState>,
+        /// Why it ended.
         #[serde(skip_serializing_if = "Option::is_none")]
         reason: Option<String>,
     },
+    /// A hook failed. This event is not passed to hooks.
     Hook {
+        /// The hook's command.
         hook: String,
-        /// `failed`.
+        /// Always `failed`.
         to: String,
+        /// Why it failed.
         reason: String,
     },
-    /// The connection to the etcd that breaks ties in a two-node cluster.
+    /// The etcd that breaks ties in a two-node cluster was reached or lost.
     Etcd {
         to: Word<ConnectionState>,
+        /// Why it was lost.
         #[serde(skip_serializing_if = "Option::is_none")]
         reason: Option<String>,
     },
-    /// The connection to the executor, which runs services, checks, hooks and programs.
+    /// The executor, which runs services, checks, hooks and programs, was reached or lost.
     Executor {
         to: Word<ConnectionState>,
+        /// Why it was lost.
         #[serde(skip_serializing_if = "Option::is_none")]
         reason: Option<String>,
     },
+    /// Maintenance mode, a group's reservation or the reboot lock changed.
     Maintenance {
-        /// With a group: reserved for its holder, so that no other node can take it, or released. Without:
-        /// `on` or `off` for the whole cluster.
+        /// The mode is `on` or `off`. `group` is `reserved` for its holder, or `free` again. `reboots`:
+        /// `node` has the reboot lock. `back`: the lock is free.
         to: Word<MaintenanceChange>,
         #[serde(skip_serializing_if = "Option::is_none")]
         group: Option<String>,
@@ -251,38 +272,45 @@ pub enum EventKind {
     ConnectionsEnded {
         group: String,
         node: String,
+        /// Number of connections that were reset.
         count: u32,
     },
     /// `node` has begun to drain its connections. With an `outcome`, that has ended or was impossible.
     Drain {
         group: String,
         node: String,
+        /// Number of connections that are left on `node`.
         connections: u32,
+        /// How the drain ended; `null` when it begins.
         outcome: Option<Word<DrainOutcome>>,
     },
-    /// Number of long-lived clients that have not reconnected since this node took the group. It is repeated
-    /// when the number changes.
+    /// The number of long-lived clients that have not reconnected since this node took the group changed.
     ClientsMissing {
         group: String,
+        /// Number of missing clients.
         count: u64,
     },
     /// Some clients will get no TCP reset after a failover.
     Connections {
+        /// There are too many connections (`full`), or the firewall drops the packets (`forbidden`).
         to: Word<ConnectionsChange>,
         #[serde(skip_serializing_if = "Option::is_none")]
         group: Option<String>,
+        /// The details, as text.
         reason: String,
     },
+    /// The keys, the configuration or the voters changed.
     Config {
         /// `keys`, `configuration` or `voters`.
         what: String,
-        /// `reloaded`, `refused`, or that a restart will apply it; `differs` from another node's, or `agrees`
-        /// with it again. For `voters`: the current voters and the next change.
+        /// `reloaded` or `refused`; which parts a restart applies; or what happens to removed services. A
+        /// peer's configuration `differs`, or `agrees` again. For `voters`: the voters and the next change.
         to: String,
+        /// The details, such as why it was refused.
         #[serde(skip_serializing_if = "Option::is_none")]
         reason: Option<String>,
     },
-    /// This agent itself.
+    /// An event of this agent itself. It has one of the following forms.
     #[serde(rename = "self")]
     Agent(AgentEvent),
 }
@@ -290,33 +318,41 @@ pub enum EventKind {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged)]
 pub enum AgentEvent {
-    /// A duplicate node uses this node's id; `to` is `rival`.
+    /// Another host uses this node's ID:
     DuplicateNode {
+        /// Always `rival`.
         to: String,
-        /// `None` over a serial line.
+        /// The other host's address; absent over a serial line.
         #[serde(skip_serializing_if = "Option::is_none")]
         address: Option<String>,
         /// The interface or serial link on which its heartbeat arrived.
         #[serde(skip_serializing_if = "Option::is_none")]
         interface: Option<String>,
+        /// The incarnation in its heartbeat.
         incarnation: u64,
     },
-    /// `started`, `resumed`, `restarting`, `stopping`, `leaving` or `ended`.
+    /// The agent's state changed:
     State {
+        /// `started`, `resumed` (after a restart), `restarting`, `stopping` (in maintenance mode), `leaving`
+        /// or `ended`. Or a text: the groups that stop with this node, or a watchdog error.
         to: String,
-        /// The machine's boot id, when the agent has started.
+        /// The host's boot ID, with `started` and `resumed`.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         boot: Option<String>,
     },
+    /// This node gained or lost quorum:
     Quorum {
+        /// Whether it has quorum now.
         quorum: bool,
     },
-    /// The realtime thread woke up late.
+    /// The agent woke up late:
     Late {
+        /// The delay of its realtime thread.
         lateness_us: u64,
     },
-    /// Events were dropped because the reader was too slow.
+    /// Events were lost, because the reader was too slow:
     Missed {
+        /// Number of lost events.
         dropped: u64,
     },
 }

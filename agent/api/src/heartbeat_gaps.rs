@@ -14,11 +14,13 @@ use crate::time::precise;
 #[serde(default)]
 pub struct HeartbeatGap {
     pub node: String,
-    /// `null` if the gap affected all links.
+    /// The affected link; `null` if the gap affected all links.
     pub link: Option<String>,
-    /// When it began, in UTC.
+    /// When the gap began.
     pub at: Timestamp,
+    /// The length of the gap.
     pub lasted_us: u64,
+    /// The `sender` or the `receiver` stalled, the `link` lost heartbeats, or they arrived with a `delay`.
     pub cause: Word<GapCause>,
     /// The node that observed the gap.
     pub receiver: String,
@@ -161,5 +163,6 @@ pub struct Proposal {
 pub struct LateStatus {
     /// Number of minutes in the last hour with a late heartbeat.
     pub minutes: usize,
+    /// The last occurrence, as in the `late` event.
     pub last: HeartbeatGap,
 }

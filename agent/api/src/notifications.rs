@@ -11,6 +11,7 @@ use crate::time::millis;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct DeliveryStatus {
+    /// The mail address or webhook.
     pub to: String,
     /// Number of queued notifications.
     pub waiting: usize,
@@ -25,6 +26,7 @@ pub struct DeliveryStatus {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Alarm {
+    /// An `unserved` group, another problem of a `group` or `node`, or one that is known only `here`.
     pub kind: Word<AlarmKind>,
     /// The name of the group, the node or the local problem.
     pub name: String,

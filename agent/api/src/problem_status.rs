@@ -9,15 +9,19 @@ use crate::states::Word::{self, Known, Other};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ProblemStatus {
+    /// The stable identifier of the problem.
     pub code: Word<Code>,
+    /// How urgent it is. `info` needs no action.
     pub severity: Word<Severity>,
+    /// The node and group that it concerns. With neither, it concerns the whole cluster.
     pub subject: Subject,
     /// The nodes that observe the problem.
     pub reporters: Vec<String>,
-    /// An object with the fields of this code.
+    /// The fields of this code.
     pub details: Value,
+    /// What is wrong, as text.
     pub message: String,
-    /// Empty if there is nothing to do.
+    /// What to do; empty if there is nothing to do.
     pub remedy: String,
     /// The code of the cause that hides this problem in `xbeat status`. That cause is the nearest preceding
     /// entry without `caused_by`.

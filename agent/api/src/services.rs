@@ -15,17 +15,20 @@ use crate::time::{ago, millis};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ServicesStatus {
-    /// Unknown while the executor does not respond.
+    /// The combined state. It is `failed` in backoff after too many failures, `stuck` if a service does not
+    /// stop, and `unknown` while the executor does not respond.
     pub state: Word<ServicesState>,
-    /// Whether services and checks rank this node as high as any other for the group.
+    /// `false` if this node should serve only as a last resort, because its services failed too often or a
+    /// check fails.
     #[serde(rename = "fit")]
     pub is_healthy: bool,
     /// Number of local restarts left before a failover; `null` while unknown.
     pub restarts_left: Option<usize>,
     /// Human-readable problem of the services as a whole, with the remedy.
     pub reason: Option<Sentence>,
-    /// In start order.
+    /// The services, in start order.
     pub list: Vec<ServiceStatus>,
+    /// The health checks.
     pub checks: Vec<CheckStatus>,
 }
 
@@ -51,7 +54,8 @@ impl ServicesStatus {
 pub struct ServiceStatus {
     pub name: String,
     pub state: Word<Phase>,
-    /// Human-readable note on an unusual state, such as a stop outside xbeat, and its consequence.
+    /// A note on outside interference, such as a start on a standby or a package upgrade, or on an address
+    /// where clients are queued.
     pub note: Option<Sentence>,
     /// Number of failures since the agent started.
     pub failures: u64,
@@ -63,10 +67,11 @@ pub struct ServiceStatus {
 #[serde(default)]
 pub struct CheckStatus {
     pub name: String,
+    /// `unknown` where the check does not run.
     pub state: Word<CheckState>,
     #[serde(flatten)]
     pub last: LastFailure,
-    /// A warning about the check itself, with the remedy.
+    /// A suspected mistake in the check itself, with the remedy.
     pub warning: Option<Sentence>,
 }
 
@@ -74,9 +79,9 @@ pub struct CheckStatus {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct LastFailure {
-    /// The reason, as the resource agent or program reported it.
+    /// The last error, as the resource agent or program reported it; `null` if there was none.
     pub failure: Option<String>,
-    /// Time since the failure.
+    /// Time since that error.
     #[serde(rename = "failed_ms", with = "millis")]
     pub failed: Option<Duration>,
 }
@@ -84,7 +89,7 @@ pub struct LastFailure {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ExecutorStatus {
-    /// `null` until the executor has responded.
+    /// The executor's own release; `null` until it has responded.
     pub version: Option<String>,
     /// Human-readable reason why the executor is unreachable.
     #[serde(rename = "obstacle")]
@@ -99,6 +104,7 @@ pub struct ExecutorStatus {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ProgramStatus {
+    /// The program's command.
     pub run: String,
     pub state: Word<ProgramState>,
     /// Number of restarts.
@@ -110,6 +116,7 @@ pub struct ProgramStatus {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct HookStatus {
+    /// The hook's command.
     pub run: String,
     /// Number of its runs whose background processes are still alive.
     pub background: usize,
@@ -119,6 +126,7 @@ pub struct HookStatus {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct EtcdStatus {
+    /// It is never `ordered`.
     pub state: Word<DeviceState>,
     /// The node that last had its vote.
     pub voted_for: Option<String>,
@@ -130,11 +138,13 @@ pub struct EtcdStatus {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct FenceStatus {
-    /// Failed if no level of devices works.
+    /// `unknown` before the first poll, `failed` if no level of devices works, and `ordered` while the node
+    /// is being fenced.
     pub state: Word<DeviceState>,
-    /// The lowest level is tried first.
+    /// Each device, with its last failure.
     pub devices: Vec<DeviceStatus>,
-    /// Why the node cannot rejoin by itself; `null` if it can.
+    /// Why the node stays down: its device reports it off (`found`), powering it on failed (`fenced`), or it
+    /// is cut off from its `disks` until it boots.
     #[serde(rename = "left_off")]
     pub remains_off: Option<Word<OffReason>>,
 }
@@ -142,7 +152,9 @@ pub struct FenceStatus {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct DeviceStatus {
+    /// The fence agent.
     pub agent: String,
+    /// The lowest level is tried first.
     pub level: u8,
     pub state: Word<DeviceState>,
     #[serde(flatten)]

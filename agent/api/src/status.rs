@@ -28,38 +28,48 @@ use crate::voters::Voters;
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Status {
+    /// This node's name.
     pub node: String,
+    /// The cluster's name.
     pub cluster: String,
-    /// Whether this node has quorum, by a majority or by the configured tie-break.
+    /// Whether this node is in a majority, or its `policy` lets it decide alone.
     pub quorum: bool,
-    /// Where the gate runs that blocks virtual IPs which this node may not serve: `kernel` or `userspace`.
+    /// What blocks the VIPs that this node may not serve: the kernel, or only the agent (`userspace`).
     pub gate: Word<GateKind>,
     /// The receive mode of each interface: `native`, `generic`, `tcx` or `socket`.
     pub xdp: BTreeMap<String, String>,
+    /// Every node, including this one.
     pub nodes: Vec<NodeStatus>,
+    /// Every group, in this node's view.
     pub groups: Vec<GroupStatus>,
+    /// The thread that sends heartbeats and decides on failovers.
     pub realtime: Realtime,
-    /// Number of rejected frames by reason. Zero counts are omitted.
+    /// Number of rejected heartbeats by reason. Zero counts are omitted.
     pub rejected: BTreeMap<String, u64>,
     /// The last heartbeat that the kernel rejected, by reason.
     pub last_refused: BTreeMap<String, RefusedStatus>,
     /// Why sending the last heartbeat failed, by link.
     #[serde(default)]
     pub send_failures: BTreeMap<String, String>,
+    /// A number that increases each time this node's agent starts. `xbeat restart` keeps it.
     pub incarnation: u64,
     /// Whether maintenance mode is on.
     pub maintenance: bool,
     /// Whether this node is leaving the cluster.
     pub leaving: bool,
+    /// The release of the running agent.
     pub version: String,
-    /// Dropped packets by address. Addresses without drops are omitted.
+    /// The packets that the gate dropped. VIPs without drops are omitted.
     pub gate_drops: Vec<GateDrops>,
     /// This node's serial lines.
     pub lines: Vec<LineStatus>,
+    /// The agent's process, and its restarts.
     pub process: ProcessStatus,
-    /// This node's network interfaces that the configuration names.
+    /// The interfaces that this node's links and VIPs use.
     pub interfaces: Vec<InterfaceStatus>,
+    /// The ping groups.
     pub pings: Vec<PingStatus>,
+    /// The current voters, and any pending change.
     pub voters: Voters,
     /// The process that runs services, checks, hooks and programs; `null` if it has nothing to run.
     pub executor: Option<ExecutorStatus>,
@@ -70,12 +80,11 @@ pub struct Status {
     /// The text of each root cause in `problem_details` with a severity above `info`. Empty if every group is
     /// served and would survive the next failure.
     pub problems: Vec<String>,
-    /// The commit that the agent was built from; `null` for a debug build.
+    /// The commit that the agent was built from; `null` if unknown, as in a debug build.
     pub commit: Option<String>,
     /// Hooks that have left processes in the background.
     pub hooks: Vec<HookStatus>,
-    /// Human-readable warning about the groups that a clean stop of this node would leave unserved; `null` if
-    /// other nodes can take over.
+    /// Which groups would be down if this node stopped, and why; `null` if other nodes can take over.
     pub stop_warning: Option<String>,
     /// The node that requests or holds the reboot lock, in this node's view. It keeps the lock until it has
     /// rejoined.
@@ -83,9 +92,9 @@ pub struct Status {
     pub reboot_lock: Option<String>,
     /// The problems that trigger notifications.
     pub alarms: Vec<Alarm>,
-    /// The delivery status of this node's notifications.
+    /// The delivery status of each `[[notice]]` on this node.
     pub notices: Vec<DeliveryStatus>,
-    /// The commands in each of `problems`, in the same order.
+    /// The suggested commands for each entry of `problems`, in the same order.
     pub commands: Vec<Vec<CommandStatus>>,
     /// Every problem with its code, the most severe cause first, each followed by its effects.
     pub problem_details: Vec<ProblemStatus>,
@@ -110,8 +119,9 @@ pub struct Status {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct CommandStatus {
+    /// A shell command. Names in it are quoted, and nothing comes from a program's output or a file.
     pub command: String,
-    /// The nodes on which to run it. Empty if the operator must choose one, as the problem describes.
+    /// Run it on each of these. If there are none, the problem explains how to choose one.
     pub nodes: Vec<String>,
 }
 
@@ -161,16 +171,18 @@ impl Status {
 #[serde(default)]
 pub struct NodeStatus {
     pub name: String,
-    /// This node itself is `up` or `leaving`.
+    /// `unknown` until its first heartbeat, and `late` once it is silent for `warntime`. This node itself is
+    /// `up` or `leaving`.
     pub state: Word<PeerState>,
     /// Whether it votes and never serves.
     pub witness: bool,
-    /// 0 if no heartbeat has arrived yet.
+    /// The incarnation of its agent; 0 if no heartbeat has arrived yet.
     pub incarnation: u64,
-    /// Time since its last valid heartbeat; 0 for this node.
+    /// Time since its last valid heartbeat; 0 for this node, and `null` if there was none.
     #[serde(rename = "last_heard_ms", with = "millis")]
     pub last_seen: Option<Duration>,
-    /// The deadtime in force: the time of silence after which it counts as dead. `null` until it has been seen.
+    /// Its deadtime in force, which `max_deadtime` or a restart may have lengthened; `null` if it was never
+    /// seen.
     #[serde(rename = "deadtime_ms", with = "millis", default)]
     pub deadtime: Option<Duration>,
     /// The links that this node shares with it; none for this node itself.
@@ -183,23 +195,24 @@ pub struct NodeStatus {
     pub differs: Vec<String>,
     /// Whether its last heartbeat was delayed by a deadtime or more. Such heartbeats are ignored.
     pub delayed: bool,
-    /// Whether the node reports this one as dead, so heartbeats pass in one direction only.
+    /// Whether it considers this node dead, because it receives no heartbeats from it.
     #[serde(rename = "deaf", default)]
     pub considers_us_dead: bool,
     /// Set while a new report of its problems is in transit.
     #[serde(skip)]
     pub is_reporting: bool,
-    /// Its fence devices; `null` if it has none.
+    /// Its fence devices; `null` if it has none. For this node, it is set only while a device denies it its
+    /// disks.
     pub fence: Option<FenceStatus>,
-    /// The release of xbeat that it runs; `null` until it has reported one.
+    /// The release that it runs; `null` until it has reported one, which takes up to a second.
     pub version: Option<String>,
     /// Whether the node was stopped cleanly, and serves nothing.
     #[serde(default)]
     pub stopped: bool,
-    /// The effect on each group if this node stopped now. Empty if nothing would change.
+    /// Each group that would be affected if it stopped now.
     #[serde(rename = "if_stops", default)]
     pub stop_impacts: Vec<StopImpact>,
-    /// Absent unless it was late in the last hour.
+    /// Its late heartbeats. Absent unless it was late in the last hour.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub late: Option<LateStatus>,
     /// The newest release in the cluster, if this node has been running an older one for a long time.
@@ -227,7 +240,9 @@ pub struct StopImpact {
 /// A heartbeat that the kernel rejected.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct RefusedStatus {
+    /// The source address.
     pub sender: String,
+    /// Time since it arrived.
     #[serde(rename = "ago_ms", with = "millis")]
     pub ago: Option<Duration>,
     /// The node that has the sender's address on a link; `null` if the configuration names none.
@@ -240,9 +255,10 @@ pub struct LinkStatus {
     /// Kind and interface, as `ucast:eth0`.
     pub link: String,
     pub state: Word<LinkState>,
+    /// The round-trip time; `null` until measured.
     #[serde(rename = "rtt_us", with = "micros")]
     pub rtt: Option<Duration>,
-    /// Heartbeats lost, as a fraction of those sent.
+    /// The fraction of heartbeats lost in the last 8 s, or since the link was last dead.
     pub loss: f64,
     /// The destination UDP port of heartbeats; `null` on a serial line.
     #[serde(default)]
@@ -255,29 +271,30 @@ pub struct GroupStatus {
     pub name: String,
     /// The state on this node.
     pub state: Word<GroupState>,
-    /// The holder, in this node's view.
+    /// The holder, in this node's view; `null` if there is none.
     #[serde(rename = "owner")]
     pub holder: Option<String>,
-    /// 0 for none.
+    /// The epoch of the holder's lease; 0 for none.
     pub epoch: u64,
-    /// Remaining time of this node's lease. It is also `null` while the group is reserved for this node,
-    /// because the lease does not expire then.
+    /// Time until this node's lease expires. It is `null` on other nodes than the holder, and while the group
+    /// is reserved in maintenance mode.
     #[serde(rename = "lease_ms", with = "millis")]
     pub lease: Option<Duration>,
-    /// The virtual IPs, with their prefix lengths.
+    /// The VIPs, with their prefix lengths.
     pub addresses: Vec<String>,
     /// Human-readable reason why this node does not serve the group.
     pub reason: Option<String>,
-    /// The nodes known to vote for this node's candidate.
+    /// The nodes known to vote as this node does.
     pub votes: Vec<String>,
     /// Nodes that serve the group only as a last resort: they are on standby, or it has just failed there.
     pub standby: Vec<String>,
-    /// Whether `xbeat takeover` pinned the group to its current holder.
+    /// Whether `xbeat takeover` or `xbeat switchover` placed the group, so that it does not fail back.
     #[serde(rename = "taken_over")]
     pub is_pinned: bool,
-    /// Addresses that are not served, because another node may serve them as part of another group.
+    /// VIPs that are withheld because the configurations differ, and another node may have them in another
+    /// group.
     pub waiting: Vec<String>,
-    /// Nodes that may still run the exclusive services. This node holds the group, and waits for them.
+    /// On the holder: nodes that may still run the exclusive services, and for which it waits.
     pub may_run: Vec<String>,
     /// Nodes that are not cleanly stopped, because a resource of the group is in use there outside xbeat.
     #[serde(skip)]
@@ -291,17 +308,18 @@ pub struct GroupStatus {
     /// In maintenance mode: the node for which this one has reserved the group, so that no other can take it.
     #[serde(rename = "reserved")]
     pub reserved_for: Option<String>,
-    /// The services and checks; `null` if this node has none for the group.
+    /// This node's services and checks; `null` if it has none for the group.
     pub services: Option<ServicesStatus>,
-    /// Nodes that could take over now if the holder failed: no obstacle is known.
+    /// Nodes that could take over immediately, with all VIPs and no known obstacle.
     pub ready: Vec<String>,
-    /// Nodes that would be tried too, although a problem says that clients would miss something there.
+    /// Nodes that would be tried too, despite a known obstacle.
     pub doubtful: Vec<String>,
-    /// The machine-readable form of `reason`.
+    /// A stable identifier for `reason`.
     pub reason_code: Option<Word<Reason>>,
-    /// The holder's progress. Clients are served only in `serving`. `null` without a holder.
+    /// The holder's state; `null` without a holder. Clients are served only in `serving`. In `waiting`, the
+    /// services may still run on another node. In `stuck`, a service does not stop.
     pub progress: Option<Word<Progress>>,
-    /// Time since this node first observed that progress.
+    /// How long this node has seen that `progress`.
     #[serde(rename = "progress_ms", with = "millis")]
     pub progress_time: Option<Duration>,
     /// Other nodes on which the group fails, so that they serve it only as a last resort.
@@ -312,13 +330,13 @@ pub struct GroupStatus {
     /// A past split brain: two nodes served the group while they were partitioned.
     #[serde(rename = "both_served")]
     pub split_brain: Option<SplitBrainStatus>,
-    /// The last failover, switchover or interruption.
+    /// The last failover, switchover or interruption, as in the `moved` event.
     #[serde(rename = "last_move")]
     pub last_transition: Option<GroupTransition>,
-    /// Time since `last_transition`.
+    /// Time since `last_move`.
     #[serde(rename = "last_move_ms", with = "millis")]
     pub last_transition_time: Option<Duration>,
-    /// Number of client connections to the holder; absent while unknown.
+    /// Number of client TCP connections to the holder; absent while unknown.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub connections: Option<u64>,
     /// The group's `probe_port`; absent without one.
@@ -329,14 +347,14 @@ pub struct GroupStatus {
     /// The peers' reports on the group. Peers without problems are omitted.
     #[serde(rename = "remarks")]
     pub peer_reports: Vec<PeerReportStatus>,
-    /// Addresses that this node cannot add. It serves the group without them, or would.
+    /// VIPs that this node cannot add. It serves the group without them, or would.
     pub missing: Vec<MissingAddress>,
-    /// Addresses that another node's configuration lacks. That node serves the group without them, or would.
+    /// VIPs that another node's configuration lacks. That node serves the group without them, or would.
     pub unlisted: Vec<UnlistedAddress>,
     /// Human-readable failures of this node's reachability probes of the group.
     #[serde(rename = "outside")]
     pub probe_failures: Vec<String>,
-    /// Number of long-lived clients that have not reconnected since this node took the group.
+    /// On the holder: number of long-lived clients that have not reconnected since it took the group.
     pub missing_clients: u64,
     /// The group's `alert_missing_clients`.
     #[serde(skip)]
@@ -356,10 +374,10 @@ pub struct GroupStatus {
     /// The nodes that rank lower because of a fault, the healthiest first. Absent if there are none.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub health: Vec<NodeHealth>,
-    /// The running drain, or else the last one that this process took part in.
+    /// The running drain, or else the last one since the agent started.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub drain: Option<DrainStatus>,
-    /// Whether this node's standby lasts across restarts. Absent if it does not.
+    /// `true` after `xbeat standby --keep` on this node; otherwise absent.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub standby_kept: bool,
 }
@@ -369,7 +387,7 @@ pub struct GroupStatus {
 #[serde(default)]
 pub struct NodeHealth {
     pub node: String,
-    /// The worst first.
+    /// Its faults, the worst first.
     pub faults: Vec<Word<Fault>>,
     /// The total weight of the failing checks.
     pub failed_weight: u16,
@@ -431,7 +449,7 @@ pub struct PeerReportStatus {
     /// Warnings.
     #[serde(rename = "caveats")]
     pub warnings: Vec<String>,
-    /// Failed probes, as in [`GroupStatus::probe_failures`].
+    /// Its failed reachability probes.
     #[serde(rename = "outside")]
     pub probe_failures: Vec<String>,
 }
@@ -439,6 +457,7 @@ pub struct PeerReportStatus {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SplitBrainStatus {
+    /// How long both nodes served the group.
     #[serde(rename = "lasted_ms", with = "millis")]
     pub lasted: Option<Duration>,
     /// Time since it ended.
@@ -448,7 +467,9 @@ pub struct SplitBrainStatus {
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Realtime {
+    /// Its scheduling policy.
     pub scheduling: Word<SchedulingClass>,
+    /// Whether the agent's memory is locked.
     pub memory_locked: bool,
     /// Maximum wake-up latency of the realtime thread.
     pub lateness_max_us: u64,
@@ -458,7 +479,9 @@ pub struct Realtime {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GateDrops {
     pub address: String,
+    /// Number of dropped packets to the VIP.
     pub ingress: u64,
+    /// Number of dropped packets from the VIP.
     pub egress: u64,
 }
 
@@ -471,21 +494,22 @@ pub struct LineStatus {
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct ProcessStatus {
-    /// Unchanged by `xbeat restart`.
+    /// The process ID, which `xbeat restart` does not change.
     pub pid: u32,
     /// Start time in CLOCK_MONOTONIC. A restart changes it.
     pub started_ns: u64,
-    /// Number of consecutive restarts that kept the agent's state.
+    /// Number of in-place restarts since the last cold start.
     pub restarts: u64,
     /// `carried` if the process started from the previous one's state, otherwise `fresh`.
     #[serde(rename = "begun")]
     pub start_mode: String,
-    /// Why it rejected that state.
+    /// Why the saved state was not used.
     pub reason: Option<String>,
     /// Time between the previous process's last heartbeat and this one's first.
     pub pause_us: Option<u64>,
-    /// Number of aborted restarts. `failure` has the reason for the last one.
+    /// Number of aborted restarts.
     pub failures: u64,
+    /// The error of the last aborted restart.
     pub failure: Option<String>,
     /// Why it cannot write to its `state_dir`.
     #[serde(default)]
@@ -511,19 +535,20 @@ pub struct ModifiedFile {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InterfaceStatus {
     pub name: String,
+    /// `down` is administratively down, or without a carrier.
     pub state: Word<InterfaceState>,
-    /// `null` if the interface does not exist.
+    /// The interface index; `null` if the interface does not exist.
     pub index: Option<u32>,
-    /// The receive mode, as in [`Status::xdp`]; `null` if the interface does not exist or carries no link.
+    /// The receive mode, as in `xdp`; `null` if the interface does not exist or carries no link.
     #[serde(rename = "receives")]
     pub receive_mode: Option<String>,
-    /// The reason for that mode: see `docs/status.md`. Absent before 0.4.0.
+    /// The reason for that mode: `configured`, `default`, `inherited` (from an earlier agent), `occupied` (by
+    /// another XDP program), `refused`, `no_ethernet`, `any_interface` (routed) or `no_bpf`.
     #[serde(rename = "receives_reason", default)]
     pub receive_mode_reason: Option<String>,
-    /// The gate of its virtual IPs: `kernel`, `userspace` or `missing`. With `missing`, none is served.
-    /// `null` if it has no virtual IPs.
+    /// The gate of its VIPs: `kernel`, `userspace`, or `missing` (none is served); `null` without a VIP.
     pub gate: Option<String>,
-    /// The links that work on it.
+    /// The links that are usable on it.
     pub links: Vec<String>,
     /// Whether it is administratively down, as opposed to having no carrier.
     #[serde(rename = "set_down", default)]
@@ -543,6 +568,7 @@ pub struct PingStatus {
     /// Time since any target last replied.
     #[serde(rename = "last_reply_ms", with = "millis")]
     pub last_reply: Option<Duration>,
+    /// The hosts that are pinged.
     pub targets: Vec<TargetStatus>,
     /// Time added to this node's deadtime because this group breaks ties and replies slowly.
     #[serde(default)]
@@ -556,6 +582,7 @@ pub struct PingStatus {
 pub struct TargetStatus {
     pub address: String,
     pub state: Word<PingState>,
+    /// The last round-trip time; `null` before the first reply.
     #[serde(rename = "rtt_us", with = "micros")]
     pub rtt: Option<Duration>,
 }

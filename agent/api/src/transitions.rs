@@ -23,17 +23,18 @@ pub struct GroupTransition {
     pub from: String,
     /// The new holder; `null` while there is none. Equal to `from` if the group was only interrupted.
     pub to: Option<String>,
-    /// When `from` lost the group, in UTC.
+    /// When `from` lost the group.
     pub at: Timestamp,
     /// The epoch of the lease that ended; 0 if unknown.
     pub epoch: u64,
+    /// A stable identifier for `why`.
     pub cause: Word<Cause>,
     /// Human-readable cause.
     pub why: String,
     /// The downtime; `null` while unknown.
     #[serde(rename = "outage_ms", with = "millis")]
     pub outage: Option<Duration>,
-    /// Whether the downtime was measured, or is a bound; `null` while unknown. Absent before 0.5.0.
+    /// Whether the downtime was measured, or is a bound or an estimate; `null` while unknown.
     #[serde(rename = "outage_accuracy")]
     pub accuracy: Option<Word<Accuracy>>,
 }

@@ -9,6 +9,7 @@ pub struct Voters {
     /// The version of the voter set, starting at 1. It is 0 while this node knows no voters, and then it
     /// serves nothing.
     pub number: u16,
+    /// The nodes that vote.
     pub names: Vec<String>,
     /// The next change: `+NAME` or `-NAME`.
     #[serde(skip_serializing_if = "Option::is_none")]

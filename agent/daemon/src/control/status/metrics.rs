@@ -1,7 +1,7 @@
 //! Renders `/metrics` in OpenMetrics text format.
 //!
 //! Every reason and state label is always exported, so that an alert never has to wait for a series to
-//! appear. docs/metrics.md lists the metric names, which are never removed or changed.
+//! appear. docs/metrics.md is generated from this file. Metric names are never removed or changed.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -32,8 +32,8 @@ use crate::control::status::inputs::{AgentInfo, StatusInputs};
 
 /// All metrics in output order, each with its name (without the `xbeat_` prefix), type and help text.
 const METRICS: [(&str, MetricType, &str); 92] = [
-    ("heartbeats_sent", Counter, "Frames passed to the kernel, one per destination"),
-    ("heartbeats_send_failed", Counter, "Frames that the kernel refused to send"),
+    ("heartbeats_sent", Counter, "Heartbeats passed to the kernel, one per destination"),
+    ("heartbeats_send_failed", Counter, "Heartbeats that the kernel refused to send"),
     ("heartbeats_received", Counter, "Heartbeats newer than all received before"),
     ("heartbeats_copies", Counter, "Duplicate heartbeats from another link, or reordered ones"),
     ("news", Counter, "Heartbeats with a state change that woke the agent"),
@@ -46,7 +46,7 @@ const METRICS: [(&str, MetricType, &str); 92] = [
     (
         "gate_dropped",
         Counter,
-        "Packets that the kernel's gate dropped because this node may not serve their virtual IP",
+        "Packets to (ingress) and from (egress) the virtual IP that the kernel's gate dropped",
     ),
     ("peer_state", Gauge, "1 for the state that the peer is in"),
     ("peer_last_heard_age_seconds", Gauge, "Time since the newest valid heartbeat; absent before the first"),
@@ -58,19 +58,23 @@ const METRICS: [(&str, MetricType, &str); 92] = [
         "Always 1, with the version of xbeat that the peer runs; absent until it has reported it",
     ),
     ("link_state", Gauge, "1 for the state that the link to the peer is in"),
-    ("link_loss_ratio", Gauge, "Fraction of heartbeats lost on the link since the peer last started"),
+    (
+        "link_loss_ratio",
+        Gauge,
+        "Fraction of heartbeats lost in the last 8 s, or since the link was last dead",
+    ),
     (
         "link_usable",
         Gauge,
         "1 when this node can send on the link, 0 without its interface or a socket on it",
     ),
-    ("link_rtt_seconds", Gauge, "Round trip on the link; absent until measured"),
+    ("link_rtt_seconds", Gauge, "Round-trip time on the link; absent until measured"),
     ("serial_open", Gauge, "1 while the device is open"),
-    ("serial_bytes", Counter, "Bytes transferred on the serial line"),
+    ("serial_bytes", Counter, "Bytes received and sent on the serial line"),
     ("serial_frames", Counter, "Frames transferred on the serial line, including forwarded ones"),
     ("serial_forwarded", Counter, "Heartbeats of other nodes that were forwarded over the line"),
-    ("serial_returned", Counter, "Own heartbeats that came back on the line"),
-    ("serial_noise", Counter, "Frames read from the line that are not heartbeats"),
+    ("serial_returned", Counter, "Own heartbeats that came back; a high count indicates a loopback"),
+    ("serial_noise", Counter, "Corrupt frames, or other input that is not a heartbeat"),
     ("serial_overlong", Counter, "Input between two delimiters that is longer than any frame"),
     (
         "serial_dropped",
@@ -81,7 +85,7 @@ const METRICS: [(&str, MetricType, &str); 92] = [
     ("bgp_session_up", Gauge, "1 while the BGP session with the router is established and usable"),
     ("bgp_routes", Gauge, "Routes that this node announces to the router"),
     ("bgp_sessions_established", Counter, "Times that the BGP session with the router was established"),
-    ("problem", Gauge, "How many problems have the code, as `problem_details` of the status lists them"),
+    ("problem", Gauge, "Number of problems with this code, including those that a root cause hides"),
     ("group_state", Gauge, "1 for the state that the group is in on this node"),
     ("group_owner", Gauge, "1 for the node that holds the group in this node's view"),
     ("group_served", Gauge, "1 when clients are served, by any node; absent while this node cannot know it"),
@@ -102,7 +106,7 @@ const METRICS: [(&str, MetricType, &str); 92] = [
     (
         "connections",
         Gauge,
-        "Client connections to the group's holder that this node knows of; absent if unknown",
+        "Client TCP connections to the group's holder that this node knows of; absent if unknown",
     ),
     (
         "drain_connections",
@@ -110,7 +114,7 @@ const METRICS: [(&str, MetricType, &str); 92] = [
         "Connections that are left on the draining node; absent without a running drain",
     ),
     ("drains", Counter, "Drains of this node that have ended or could not begin, by outcome"),
-    ("connections_ended", Counter, "Client connections that this node has reset"),
+    ("connections_ended", Counter, "Stale client connections that this node has reset"),
     (
         "clients_missing",
         Gauge,
@@ -118,16 +122,20 @@ const METRICS: [(&str, MetricType, &str); 92] = [
     ),
     ("group_lease_seconds", Gauge, "Remaining time of this node's lease; absent without one"),
     ("group_services_state", Gauge, "1 for the combined state of the group's services on this node"),
-    ("group_fit", Gauge, "1 when services and checks let this node serve the group as well as any other"),
+    ("group_fit", Gauge, "0 if its services or checks let this node serve the group only as a last resort"),
     ("group_restarts_left", Gauge, "Remaining local restarts before a service failure causes a failover"),
     ("service_state", Gauge, "1 for the state that the service is in on this node"),
-    ("service_failures", Counter, "Failures of the service on this node"),
+    ("service_failures", Counter, "Failures of the service on this node since the agent started"),
     (
         "database_replica_follows",
         Gauge,
-        "1 when the replica follows the primary, which this node is; absent elsewhere",
+        "On the primary: 1 when the replica is replicating; absent on other nodes",
     ),
-    ("database_replica_lag_bytes", Gauge, "Replication lag in bytes; absent unless the replica is connected"),
+    (
+        "database_replica_lag_bytes",
+        Gauge,
+        "Replication lag; absent for MariaDB, MySQL and disconnected replicas",
+    ),
     (
         "database_replica_lag_seconds",
         Gauge,
@@ -138,17 +146,17 @@ const METRICS: [(&str, MetricType, &str); 92] = [
         Gauge,
         "Time that a MariaDB or MySQL replica needs to apply what it has received",
     ),
-    ("database_copying", Gauge, "1 while this node copies the whole database from the primary"),
-    ("database_copied_ratio", Gauge, "Completed fraction of the copy; absent if unknown"),
+    ("database_copying", Gauge, "1 while this node clones the primary"),
+    ("database_copied_ratio", Gauge, "Completed fraction of the clone; absent if unknown"),
     ("check_passes", Gauge, "1 when the health check passes; absent where it does not run"),
     ("program_running", Gauge, "1 while the helper program runs"),
     ("program_restarts", Counter, "Restarts of the helper program"),
     ("notices_waiting", Gauge, "Notifications that have not been delivered yet"),
-    ("fence_ready", Gauge, "1 when a fence device can fence the node; absent without one"),
+    ("fence_ready", Gauge, "1 when a fence device can fence the peer; absent without one"),
     ("etcd_up", Gauge, "1 when the etcd that breaks the tie of two nodes answers; absent without one"),
     ("executor_up", Gauge, "1 when the executor answers; absent without anything for it to run"),
     ("ping_up", Gauge, "1 when the ping group is reached"),
-    ("ping_rtt_seconds", Gauge, "Newest round trip to the target; absent before its first answer"),
+    ("ping_rtt_seconds", Gauge, "Last round-trip time to the target; absent before its first reply"),
     ("ping_sent", Counter, "Echo requests sent"),
     ("ping_received", Counter, "Valid echo replies"),
     ("ping_failed", Counter, "Echo requests that the kernel refused to send"),
@@ -159,14 +167,14 @@ const METRICS: [(&str, MetricType, &str); 92] = [
         "The deadtime in force for this node, which `max_deadtime` may have lengthened",
     ),
     ("ping_ignored", Counter, "Ignored echo replies: foreign, duplicate, or too late"),
-    ("build_info", Gauge, "Always 1, with the version and the commit of the agent"),
+    ("build_info", Gauge, "Always 1, with the version and the commit of the agent; the commit may be empty"),
     (
         "executor_build_info",
         Gauge,
         "Always 1, with the version and the commit of the executor; absent before it has answered",
     ),
     ("quorum", Gauge, "1 when this node has quorum"),
-    ("maintenance", Gauge, "1 when decisions are suspended"),
+    ("maintenance", Gauge, "1 in maintenance mode"),
     ("joined_nodes", Gauge, "Nodes that joined without being listed in the configuration file"),
     (
         "gate_kernel",
@@ -180,10 +188,10 @@ const METRICS: [(&str, MetricType, &str); 92] = [
     ("heartbeats_undecodable", Counter, "Authentic heartbeats that this version cannot decode"),
     ("receive_wakeups", Counter, "Wake-ups caused by a state change in a heartbeat, or by a socket"),
     ("dropped_messages", Counter, "Messages between threads that found their queue full"),
-    ("rival_heartbeats", Counter, "Heartbeats with this node's id that it has not sent"),
+    ("rival_heartbeats", Counter, "Heartbeats with this node's ID from another host"),
     ("announcements_failed", Counter, "Gratuitous ARPs and unsolicited NAs that the kernel refused to send"),
     ("restart_pause_seconds", Gauge, "Time from the old process's last heartbeat to the first of this one"),
-    ("restarts", Gauge, "Consecutive restarts that kept the agent's state"),
+    ("restarts", Gauge, "In-place restarts since the last cold start"),
     ("restarts_given_up", Gauge, "Restarts that were aborted; the old process continued"),
     ("wakeup_lateness_seconds", Histogram, "Delay between the realtime thread's timer and its wake-up"),
     (
@@ -194,7 +202,7 @@ const METRICS: [(&str, MetricType, &str); 92] = [
     (
         "takeover_duration_seconds",
         Histogram,
-        "Time from the decision to adding the virtual IP, and from then to its gratuitous ARP",
+        "Time from the decision until the virtual IP is added (address), and from then to its ARP (announce)",
     ),
 ];
 
