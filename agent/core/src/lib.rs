@@ -18,12 +18,12 @@
 //! # Layers
 //!
 //! Each module uses only those below it. Comments that implement a protocol rule start with the rule's name: search for
-//! `*Promise*` to find all parts of that rule. docs/safety.md describes the protocol.
+//! `*Promise*` to find all parts of that rule. docs/internals/proofs.md describes the protocol.
 //!
 //! | module | contents |
 //! |---|---|
-//! | `replication` | the database controller: promotion, demotion, resync. The realtime thread never calls it |
-//! | `reports` | the reports that nodes exchange, and the history that follows from them. Nor does it call this one |
+//! | `reports` | the reports that nodes exchange, and the history that follows from them. The realtime thread never calls it |
+//! | `replication` | the database controller: promotion, demotion, resync. Nor does it call this one |
 //! | `node` | event handling, sending and receiving heartbeats, and passing the state to the next process at a restart |
 //! | `operator` | operator commands and their completion |
 //! | `groups` | connects each group's placement, lease and resources |

@@ -214,6 +214,7 @@ fn config(nodes: u8) -> Option<Config> {
         reachtime: Duration::from_secs(5),
         persistent: PersistentNodeState::default(),
         left_open: GroupSet::EMPTY,
+        logged_epoch: 0,
         kept_standby: GroupSet::EMPTY,
         preparation: agent_core::config::Preparation::NONE,
         serial_links: agent_common::LinkSet::EMPTY,

@@ -447,7 +447,7 @@ pub const MUTATIONS: &[Rule] = &[
         "a vote that is reserved goes to another node",
         &[(
             "lease/idle.rs",
-            "reserved_for.is_none_or(|only| only == *node) && sync_set.allows(*node)",
+            "reserved_for.is_none_or(|only| only == *node) && sync_set.admits(*node)",
             "BROKEN || OLD",
         )],
     ),
@@ -790,6 +790,16 @@ pub const MUTATIONS: &[Rule] = &[
 
 /// The bugs that the search has found. Each patch reverts a fix.
 pub const REGRESSIONS: &[Rule] = &[
+    rule(
+        "restart-forgets-slew",
+        "after a restart, no timer frees a vote that a slewed clock has prolonged",
+        &[("base/settings.rs", "handover.slew.worst_ppm", "if BROKEN { 0 } else { OLD }")],
+    ),
+    rule(
+        "vote-by-unsaved-sync-set",
+        "a node votes by a sync set that a restart makes it forget",
+        &[("lease/sync_set.rs", "!self.excluded_on_disk.contains(node)", "(BROKEN || OLD)")],
+    ),
     rule(
         "redis-yield-not-retried",
         "a restarted Redis yields to a newer replica that no voter would elect",

@@ -16,7 +16,7 @@ use super::world::World;
 const REPORT_LIFETIME: u64 = 30_000 * MS;
 /// Number of deadtimes for which the settled cluster is watched.
 const WATCHED_DEADTIMES: u64 = 60;
-/// Number of deadtimes for which a copy of a holder's memory may serve beside another host (docs/safety.md).
+/// Number of deadtimes for which a copy of a holder's memory may serve beside another host (docs/internals/proofs.md).
 const OVERLAP_DEADTIMES: u64 = 10;
 
 impl World {

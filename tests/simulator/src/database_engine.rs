@@ -475,8 +475,10 @@ impl World {
         let newest = self.database(node, group).newest;
         let acknowledged_write = self.history.acknowledged[group];
         if !self.history.contains(newest, acknowledged_write) && !self.accept_loss(node, group, true) {
+            let position = self.history.position(newest, usize::MAX);
+            let watermark = &self.database(node, group).custody.watermarks.newest;
             let text = format!(
-                "node {node} is promoted in group {group} without the acknowledged write {acknowledged_write}"
+                "node {node} is promoted in group {group} without the acknowledged write {acknowledged_write}, at {position:?}; it knows {watermark:?}"
             );
             return self.violate(Invariant::DataLoss, text);
         }

@@ -148,6 +148,11 @@ impl Kernel {
         kernel
     }
 
+    /// Returns the incarnation of `peer` that the replay window accepts, and its highest sequence number.
+    pub(super) fn window_top(&self, peer: usize) -> (u64, u64) {
+        (self.peers[peer].incarnation, self.peers[peer].top)
+    }
+
     /// Resets the slots and replay windows, as reloading the eBPF program does. The gates stay. The ground
     /// truth continues from the peers in the state that a restart has preserved.
     pub(super) fn reset_maps(&mut self, handover: &[PeerRecord]) {

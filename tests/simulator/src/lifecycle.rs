@@ -59,6 +59,8 @@ impl World {
         }
         let resets_maps = self.noise.hosts.chance(700);
         let (now, generation) = (self.now, self.plan.generation);
+        let logged_epoch =
+            self.reporting.as_ref().map_or(0, |reporting| reporting.remains[index].highest_epoch());
         let machine = &mut self.machines[index];
         machine.is_up = true;
         machine.process += 1;
@@ -68,6 +70,7 @@ impl World {
         config.quorum.membership = machine.membership;
         config.persistent = machine.stored.clone();
         config.left_open = left_open;
+        config.logged_epoch = logged_epoch;
         config.wall_ms_at_zero = machine.wall_ms_at_zero;
         load_timing(machine, &mut config);
         config.seed = self.noise.hosts.next();

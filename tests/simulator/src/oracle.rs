@@ -368,6 +368,15 @@ impl Oracle {
         self.has_mixed_lives[index]
     }
 
+    /// Returns whether `observer` rejects `peer` because of a heartbeat from the first use of a reused incarnation.
+    pub(super) fn rejects_second_life(&self, observer: &Machine, peer: usize) -> bool {
+        let SentHeartbeats { incarnation, log, .. } = &self.sent[peer];
+        let (accepted, top) = observer.kernel.window_top(peer);
+        self.reused_incarnation[peer]
+            && accepted == *incarnation
+            && log.last().is_some_and(|(seq, ..)| *seq < top)
+    }
+
     /// Records that the clock of `node` is slewed by `ppm` from now on, and that its agent knows.
     pub(super) fn record_slew(&mut self, node: u8, ppm: i64) {
         self.sent[usize::from(node)].slew(ppm.unsigned_abs());

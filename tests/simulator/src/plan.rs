@@ -429,6 +429,7 @@ impl Plan {
             fencing: self.fencing(),
             persistent: PersistentNodeState::default(),
             left_open: GroupSet::EMPTY,
+            logged_epoch: 0,
             kept_standby: GroupSet::EMPTY,
             preparation: agent_core::config::Preparation::NONE,
             serial_links: LinkSet::EMPTY,

@@ -166,7 +166,14 @@ impl World {
             self.machines[usize::from(to)].databases[group].newest,
             self.history.acknowledged[group],
         );
-        self.database(to, group).custody.is_reverted &= !is_complete;
+        let database = &mut self.machines[usize::from(to)].databases[group];
+        database.custody.is_reverted &= !is_complete;
+        // The watermark trails the writes. A reverted replica that has reached it is like one that has just lost the rest.
+        database.has_lost_writes |= database.custody.is_reverted
+            && !self
+                .history
+                .position(database.newest, usize::MAX)
+                .lacks(&database.custody.watermarks.newest.position);
         self.confirm(to, from, group, false);
     }
 

@@ -52,6 +52,12 @@ pub(super) struct Service {
     pub(super) closed_at: Option<WallTime>,
 }
 
+impl Remains {
+    pub(super) fn highest_epoch(&self) -> u64 {
+        self.log.iter().flatten().map(|fact| fact.lease.epoch).max().unwrap_or(0)
+    }
+}
+
 impl Reporting {
     pub(super) fn new() -> Self {
         Self {
@@ -84,6 +90,13 @@ impl Process {
         entries.retain(|entry| entry.kind != EntryKind::ShortInterruption);
         entries.sort_by_key(|entry| entry.at);
         entries.split_off(entries.len().saturating_sub(HISTORY_MAX))
+    }
+
+    /// Returns the facts about a group that `other` lacks.
+    pub(super) fn facts_beyond(&self, other: &Self, group: usize) -> Vec<&Fact> {
+        let name = group.to_string();
+        let is_shared = |fact: &&Fact| other.reports.facts(&name).iter().any(|known| known == *fact);
+        self.reports.facts(&name).iter().filter(|fact| !is_shared(fact)).collect()
     }
 
     /// Returns what the event log says about a group.

@@ -258,7 +258,7 @@ impl World {
 
     /// Returns the true downtime between the two nodes of an entry. After the nodes have lost their state, epochs
     /// can recur or go backwards. So the entry's time also identifies a move, and the shortest that fits counts.
-    /// They do so too if a node's clock is behind after a reboot. The history then mixes its leases up (docs/failures.md).
+    /// They do so too if a node's clock is behind after a reboot. The history then mixes its leases up (docs/internals/thresholds.md).
     pub(super) fn true_downtime(&self, group: usize, entry: &Entry) -> Option<Duration> {
         let services = &self.reporting.as_ref()?.services[group];
         let own = services.iter().filter(|service| service.node.to_string() == entry.from);
@@ -320,8 +320,9 @@ impl World {
                     if has_same_holder && own != other {
                         let first = own.iter().zip(&other).find(|(own, other)| own != other);
                         let lengths = (own.len(), other.len());
+                        let facts = [process.facts_beyond(peer, group), peer.facts_beyond(process, group)];
                         return Some(format!(
-                            "group {group}: nodes {node} and {} list {lengths:?}: {first:?}",
+                            "group {group}: nodes {node} and {} list {lengths:?}: {first:?}; only one has {facts:?}",
                             id.raw()
                         ));
                     }

@@ -295,6 +295,10 @@ impl World {
         if self.plan.kind.changes_voters() {
             return Ok(());
         }
+        // That ends once the sequence numbers have caught up (docs/internals/proofs.md).
+        if (0..self.machines.len()).any(|peer| self.oracle.rejects_second_life(machine, peer)) {
+            return Ok(());
+        }
         let is_alive = |node: &NodeView| matches!(node.state, PeerState::Up | PeerState::Late);
         if let Some(wrong) = snapshot.nodes.iter().position(|node| !is_alive(node)) {
             return Err(format!("node {index} considers {wrong} {:?}", snapshot.nodes[wrong].state));

@@ -40,7 +40,7 @@ impl World {
         let voters = known.map_or(all, |committed| committed.voter_config.voters);
         let too_many = (voters & nodes).len() * 2 <= voters.len();
         let has_only_witnesses = nodes.0 & !self.plan.witnesses == 0;
-        // docs/safety.md assumes that the voters are not known only to nodes outside the list.
+        // docs/internals/proofs.md assumes that the voters are not known only to nodes outside the list.
         let are_established = known.is_some_and(|committed| committed.version != 0);
         let drops_all_state = are_established && !self.knows_voters(nodes.iter());
         let is_refused = too_many || drops_all_state || has_only_witnesses || nodes == newest.nodes;
@@ -53,7 +53,7 @@ impl World {
         lists.max_by_key(|list| list.version).unwrap_or(NodeList { version: 0, nodes: NodeSet::EMPTY })
     }
 
-    /// Returns whether another node of this node's list still has `voters.toml`, as docs/safety.md assumes.
+    /// Returns whether another node of this node's list still has `voters.toml`, as docs/internals/proofs.md assumes.
     pub(super) fn others_know_voters(&self, node: u8) -> bool {
         let lists = [self.machines[usize::from(node)].list, self.newest_list()];
         lists.iter().all(|list| self.knows_voters(list.nodes.iter().filter(|other| other.raw() != node)))

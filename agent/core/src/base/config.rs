@@ -60,6 +60,9 @@ pub struct Config {
     pub persistent: PersistentNodeState,
     /// The groups whose gates the previous agent left open without an expiry.
     pub left_open: GroupSet,
+    /// The highest epoch in the event log, or 0. New leases begin above it, so that the history keeps its order
+    /// although this node's clock is behind. Safety does not depend on it.
+    pub logged_epoch: u64,
     /// The groups for which this node stays on standby across restarts.
     pub kept_standby: GroupSet,
     pub preparation: Preparation,

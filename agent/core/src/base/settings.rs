@@ -16,6 +16,8 @@ pub(crate) struct Settings {
     pub(crate) incarnation: u64,
     /// The Unix time in milliseconds at [`Instant::ZERO`].
     pub(crate) wall_ms_at_zero: u64,
+    /// See [`Config::logged_epoch`].
+    pub(crate) logged_epoch: u64,
     /// Its `initdead` is [`Config::accepted_deadtime`].
     pub(crate) timing: Timing,
     /// *Changing initdead*: the longest deadtime that this node advertises, which is the `initdead` of its own file.
@@ -57,6 +59,7 @@ impl Settings {
             me: config.me,
             incarnation: config.incarnation,
             wall_ms_at_zero: config.wall_ms_at_zero,
+            logged_epoch: config.logged_epoch,
             timing,
             longest_deadtime: config.timing.initdead,
             links: links.collect(),
@@ -71,7 +74,11 @@ impl Settings {
                 Start::Resumed(_) => Instant::ZERO,
             },
             unknown_until: now.after(timing.initdead),
-            slew_ppm: 0,
+            // The previous process's slew still prolongs the promises.
+            slew_ppm: match &config.start {
+                Start::Fresh => 0,
+                Start::Resumed(handover) => handover.slew.worst_ppm,
+            },
         }
     }
 

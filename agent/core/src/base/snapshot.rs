@@ -200,7 +200,7 @@ pub struct LinkView {
     /// The receive time of the latest frame.
     pub at: Option<Instant>,
     pub frames: u64,
-    /// The frame loss in the peer's current incarnation, in ppm.
+    /// The recent frame loss, in ppm.
     pub loss_ppm: u32,
     /// The round-trip time, once it has been measured.
     pub rtt: Option<Duration>,

@@ -71,6 +71,7 @@ pub(crate) fn config_with_groups(nodes: u8, groups: u8) -> Config {
         fencing: Fencing::default(),
         persistent: PersistentNodeState::default(),
         left_open: GroupSet::EMPTY,
+        logged_epoch: 0,
         kept_standby: GroupSet::EMPTY,
         preparation: super::config::Preparation::NONE,
         serial_links: agent_common::LinkSet::EMPTY,

@@ -37,16 +37,12 @@ impl GroupContext<'_> {
         others
     }
 
-    /// Returns whether a node that precedes this one in `prefer` is still joining.
-    pub(crate) fn is_preferred_joining(&self) -> bool {
-        let before_me = self
-            .group
-            .prefer
-            .iter()
-            .take_while(|node| **node != self.cluster.settings.me);
-        before_me
-            .into_iter()
-            .any(|node| self.claims.joining.contains(*node))
+    /// Returns the nodes that precede this one in `prefer`.
+    pub(crate) fn preferred_nodes(&self) -> NodeSet {
+        let nodes = self.group.prefer.iter().copied();
+        nodes
+            .take_while(|node| *node != self.cluster.settings.me)
+            .collect()
     }
 
     /// Returns whether no exclusive service can be running here.
@@ -153,6 +149,8 @@ pub(crate) struct PeerClaims {
     pub(crate) unknown: NodeSet,
     /// The eligible peers that are still joining.
     pub(crate) joining: NodeSet,
+    /// The eligible peers that would be available if they knew the voters. In a new cluster, all learn them at once.
+    pub(crate) bootstrapping: NodeSet,
     /// The eligible peers that are able to take the group now.
     pub(crate) available: NodeSet,
     /// The available peers that request a switchover to themselves.
@@ -235,6 +233,8 @@ impl PeerClaims {
                     peer_claim.may_win && peer.is_available() && !missing_groups.contains(group.id);
                 if is_available && may_serve(peer.id()) {
                     claims.record_available(&peer_claim);
+                } else if !peer_claim.may_win && peer.is_available() && peer.known.membership.version == 0 {
+                    claims.bootstrapping.insert(peer.id());
                 }
             }
         }

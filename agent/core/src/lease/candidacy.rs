@@ -23,8 +23,8 @@ pub(super) struct Candidacy {
     pub(super) first_epoch: u64,
     pub(super) started_at: Instant,
     raised_at: Instant,
-    /// The time at which this node, as the holder, first saw an epoch above `epoch`.
-    outbid_at: Option<Instant>,
+    /// When the promises expire that this node, as the holder, had when it first saw an epoch above `epoch`.
+    outbids_at: Option<Instant>,
     /// The peers that vote for this node, according to their latest known claim tables.
     pub(super) votes: NodeSet,
     /// With two nodes: true if this node has been granted the lease.
@@ -61,7 +61,7 @@ impl Candidacy {
             first_epoch: handover.campaign_epoch,
             started_at: handover.campaign_started_at,
             raised_at: now,
-            outbid_at: None,
+            outbids_at: None,
             votes: handover.promises.iter().map(|promise| promise.voter).collect(),
             is_granted: handover.vote.held(),
             is_resuming: handover.vote.held(),
@@ -126,7 +126,8 @@ impl Candidacy {
     /// its current promises expire before it outbids what may be its successor.
     pub(super) fn observe_epoch(&mut self, highest_epoch: u64, cluster: &Cluster) {
         if highest_epoch > self.epoch && cluster.promises.two_node.is_none() {
-            self.outbid_at.get_or_insert(cluster.now);
+            self.outbids_at
+                .get_or_insert(cluster.now.after(cluster.deadtime_in_force()));
         }
     }
 
@@ -134,9 +135,8 @@ impl Candidacy {
     /// deadtime.
     pub(super) fn raises_epoch_at(&self, highest_epoch: u64, cluster: &Cluster) -> Instant {
         if highest_epoch > self.epoch {
-            self.outbid_at
-                .unwrap_or(self.raised_at)
-                .after(cluster.deadtime_in_force())
+            self.outbids_at
+                .unwrap_or(self.raised_at.after(cluster.deadtime()))
         } else {
             Instant::NEVER
         }
@@ -146,7 +146,7 @@ impl Candidacy {
     pub(super) const fn raise_epoch(&mut self, epoch: u64, now: Instant) {
         self.epoch = epoch;
         self.raised_at = now;
-        self.outbid_at = None;
+        self.outbids_at = None;
     }
 }
 

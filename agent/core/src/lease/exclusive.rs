@@ -1,4 +1,4 @@
-//! Decides when exclusive services may start here: only once no other node might run them (docs/safety.md,
+//! Decides when exclusive services may start here: only once no other node might run them (docs/internals/proofs.md,
 //! "One writer").
 
 use agent_common::NodeSet;

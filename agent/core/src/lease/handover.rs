@@ -74,7 +74,8 @@ impl Lease {
         if were_left_running {
             let wall_ms = config.wall_ms_at_zero.saturating_add(now.0 / 1_000_000);
             lease.phase = LeasePhase::Lost;
-            lease.candidacy = Candidacy::after_crash(epoch_above(0, wall_ms, config.me), now);
+            lease.candidacy =
+                Candidacy::after_crash(epoch_above(config.logged_epoch, wall_ms, config.me), now);
         }
         if let Some(handover) = handover {
             lease.restore_vote(handover, config.me, now);

@@ -52,7 +52,7 @@ impl Lease {
         let reserved: NodeSet = reserved_for.into_iter().collect();
         let unlisted = (reserved | sync_set.nodes()) - group.eligible_nodes;
         let nodes = group.prefer.iter().copied().chain(unlisted.iter());
-        nodes.filter(move |node| reserved_for.is_none_or(|only| only == *node) && sync_set.allows(*node))
+        nodes.filter(move |node| reserved_for.is_none_or(|only| only == *node) && sync_set.admits(*node))
     }
 
     /// Starts a campaign, or records the reason for not doing so.
@@ -86,7 +86,7 @@ impl Lease {
         let cluster = context.cluster;
         let me = cluster.settings.me;
         let seen = cluster.peers.iter().map(|peer| peer.highest_epoch);
-        let highest = seen.fold(self.highest_epoch, u64::max);
+        let highest = seen.fold(self.highest_epoch.max(cluster.settings.logged_epoch), u64::max);
         let epoch = epoch_above(highest, cluster.wall_ms(), me);
         self.enter(LeaseEvent::Campaign, cluster.now);
         self.highest_epoch = self.highest_epoch.max(epoch);

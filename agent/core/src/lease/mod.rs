@@ -1,4 +1,4 @@
-//! The lease state machine of one group, which ensures that at most one node serves it (docs/safety.md).
+//! The lease state machine of one group, which ensures that at most one node serves it (docs/internals/proofs.md).
 //!
 //! *Votes*: in each group, a node votes for at most one node, at an epoch. A node that votes for itself is a *candidate*,
 //! and that vote is its request for the lease. Once it has the lease, the same vote marks it as the holder. To release

@@ -67,6 +67,7 @@ impl Lease {
         let claims = context.claims;
         let cluster = context.cluster;
         let is_reserved = !self.may_be_served_by(cluster.settings.me, context.group, cluster)
+            || !self.sync_set.admits(cluster.settings.me)
             || claims.reserved_elsewhere(cluster).is_some();
         first_blocker([(
             is_reserved && claims.candidates.is_empty(),
@@ -159,7 +160,8 @@ fn check_own_vote(ballot: &Ballot, context: &GroupContext<'_>) -> Option<Wait> {
 /// Blocks while a preferred node is joining, or has yet to load the group. Winning now would only lead to a
 /// switchover.
 fn check_preferred_node(rank: CampaignRank, context: &GroupContext<'_>) -> Option<Wait> {
-    let defers = !rank.is_invited && (rank.awaits_planned_holder || context.is_preferred_joining());
+    let is_preferred_joining = !(context.preferred_nodes() & context.claims.joining).is_empty();
+    let defers = !rank.is_invited && (rank.awaits_planned_holder || is_preferred_joining);
     first_blocker([(defers, Reason::OtherPreferred, NO_TIMER)])
 }
 

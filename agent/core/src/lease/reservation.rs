@@ -1,4 +1,4 @@
-//! Implements reservations: votes that are stored on disk (docs/safety.md).
+//! Implements reservations: votes that are stored on disk (docs/internals/proofs.md).
 //!
 //! *Reservations*: while a majority of the voters has reserved a group for one node, no other can win it, even if all
 //! agents restart. So the holder needs no promises, and its lease does not expire.

@@ -1,4 +1,4 @@
-//! Distributes the sync set of a replicated group, so that only nodes with every acknowledged write get votes (docs/safety.md).
+//! Distributes the sync set of a replicated group, so that only nodes with every acknowledged write get votes (docs/internals/proofs.md).
 //!
 //! *In sync*: the holder publishes the sync set, which is itself and the in-sync replicas that its services
 //! report. Each new set has a higher version, and is *committed* once a majority has it on disk. Until then,
@@ -7,6 +7,8 @@
 //!
 //! - A node adopts the newest set that it receives, if that set is committed or comes from the holder that has its vote.
 //!   Any other set may have been abandoned long ago. With two nodes and no third vote, it trusts whichever node serves.
+//! - A set admits a node only once it is on the voter's disk. Otherwise a restart could leave a new holder and its
+//!   voters with sets that exclude each other, and no node could be elected.
 //! - While the committed set contains only the holder, no other node can get a majority, so the lease does not expire.
 
 use agent_common::{NodeId, NodeSet, VersionedSyncSet};
@@ -24,6 +26,8 @@ pub(crate) struct SyncSetTracker {
     /// The sync set that this node uses.
     list: VersionedSyncSet,
     commit: CommitTracker,
+    /// The nodes that the set on the local disk may still exclude, while a newer one is being written.
+    excluded_on_disk: NodeSet,
     /// True if `list` must be written to disk.
     pub(crate) must_save: bool,
     /// True if this node has published `list` since it acquired the group.
@@ -60,6 +64,7 @@ impl SyncSetTracker {
             } else {
                 CommitTracker::LOCAL
             },
+            excluded_on_disk: excluded(stored),
             must_save: advertised.is_some(),
             is_own: is_sole_member,
             is_sole_member,
@@ -75,6 +80,9 @@ impl SyncSetTracker {
     /// Records that the sync set is on the local disk, once that is so.
     pub(super) const fn update_saved(&mut self, cluster: &Cluster) {
         self.commit.is_saved |= cluster.is_saved() && !self.must_save;
+        if self.commit.is_saved {
+            self.excluded_on_disk = excluded(self.list);
+        }
     }
 
     /// Records that this node's claim table has contained the sync set since `version` or earlier.
@@ -82,9 +90,14 @@ impl SyncSetTracker {
         self.commit.mark_advertised(self.is_own, version);
     }
 
-    /// Returns whether `node` may get this node's vote.
+    /// Returns whether the newest sync set contains `node`.
     pub(crate) fn allows(&self, node: NodeId) -> bool {
         self.list.allows(node)
+    }
+
+    /// Returns whether `node` may get this node's vote, also after a restart.
+    pub(super) fn admits(&self, node: NodeId) -> bool {
+        self.allows(node) && !self.excluded_on_disk.contains(node)
     }
 
     /// Returns whether the voters' sync sets allow `node` to get a majority. `node` itself may have a newer
@@ -267,6 +280,7 @@ impl SyncSetTracker {
     fn replace(&mut self, list: VersionedSyncSet) {
         let is_sole_member = self.is_sole_member && list.nodes == self.list.nodes;
         self.list = list;
+        self.excluded_on_disk = self.excluded_on_disk | excluded(list);
         self.commit = CommitTracker::default();
         self.must_save = true;
         self.is_own = false;
@@ -290,5 +304,14 @@ impl SyncSetTracker {
         let is_stored = self.commit.is_saved && !is_candidate;
         let may_advertise = is_stored || self.is_own || self.list.is_committed;
         (self.list.version != 0 && may_advertise).then_some(self.list)
+    }
+}
+
+/// Returns the nodes that get no votes by this set. An empty set excludes none.
+const fn excluded(list: VersionedSyncSet) -> NodeSet {
+    if list.nodes.is_empty() {
+        NodeSet::EMPTY
+    } else {
+        NodeSet(!list.nodes.0)
     }
 }

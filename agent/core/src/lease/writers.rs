@@ -1,4 +1,4 @@
-//! Tracks the possible writers of a group: the nodes that might run its exclusive services (docs/safety.md).
+//! Tracks the possible writers of a group: the nodes that might run its exclusive services (docs/internals/proofs.md).
 //!
 //! *One writer*:
 //!

@@ -1,4 +1,4 @@
-//! Handles two hosts with one node ID (docs/safety.md): collects the evidence, derives this host's [`Identity`], and
+//! Handles two hosts with one node ID (docs/internals/proofs.md): collects the evidence, derives this host's [`Identity`], and
 //! decides whether it must rejoin or exit.
 //!
 //! | evidence | module | shows |

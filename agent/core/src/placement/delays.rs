@@ -1,4 +1,4 @@
-//! Has the times for which a difference must last before it moves a group. docs/failures.md shows the same table.
+//! Has the times for which a difference must last before it moves a group. docs/internals/thresholds.md shows the same table.
 //!
 //! | difference | who acts | delay | with a database or exclusive services |
 //! |---|---|---|---|

@@ -176,7 +176,10 @@ impl Placement {
         let for_fault = worst_fault(own.health, context.local).filter(|_| has_healthier || awaits_relief);
         let for_request = (!claims.requesting.is_empty()).then_some(Reason::OtherPreferred);
         CampaignRank {
-            position: ahead.iter().map(|_| 1).sum(),
+            position: (ahead | claims.bootstrapping & context.preferred_nodes())
+                .iter()
+                .map(|_| 1)
+                .sum(),
             is_invited,
             awaits_planned_holder: planned_holder.is_some(),
             defers_for: for_fault.or(left_for).or(for_request).filter(|_| !is_invited),

@@ -1,5 +1,5 @@
 //! Tracks the cluster membership, which defines the voters and the majority. *Changing the voters*:
-//! docs/safety.md proves these rules safe.
+//! docs/internals/proofs.md proves these rules safe.
 //!
 //! The membership changes by one voter at a time (`change`), and each change increments its version. A node
 //! is *at k* if k is the highest version that it knows. Majorities of adjacent versions overlap. So a voter

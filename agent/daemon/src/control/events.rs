@@ -1,7 +1,7 @@
 //! The event log: converts messages from the other threads into events, and stores them in memory and on
 //! disk.
 
-pub(super) mod archive;
+pub(crate) mod archive;
 mod disk_check;
 pub mod formatter;
 pub(super) mod history;

@@ -46,6 +46,7 @@ use crate::channels::queue::Sender;
 use crate::channels::stats::Stats;
 use crate::connections;
 use crate::control::ControlContext;
+use crate::control::events::archive;
 use crate::control::reports::{CarriedReports, PeerReports};
 use crate::control::status::inputs::AgentInfo;
 use crate::control::store::Store;
@@ -257,7 +258,15 @@ fn run_session(
 
 /// Returns the core's configuration, with what operators have stored on this node.
 fn session_config(agent: &AgentInfo, incarnation: u64, start: config::Start) -> Config {
+    // After a restart, the handover state has the epochs, and the peers are waiting.
+    let logged_epoch = match start {
+        config::Start::Fresh => {
+            archive::highest_epoch(&agent.settings.runtime.state_dir, clock::wall_ns() / 1_000_000)
+        }
+        config::Start::Resumed(_) => 0,
+    };
     Config {
+        logged_epoch,
         kept_standby: agent.kept_standby.groups(&agent.settings),
         preparation: agent.prepared.to_core(&agent.settings),
         ..core_config(&agent.settings, incarnation, start, agent.gate)
@@ -350,7 +359,8 @@ fn open_watchdog(settings: &Settings, startup: Duration) -> Result<Option<Watchd
         return Ok(Some(Watchdog::deferred(path, timeout)));
     }
     let watchdog = Watchdog::open(path, settings.timing.longest_deadtime(), startup)?;
-    watchdog.diagnostics.iter().for_each(|warning| info!("{warning}"));
+    watchdog.diagnostics.iter().for_each(|line| info!("{line}"));
+    watchdog.start_warning.iter().for_each(|warning| warn!("{warning}"));
     Ok(Some(watchdog))
 }
 
@@ -437,6 +447,7 @@ fn core_config(
             .map(|link| link.id)
             .collect(),
         left_open: GroupSet::EMPTY,
+        logged_epoch: 0,
         kept_standby: GroupSet::EMPTY,
         preparation: config::Preparation::NONE,
         start,

@@ -183,6 +183,7 @@ fn core_config(settings: &Settings, incarnation: u64, services: ServicesKind) ->
         reachtime: Duration::from_secs(5),
         persistent: config::PersistentNodeState::default(),
         left_open: GroupSet::EMPTY,
+        logged_epoch: 0,
         kept_standby: GroupSet::EMPTY,
         preparation: agent_core::config::Preparation::NONE,
         serial_links: agent_common::LinkSet::EMPTY,

@@ -1,4 +1,4 @@
-//! Checks the two promises of placement, with the times of docs/failures.md: no move makes things worse (I15), and a
+//! Checks the two promises of placement, with the times of docs/internals/thresholds.md: no move makes things worse (I15), and a
 //! healthy standby does not idle (I14).
 
 use crate::client_records::{Since, Tenure};

@@ -12,6 +12,32 @@ use crate::node::Node;
 const GROUP: GroupId = GroupId::FIRST;
 
 #[test]
+fn campaign_begins_above_the_logged_epoch_although_the_clock_is_behind() {
+    let logged_epoch = Lab::campaigning(&test_config(3)).own_claim().epoch + (60_000 << 8);
+    let lab = Lab::campaigning(&Config {
+        logged_epoch,
+        ..test_config(3)
+    });
+    assert_eq!(lab.own_claim().epoch, logged_epoch + (1 << 8));
+}
+
+#[test]
+fn preferred_node_of_a_new_cluster_campaigns_first_although_it_learns_the_voters_later() {
+    let campaigns_at = |prefer: [u8; 3], membership_version| {
+        let mut config = test_config(3);
+        config.groups[0].prefer = prefer.map(id).into();
+        let mut lab = Lab::new(&config);
+        lab.beat(1).membership_version = membership_version;
+        (1..100).find(|step| {
+            lab.round(step * 5, &[1, 2]);
+            lab.own_claim().epoch != 0
+        })
+    };
+    assert!(campaigns_at([0, 1, 2], 0).unwrap() < campaigns_at([1, 0, 2], 0).unwrap());
+    assert_eq!(campaigns_at([1, 0, 2], 0), campaigns_at([1, 0, 2], 1));
+}
+
+#[test]
 fn campaign_is_won_only_with_a_majority() {
     let mut lab = Lab::campaigning(&test_config(5));
     let campaign = lab.own_claim();

@@ -79,6 +79,7 @@ fn next_agent_resumes_even_after_a_crash() {
         let mut config = Config {
             persistent: lab.view().persistent_state(),
             left_open: GroupSet(1),
+            logged_epoch: lab.own_claim().epoch,
             ..test_config(3)
         };
         if is_handed_over {
@@ -95,6 +96,10 @@ fn next_agent_resumes_even_after_a_crash() {
         let mut next = Lab::new(&config);
         next.run(20, &[]);
         assert!(next.own_claim().held() && next.view().maintenance);
+        assert!(
+            next.own_claim().epoch >= config.logged_epoch,
+            "the clock is behind"
+        );
         assert_eq!(next.gate().unwrap().1, Instant::NEVER);
     }
 }

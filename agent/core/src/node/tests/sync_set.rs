@@ -368,3 +368,19 @@ fn node_outside_the_sync_set_is_not_shown_as_holder() {
         assert_eq!(next.view().groups[0].holder, holder, "{is_listed}");
     }
 }
+
+#[test]
+fn a_sync_set_admits_a_node_only_once_it_is_on_disk() {
+    let mut lab = Lab::new(&config(ServicesKind::Replicated));
+    lab.claim(1, 5 << 8 | 2, 2, 0);
+    lab.advertise_sync_set(1, 0b010, 5, true);
+    lab.run_for(1_000, &[1, 2]);
+    lab.saves = false;
+    lab.advertise_sync_set(1, 0b011, 6, true);
+    lab.run_for(1_000, &[1, 2]);
+    assert_eq!(lab.view().persistent_state().sync_sets[0].nodes.0, 0b011);
+    assert_eq!(lab.reason(), Some(Reason::Reserved));
+    lab.saves = true;
+    lab.run_for(30, &[1, 2]);
+    assert_eq!(lab.reason(), Some(Reason::Campaigning));
+}

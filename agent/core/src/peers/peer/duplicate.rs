@@ -17,7 +17,7 @@ use crate::base::{Instant, Settings, Sighting};
 
 use super::Peer;
 
-/// The number of deadtimes by which a valid heartbeat may be late (docs/safety.md, "Late heartbeats").
+/// The number of deadtimes by which a valid heartbeat may be late (docs/internals/proofs.md, "Late heartbeats").
 const LATE_DEADTIMES: u32 = 3;
 /// The number of seconds for which a proof holds, or of deadtimes if those are longer. A clone may be restarting
 /// meanwhile.

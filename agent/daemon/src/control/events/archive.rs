@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, SyncSender};
 use std::thread;
 
+use agent_api::event::{Event, EventKind};
 use agent_config::files;
 use serde::de::IgnoredAny;
 use tracing::warn;
@@ -28,6 +29,8 @@ const FILE_MAX: u64 = 100 * ROTATE_SIZE;
 const MODE: u32 = 0o600;
 /// Capacity of the write queue. Further events are not written to disk.
 const QUEUE_CAPACITY: usize = 1024;
+/// An epoch that is further in the future comes from a wrong clock, and must not be inherited for ever.
+const CLOCK_LAG_MAX_MS: u64 = 24 * 3600 * 1000;
 
 /// An event serialized as JSON, shared by all subscribers.
 pub(in crate::control) type EventLine = Arc<str>;
@@ -41,11 +44,27 @@ pub(in crate::control) struct Archive {
 
 /// Reads the events stored in `directory`, oldest first.
 pub(in crate::control) fn read(directory: &Path) -> Vec<EventLine> {
-    let read = |name| files::read(&directory.join(name), FILE_MAX).unwrap_or_default();
-    let text = [read(ROTATED_FILE_NAME), read(FILE_NAME)].concat();
     // A full disk or a crash can leave a truncated line.
     let is_complete = |line: &&str| serde_json::from_str::<IgnoredAny>(line).is_ok();
-    String::from_utf8_lossy(&text).lines().filter(is_complete).map(EventLine::from).collect()
+    read_text(directory).lines().filter(is_complete).map(EventLine::from).collect()
+}
+
+/// Returns the highest epoch of a lease in the events in `directory`, or 0.
+pub(crate) fn highest_epoch(directory: &Path, now_ms: u64) -> u64 {
+    let text = read_text(directory);
+    let changes = text.lines().filter(|line| line.contains(r#""event":"group""#));
+    let epochs = changes.filter_map(|line| {
+        let EventKind::Group { epoch, .. } = serde_json::from_str::<Event>(line).ok()?.kind else {
+            return None;
+        };
+        Some(epoch)
+    });
+    epochs.filter(|epoch| epoch >> u8::BITS <= now_ms.saturating_add(CLOCK_LAG_MAX_MS)).max().unwrap_or(0)
+}
+
+fn read_text(directory: &Path) -> String {
+    let read = |name| files::read(&directory.join(name), FILE_MAX).unwrap_or_default();
+    String::from_utf8_lossy(&[read(ROTATED_FILE_NAME), read(FILE_NAME)].concat()).into_owned()
 }
 
 impl Archive {
@@ -142,6 +161,20 @@ mod tests {
                 thread::yield_now();
             }
         }
+    }
+
+    #[test]
+    fn the_highest_epoch_is_that_of_a_lease_and_not_from_the_far_future() {
+        let directory = tempfile::tempdir().unwrap();
+        assert_eq!(highest_epoch(directory.path(), 0), 0);
+        let line = |millis: u64| {
+            let epoch = millis << 8;
+            format!(
+                r#"{{"t_ns":1,"event":"group","group":"web","from":"stopped","to":"stopped","owner":"beta","epoch":{epoch}}}"#
+            )
+        };
+        add(directory.path(), [5_000, 9_000, 7_000, 2 * CLOCK_LAG_MAX_MS].map(line).into_iter());
+        assert_eq!(highest_epoch(directory.path(), 1_000), 9_000 << 8);
     }
 
     #[test]
