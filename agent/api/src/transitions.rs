@@ -102,7 +102,7 @@ fn sentence(details: &CauseDetails, from: &str, to: Option<&str>, is_pair: bool)
     let user: &str = if detail.is_empty() { "a user" } else { detail };
     match (details.cause, next) {
         (Cause::Unknown, None) if to == Some(from) => format!("it was restarted on {from}"),
-        (Cause::Unknown, _) => format!("{from} released it, and has not reported why"),
+        (Cause::Unknown, _) => format!("{from} stopped serving it, and has not reported why"),
         (Cause::Silent, _) => format!("heartbeats from {from} stopped on all links"),
         (Cause::Standby, _) => switchover_text(details, user, "xbeat standby", from),
         (Cause::Takeover, next) => switchover_text(details, user, "xbeat takeover", next.unwrap_or(from)),
@@ -212,7 +212,7 @@ impl GroupTransition {
             Why::Silence { last_heartbeat, resumed_after } => {
                 let at = from_wall_time(*last_heartbeat).strftime("%T%.3f UTC");
                 let end = resumed_after.map_or_else(
-                    || "have not resumed since then".to_owned(),
+                    || "have not resumed".to_owned(),
                     |gap| format!("resumed after {}", span(gap)),
                 );
                 format!("heartbeats from {from} stopped on all links at {at}, and {end}")

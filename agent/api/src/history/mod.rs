@@ -43,7 +43,7 @@ pub struct Totals {
 pub struct Publisher {
     /// The current entries, in the order of the history.
     records: Vec<Record>,
-    /// Published entries that the facts do not yield, or not yet.
+    /// Published or counted entries that the facts do not yield, or not yet.
     former: Vec<Record>,
     /// The last lease that this node has seen end, and when.
     last_loss: Option<(LeaseId, Timestamp)>,
@@ -105,7 +105,10 @@ impl Publisher {
             record.adopt(entry, settings.listed() == 2);
             let awaits_probe =
                 is_probed && !entry.is_interruption() && entry.downtime.is_some_and(is_lower_bound);
-            let downtime_due = if entry.is_settled && !awaits_probe { now } else { settled_at };
+            // A node that was absent receives the facts in any order, and may at first give the downtime to
+            // another lease of the same holder.
+            let is_certain = entry.is_settled && record.is_live && !awaits_probe;
+            let downtime_due = if is_certain { now } else { settled_at };
             // No fact improves on a measurement, and the figure of a running probe only grows.
             let is_final =
                 entry.is_settled && entry.downtime.is_some_and(|found| found.accuracy == Accuracy::Measured);
@@ -115,7 +118,7 @@ impl Publisher {
             record.schedule(now, settled_at);
             self.records.push(record);
         }
-        self.former.retain(|record| record.published.is_some());
+        self.former.retain(|record| record.published.is_some() || record.transition.outage.is_some());
         self.former.drain(..self.former.len().saturating_sub(FORMER_MAX));
     }
 

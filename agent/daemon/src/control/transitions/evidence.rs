@@ -494,8 +494,9 @@ impl Environment for GroupEvidence<'_> {
 pub(super) fn lapse(details: &CauseDetails, group: &str, settings: &Settings) -> Lapse {
     let Some(group) = settings.find_group(group) else { return Lapse::Served };
     let has_processes = !(group.services.services.is_empty() && group.services.checks.is_empty());
-    let shares_path =
-        group.addresses.iter().any(|vip| vip.routed || carries_heartbeats(&vip.interface, settings));
+    // A load balancer may reach the probe port on any interface.
+    let shares_path = group.probe_port.is_some()
+        || group.addresses.iter().any(|vip| vip.routed || carries_heartbeats(&vip.interface, settings));
     // In a drill, the node knows exactly when it stopped serving.
     let is_drill = details.cause == Cause::OneWayLink && !details.detail.is_empty();
     let is_network = matches!(details.cause, Cause::Link | Cause::OneWayLink | Cause::Interface) && !is_drill;

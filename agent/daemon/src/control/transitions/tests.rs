@@ -318,7 +318,7 @@ fn a_stalled_holder_corrects_cause_and_downtime_when_it_returns() {
         assert_eq!(cluster.events(GAMMA), ["silent", &first.replace(" or less", "")]);
         assert_eq!(cluster.history(PEERS), [format!("alpha > beta, silent, {first}")]);
         let before = cluster.nodes[GAMMA].last();
-        assert!(before.why.ends_with("have not resumed since then"), "{}", before.why);
+        assert!(before.why.ends_with("have not resumed"), "{}", before.why);
 
         cluster.set_peer_state(PEERS, ALPHA, [PeerState::Dead, PeerState::Up], 60_000);
         cluster.wait(PEERS, 0);
@@ -546,4 +546,19 @@ fn the_failover_from_an_unsupported_release_is_listed_without_a_cause() {
     cluster.stop_serving(PEERS, 0, false);
     cluster.take_over(PEERS, BETA, 3);
     assert_eq!(cluster.history(PEERS), ["alpha > beta, unknown, 3 ms (estimate)"]);
+}
+
+#[test]
+fn a_holder_that_was_cut_off_from_its_balancer_does_not_shorten_the_downtime() {
+    let (cluster, _) = CONFIG.split_once("[[group]]").unwrap();
+    let mut cluster =
+        Cluster::from_config(&format!("{cluster}[[group]]\nname = 'web'\nprobe_port = 61000\n"));
+    cluster.set_carrier(InterfaceChange::Down);
+    cluster.wait(PEERS, DEADTIME_MS);
+    cluster.lose_lease(ALPHA, LeaseReason::Expired);
+    cluster.lose_alpha(PEERS);
+    cluster.take_over(PEERS, BETA, 1);
+    assert_eq!(cluster.history(PEERS), ["alpha > beta, silent, 401 ms (estimate)"]);
+    cluster.set_holder(&[ALPHA], Some(BETA));
+    assert_eq!(cluster.history(ALL), ["alpha > beta, interface, 401 ms (estimate)"]);
 }

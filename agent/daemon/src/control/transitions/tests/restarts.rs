@@ -155,6 +155,38 @@ fn a_node_that_was_down_lists_its_failover_at_the_peers_time() {
 }
 
 #[test]
+fn a_rebooted_holder_counts_its_outage_once_in_whatever_order_the_facts_arrive() {
+    let mut cluster = Cluster::new();
+    // The power loss takes the end of alpha's event log, in which it has acquired the group again.
+    let synced = cluster.nodes[ALPHA].log.len();
+    cluster.switch_over(LeaseReason::Standby);
+    cluster.lose_lease(BETA, LeaseReason::Standby);
+    cluster.stop_serving(&[ALPHA, GAMMA], 0, false);
+    cluster.take_over(ALL, ALPHA, 5);
+    cluster.wait(ALL, 10_000);
+    cluster.lose_alpha(PEERS);
+    cluster.take_over(PEERS, BETA, 30);
+    cluster.wait(PEERS, 60_000);
+    cluster.nodes[ALPHA].log.truncate(synced);
+    let facts: Vec<Fact> = cluster.nodes[GAMMA].reports.facts("web").iter().cloned().collect();
+    let log = cluster.nodes[ALPHA].log.clone();
+    for first in 0..facts.len() {
+        cluster.nodes[ALPHA].log.clone_from(&log);
+        cluster.restart(ALPHA, Some("another boot"));
+        cluster.set_holder(&[ALPHA], Some(BETA));
+        for fact in facts.iter().cycle().skip(first).take(facts.len()) {
+            cluster.nodes[ALPHA].reports.import("web", fact.clone());
+            cluster.now = cluster.now.after(ms(50));
+            cluster.nodes[ALPHA].update(cluster.now, cluster.now);
+        }
+        cluster.now = cluster.now.after(ms(SETTLED_MS));
+        cluster.nodes[ALPHA].update(cluster.now, cluster.now);
+        let totals = cluster.nodes[ALPHA].history.totals("web");
+        assert!(totals.outages <= 3 && (ms(430)..=ms(438)).contains(&totals.downtime), "{first}: {totals:?}");
+    }
+}
+
+#[test]
 fn a_stop_becomes_a_reboot_after_a_new_boot() {
     for (boot, word) in [(BOOT, "stopped"), ("another boot", "rebooted")] {
         let mut cluster = Cluster::new();
