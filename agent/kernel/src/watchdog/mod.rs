@@ -114,6 +114,8 @@ pub struct Watchdog {
     abandoned: bool,
     /// Log lines that describe the device and its limitations.
     pub diagnostics: Vec<String>,
+    /// Set if the device's timeout does not cover the agent's start.
+    pub start_warning: Option<String>,
 }
 
 impl Watchdog {
@@ -141,9 +143,15 @@ impl Watchdog {
             device.set_timeout(wanted).or_else(|_| device.timeout())
         };
         let startup_s = timeout_s(startup);
-        let is_too_short = !support.has_fixed_timeout && granted.is_ok_and(|granted| granted < startup_s);
-        let is_extended = is_too_short && device.set_timeout(startup_s).is_ok();
-        let pending_timeout_s = granted.ok().filter(|_| is_extended);
+        let is_adjustable = !support.has_fixed_timeout && granted.is_ok_and(|granted| granted < startup_s);
+        let extended = is_adjustable.then(|| device.set_timeout(startup_s).ok()).flatten();
+        let pending_timeout_s = granted.ok().filter(|_| extended.is_some());
+        let start_warning = extended.or(granted.ok()).filter(|seconds| *seconds < startup_s).map(|seconds| {
+            format!(
+                "{name} does not accept a timeout of {startup_s} s: it resets this host if the agent takes longer than \
+                 {seconds} s to start"
+            )
+        });
         let mut diagnostics = vec![match granted {
             Ok(granted) if granted == wanted => format!("{name}: {granted} s"),
             Ok(granted) => {
@@ -166,6 +174,7 @@ impl Watchdog {
             pending_timeout_s,
             abandoned: false,
             diagnostics,
+            start_warning,
         })
     }
 
@@ -180,6 +189,7 @@ impl Watchdog {
             pending_timeout_s: None,
             abandoned: false,
             diagnostics: Vec::new(),
+            start_warning: None,
         }
     }
 
@@ -295,6 +305,7 @@ mod tests {
         calls: Arc<Mutex<Vec<Call>>>,
         support: Support,
         timeout_min_s: i32,
+        timeout_max_s: i32,
     }
 
     impl Fake {
@@ -302,7 +313,7 @@ mod tests {
             let mut support =
                 Support { identity: "fake".to_owned(), has_magic_close: true, ..Support::default() };
             change(&mut support);
-            Self { calls: Arc::default(), support, timeout_min_s }
+            Self { calls: Arc::default(), support, timeout_min_s, timeout_max_s: i32::MAX }
         }
 
         fn called(&self, call: Call) {
@@ -330,7 +341,11 @@ mod tests {
 
         fn set_timeout(&mut self, seconds: i32) -> Result<i32, Errno> {
             self.called(Call::SetTimeout(seconds));
-            Ok(seconds.max(self.timeout_min_s))
+            if seconds > self.timeout_max_s {
+                Err(Errno::EINVAL)
+            } else {
+                Ok(seconds.max(self.timeout_min_s))
+            }
         }
 
         fn keep_alive(&mut self) -> Result<(), Errno> {
@@ -364,6 +379,18 @@ mod tests {
         assert_eq!(calls(Fake::new(0, |_| {})), [SetTimeout(2), SetTimeout(15), Kick, SetTimeout(2), Kick]);
         assert_eq!(calls(Fake::new(30, |_| {})), [SetTimeout(2), Kick, Kick]);
         assert_eq!(calls(Fake::new(0, |support| support.has_fixed_timeout = true)), [Kick, Kick]);
+    }
+
+    #[test]
+    fn a_device_that_refuses_the_longer_timeout_is_reported() {
+        let warning = |fake: Fake| fake.opened_with_startup(Duration::from_secs(15)).start_warning.clone();
+        assert_eq!(warning(Fake::new(0, |_| {})), None);
+        assert_eq!(warning(Fake::new(0, |support| support.has_fixed_timeout = true)), None);
+        let refusing = warning(Fake { timeout_max_s: 10, ..Fake::new(0, |_| {}) }).unwrap();
+        assert!(
+            refusing.contains("timeout of 15 s") && refusing.ends_with("longer than 2 s to start"),
+            "{refusing}"
+        );
     }
 
     /// Checks the calls to the device after its timeout was set, for each way in which the agent can exit.
