@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::time::Duration;
 
 use agent_tests::lab::executor::ExecutorGuard;
-use agent_tests::lab::{Spec, TIMEOUT, clock, scenario};
+use agent_tests::lab::{Nodes as _, Spec, TIMEOUT, clock, scenario};
 use anyhow::{Result, ensure};
 
 /// Passes while the node does not have the address.
@@ -70,5 +70,45 @@ fn removing_a_failed_required_check_makes_the_node_eligible() -> Result<()> {
         }
         let holder = cluster.wait_healthy()?;
         cluster.move_all_to(cluster.other(holder))
+    })
+}
+
+#[test]
+fn only_failures_after_maintenance_move_the_group() -> Result<()> {
+    scenario(Spec::with_witness(), |cluster| {
+        let directory = cluster.scratch().root().to_owned();
+        let _executors =
+            (0..3).map(|node| ExecutorGuard::for_agent(cluster.agent(node)?)).collect::<Result<Vec<_>>>()?;
+        // The check fails on the holder while the file `stopped` exists, and counts its failures.
+        let script = directory.join("check");
+        let text = "#!/bin/sh\ncd \"${0%/*}\"\ntest -e stopped && ip -4 addr | grep -q 10.77.0.100/ || exit 0\necho >>failures; exit 1\n";
+        fs::write(&script, text)?;
+        fs::set_permissions(&script, Permissions::from_mode(0o755))?;
+        let check =
+            format!("[[group.check]]\ntype = \"exec\"\nrun = {script:?}\ntimeout = \"10s\"\n[control]");
+        (0..3).try_for_each(|node| cluster.edit_config(node, |text| text.replace("[control]", &check)))?;
+        let holder = cluster.start()?;
+        cluster.wait_group(holder, "the check to pass", |group| {
+            group
+                .services
+                .iter()
+                .flat_map(|services| &services.checks)
+                .any(|check| check.state.to_string() == "passed")
+        })?;
+        let before = cluster.status(holder)?.groups.remove(0).epoch;
+
+        cluster.agent(holder)?.cli(&["maintenance", "on"])?;
+        fs::write(directory.join("stopped"), "")?;
+        clock::wait_until("four failures", || {
+            Ok(fs::read(directory.join("failures")).is_ok_and(|lines| lines.len() >= 4))
+        })?;
+        fs::remove_file(directory.join("stopped"))?;
+        cluster.agent(holder)?.cli(&["maintenance", "off"])?;
+        cluster.wait_healthy()?;
+        let after = cluster.status(holder)?.groups.remove(0);
+        ensure!(after.epoch == before, "the group moved: {:?}", after.last_transition);
+
+        fs::write(directory.join("stopped"), "")?;
+        cluster.wait_why(holder, "check")
     })
 }

@@ -342,6 +342,7 @@ impl Group {
     /// Allows or forbids systemd to start the services here. Until the first command, an earlier executor's
     /// setting stays in effect.
     pub(crate) fn update_start_guard(&self) {
+        self.checks.set_maintenance(self.systemd.in_maintenance());
         self.databases().for_each(|database| database.set_maintenance(self.systemd.in_maintenance()));
         if self.number > 0 || self.systemd.in_maintenance() {
             let units = units(&self.settings.services);

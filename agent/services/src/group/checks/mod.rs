@@ -4,7 +4,7 @@
 //! interval probes less often, and reports that (`interval.rs`). `health.rs` applies the rise and fall
 //! thresholds. The effect depends on the check's mode:
 //!
-//! - `prefer`: while it fails, its weight lowers this node's rank.
+//! - `prefer`: while it fails, its weight lowers this node's rank. It does not begin to fail in maintenance mode.
 //! - `require`: a successful probe allows this node to serve for `fall x (interval + timeout)` from when it was
 //!   sent, with a `fall` of at least 2. A failed check revokes that permission immediately.
 //! - `monitor`: runs while the group's services run. Their start is complete only once the check passes, and
@@ -68,6 +68,7 @@ pub(crate) struct Checks {
     /// The tasks of the `prefer` and `require` checks, which run on every eligible node.
     node_checks: JoinSet<()>,
     monitors: JoinSet<()>,
+    in_maintenance: Rc<Cell<bool>>,
 }
 
 struct Check {
@@ -80,6 +81,7 @@ struct Check {
     /// The start time of the latest successful probe.
     passed_at: Cell<Instant>,
     effective_interval: Cell<EffectiveInterval>,
+    in_maintenance: Rc<Cell<bool>>,
 }
 
 impl Checks {
@@ -99,6 +101,7 @@ impl Checks {
             changed: Rc::new(changed),
             node_checks: JoinSet::new(),
             monitors: JoinSet::new(),
+            in_maintenance: Rc::default(),
         };
         checks.replace(settings);
         checks
@@ -117,6 +120,7 @@ impl Checks {
             warning: RefCell::default(),
             passed_at: Cell::default(),
             effective_interval: Cell::new(EffectiveInterval::new(settings.interval)),
+            in_maintenance: Rc::clone(&self.in_maintenance),
         });
         self.checks = checks.map(Rc::new).collect();
         self.node_checks = JoinSet::new();
@@ -125,6 +129,10 @@ impl Checks {
             self.node_checks.spawn_local(supervise(Rc::clone(check), Rc::clone(&self.changed)));
         }
         self.current_monitors.send_replace(self.with_mode(CheckMode::Monitor).cloned().collect());
+    }
+
+    pub(crate) fn set_maintenance(&self, is_on: bool) {
+        self.in_maintenance.set(is_on);
     }
 
     /// Returns the probation state of the existing check with these settings, or the initial one.
@@ -286,6 +294,13 @@ impl Checks {
 }
 
 impl Check {
+    /// Returns whether failures are ignored, because the operator may have stopped the service. They would otherwise
+    /// move the group as soon as maintenance mode ends, although the service is back.
+    fn is_suspended(&self) -> bool {
+        let passes = self.health.borrow().passes == Some(true);
+        self.in_maintenance.get() && self.settings.mode == CheckMode::Prefer && passes
+    }
+
     async fn run(self: Rc<Self>, changed: Rc<dyn Fn()>) {
         let CheckSettings { interval, timeout, mode, thresholds, .. } = self.settings;
         let mut prober = Prober::new(&self.settings.probe, &self.runner);
@@ -306,7 +321,9 @@ impl Check {
                 prober.warning().or_else(|| self.effective_interval.get().warning()).map(Sentence::from);
             let is_new = *self.warning.borrow() != warning;
             self.warning.replace(warning);
-            let has_changed = self.health.borrow_mut().record(&result, thresholds, clock::now());
+            let is_counted = result.is_ok() || !self.is_suspended();
+            let has_changed =
+                is_counted && self.health.borrow_mut().record(&result, thresholds, clock::now());
             self.probation.set(self.probation.get().after(self.health.borrow().passes));
             if has_changed || is_new || (result.is_ok() && mode == CheckMode::Require) {
                 changed();
