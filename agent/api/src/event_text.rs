@@ -30,7 +30,7 @@ impl Event {
             }
             EventKind::Link { peer, link, to, .. } => format!("node {peer} {}", link_text(link, to)),
             EventKind::Group { group, from, to, holder, epoch } => {
-                group_text(group, (from != to).then_some(to), holder.as_deref(), *epoch)
+                group_text(group, (from != to).then_some(to), holder.as_deref(), Some(*epoch))
             }
             EventKind::Late(gap) => format!("node {}", gap.to_text()),
             EventKind::Moved(transition) => transition.to_text(),
@@ -91,6 +91,14 @@ impl Event {
             EventKind::Config { what, to, reason } => format!("{what}: {to}{}", reason_suffix(reason)),
             EventKind::Agent(event) => event.to_text(),
         }
+    }
+
+    /// Like [`Event::to_text`], without the details of the protocol: epochs, votes and the gate.
+    pub fn to_brief_text(&self) -> Option<String> {
+        if let EventKind::Group { group, from, to, holder, .. } = &self.kind {
+            return Some(group_text(group, (from != to).then_some(to), holder.as_deref(), None));
+        }
+        (!matches!(self.kind, EventKind::Vote { .. } | EventKind::Gate { .. })).then(|| self.to_text())
     }
 }
 
@@ -177,9 +185,14 @@ fn link_text(link: &str, to: &Word<LinkState>) -> String {
 }
 
 /// Describes a change of a group. `to` is the new local state, or `None` if only the holder has changed.
-fn group_text(group: &str, to: Option<&Word<GroupState>>, holder: Option<&str>, epoch: u64) -> String {
-    let holder =
-        holder.map_or_else(|| "no holder".to_owned(), |holder| format!("held by {holder}, epoch {epoch}"));
+fn group_text(
+    group: &str,
+    to: Option<&Word<GroupState>>,
+    holder: Option<&str>,
+    epoch: Option<u64>,
+) -> String {
+    let epoch = epoch.map_or_else(String::new, |epoch| format!(", epoch {epoch}"));
+    let holder = holder.map_or_else(|| "no holder".to_owned(), |holder| format!("held by {holder}{epoch}"));
     let here = match to {
         None => return format!("group {group}: {holder}"),
         Some(Known(GroupState::Stopped)) => "is stopped here",

@@ -6,9 +6,10 @@ use std::sync::mpsc::{self, Receiver, SyncSender};
 use std::thread::{self, park_timeout};
 use std::time::Duration;
 
+use agent_api::event::Event;
 use agent_api::status::Status;
 
-use crate::client::{Agent, format_event};
+use crate::client::Agent;
 use crate::print::Failure;
 
 /// Delay between attempts to subscribe to the agent's events.
@@ -68,11 +69,17 @@ fn follow_events(path: &Path, updates: &SyncSender<Update>) {
             // After a reconnect, fetch only new events.
             past = 0;
             while let Ok(Some(line)) = agent.read_line() {
-                if updates.send(Update::Event(format_event(&line, "%T%.6f").trim_end().to_owned())).is_err() {
+                if format_event(&line).is_some_and(|text| updates.send(Update::Event(text)).is_err()) {
                     return;
                 }
             }
         }
         park_timeout(RECONNECT_DELAY);
     }
+}
+
+/// Returns `None` for an event that is too detailed for `top`.
+pub(crate) fn format_event(line: &str) -> Option<String> {
+    let Ok(event) = serde_json::from_str::<Event>(line) else { return Some(line.trim_end().to_owned()) };
+    Some(format!("{} {}", event.time.strftime("%T%.3f"), event.to_brief_text()?))
 }

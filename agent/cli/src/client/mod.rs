@@ -72,7 +72,7 @@ pub struct EventsArgs {
 pub fn events(config: &Path, socket: Option<PathBuf>, args: &EventsArgs) -> Result<Exit, Failure> {
     let mut agent = Agent::connect(config, socket)?;
     agent.request_events(args.follow, args.lines)?;
-    let show = |line: String| print::out(&if args.json { line } else { format_event(&line, "%F %T%.6fZ") });
+    let show = |line: String| print::out(&if args.json { line } else { format_event(&line) });
     if !args.follow {
         // Read everything first: the agent does not wait for a slow reader such as a pager.
         let lines = std::iter::from_fn(|| agent.read_line().transpose()).collect::<Result<Vec<_>, _>>()?;
@@ -116,9 +116,9 @@ pub(super) fn loaded_config(config: &Path, socket: Option<PathBuf>) -> Result<St
 
 /// Formats a JSON event for display, with its time in UTC. A line that this version cannot parse is returned
 /// unchanged.
-fn format_event(line: &str, time_format: &str) -> String {
+fn format_event(line: &str) -> String {
     let Ok(event) = serde_json::from_str::<Event>(line) else { return line.to_owned() };
-    format!("{} {}\n", event.time.strftime(time_format), event.to_text())
+    format!("{} {}\n", event.time.strftime("%F %T%.6fZ"), event.to_text())
 }
 
 /// Serializes each value as one line of JSON.
@@ -200,7 +200,7 @@ impl Agent {
             match (error.kind(), process()) {
                 (io::ErrorKind::PermissionDenied, _) => Failure::new(
                     Exit::NotPermitted,
-                    format!("not permitted to talk to the agent on {socket_path}: run as root"),
+                    format!("not permitted to talk to the agent on {socket_path}: run as root, or add this user to `readers` or `operators` in [control]"),
                 ),
                 (io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused, None) => Failure::new(
                     Exit::NotRunning,

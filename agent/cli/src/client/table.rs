@@ -28,6 +28,7 @@ pub(crate) const FAILURE_VISIBLE_FOR: Duration = Duration::from_secs(3600);
 const TRANSITION_VISIBLE_FOR: Duration = Duration::from_secs(24 * 3600);
 /// Maximum number of groups that are listed by name. Above it, only their number is shown.
 const MAX_LISTED: usize = 3;
+pub(crate) const NO_IMPACT: &str = "nothing changes";
 
 /// Renders the whole status. Writing to a `String` cannot fail.
 pub(super) fn render(status: &Status) -> String {
@@ -132,7 +133,7 @@ pub(crate) fn stop_impact(status: &Status, node: &NodeStatus) -> String {
     if drains.any(|drain| drain.is_running() && drain.node == node.name) {
         sentences.push("its remaining connections break".to_owned());
     }
-    if sentences.is_empty() { "nothing changes".to_owned() } else { sentences.join("; ") }
+    if sentences.is_empty() { NO_IMPACT.to_owned() } else { sentences.join("; ") }
 }
 
 fn describe_failover(groups: &[&str], next: Option<&String>) -> String {
@@ -449,7 +450,7 @@ fn write_agent(status: &Status, out: &mut String) {
     };
     let _ = writeln!(out, "Gate        {gate}");
     for GateDrops { address, ingress, egress } in &status.gate_drops {
-        let _ = writeln!(out, "            dropped {ingress} packets to {address} and {egress} from it");
+        let _ = writeln!(out, "            dropped packets: {ingress} to {address}, {egress} from it");
     }
     for program in &status.programs {
         let restarts = if program.restarts > 0 {

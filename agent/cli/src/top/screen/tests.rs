@@ -5,7 +5,7 @@ use ratatui::Terminal;
 use ratatui::backend::TestBackend;
 use ratatui::style::Color;
 
-use crate::client::live::Update;
+use crate::client::live::{Update, format_event};
 use crate::compare::compare;
 use crate::top::screen::Screen;
 
@@ -78,4 +78,30 @@ fn a_stopped_node_is_not_called_dead() {
     screen.status.as_mut().unwrap().nodes[2].stopped = true;
     let (text, _) = drawn(&screen, 80, 40);
     assert!(text.contains("gamma (w)  stopped"), "{text}");
+}
+
+#[test]
+fn long_names_and_many_addresses_are_not_cut_at_80_columns() {
+    let mut screen = screen(1);
+    let status = screen.status.as_mut().unwrap();
+    let addresses = ["192.168.100.100/24", "192.168.100.101/24", "2001:db8:1234:5678::100/64"];
+    status.groups[0].name = "load-balancers".to_owned();
+    status.groups[0].addresses = addresses.map(str::to_owned).into();
+    status.nodes[1].name = "lb-frankfurt-02".to_owned();
+    let (text, _) = drawn(&screen, 80, 24);
+    let words = text.split_whitespace().collect::<Vec<_>>().join(" ");
+    let whole = ["load-balancers", "187 us", "If lb-frankfurt-02 stops now, web is no longer served."];
+    assert!(whole.iter().chain(&addresses).all(|part| words.contains(part)), "{text}");
+}
+
+#[test]
+fn events_have_no_epochs_or_votes() {
+    let events = include_str!("../../../../daemon/src/control/tests/events.txt");
+    let lines = events.lines().filter(|line| line.starts_with('{'));
+    let shown: Vec<String> = lines.filter_map(format_event).collect();
+    assert!(shown.iter().any(|line| line.ends_with("(held by beta)")), "{shown:#?}");
+    assert!(
+        shown.iter().all(|line| !line.contains("epoch") && !line.contains("node votes for")),
+        "{shown:#?}"
+    );
 }
