@@ -40,7 +40,9 @@ pub enum ImportError {
          equivalent of its constraints; write xbeat.toml by hand: `man xbeat.toml` explains it"
     )]
     Pacemaker { file: String, line: usize, directive: String },
-    #[error("{0} names no node: give the ha.cf of a cluster that has `node` lines")]
+    #[error(
+        "{0} names no node: give a keepalived.conf, or heartbeat's ha.cf with its `node` lines. No other format can be imported"
+    )]
     NoNode(String),
     #[error(
         "{0} has no vrrp_instance, so xbeat has no address to move; virtual servers stay with keepalived"

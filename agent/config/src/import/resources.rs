@@ -104,8 +104,9 @@ pub fn groups(
                 Err(why) => diagnostics.error(line.number, format!("`{call}` was not imported: {why}")),
             }
         }
-        let later = (2..).map(|number| format!("{}-{number}", line.node));
-        let mut names = std::iter::once(line.node.clone()).chain(later);
+        // heartbeat's groups have no names. Messages would be confusing if one had that of a node.
+        let mut names =
+            (1..).map(|number| format!("group{number}")).filter(|name| !main.nodes.contains(name));
         let others = main.nodes.iter().filter(|node| **node != line.node);
         groups.push(Group {
             name: names.find(|name| groups.iter().all(|group| group.name != *name)).unwrap_or_default(),

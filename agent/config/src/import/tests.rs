@@ -135,7 +135,7 @@ fn a_whole_cluster_is_converted_and_valid() {
             (group.name.as_str(), group.addresses.len(), group.services.services.len(), group.auto_failback)
         })
         .collect();
-    assert_eq!(groups, [("alpha", 1, 1, false), ("beta", 1, 3, false), ("beta-2", 0, 1, false)]);
+    assert_eq!(groups, [("group1", 1, 1, false), ("group2", 1, 3, false), ("group3", 0, 1, false)]);
     for group in &settings.groups[..2] {
         assert_eq!((group.addresses[0].prefix, group.addresses[0].interface.as_str()), (24, "eth0"));
     }
@@ -159,8 +159,8 @@ fn a_whole_cluster_is_converted_and_valid() {
     assert_eq!(settings.programs, [program]);
     for words in [
         "ha.cf: note: not needed any more: debugfile, apiauth, compression",
-        "error: groups beta, beta-2 lack a fence",
-        "a third [[node]] with witness = true prevents that",
+        "error: groups group2, group3 lack a fence",
+        "a third [[node]] with witness = true prevents split brain",
         "haresources:3: note: the label eth0:1 was left out",
         "haresources:3: warning: unlike heartbeat, xbeat polls `mysql status`",
     ] {

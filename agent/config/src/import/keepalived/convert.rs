@@ -326,7 +326,10 @@ fn group_of<'g>(
     groups: &'g mut Vec<Group>,
     diagnostics: &mut Diagnostics,
 ) -> Option<&'g mut Group> {
-    let wanted = name(sync.map_or(&instance.name, |sync| &sync.name));
+    let mut wanted = name(sync.map_or(&instance.name, |sync| &sync.name));
+    if members.iter().any(|member| member.name.eq_ignore_ascii_case(&wanted)) {
+        wanted = name(&format!("vip-{wanted}"));
+    }
     let prefer = prefer(instance, members);
     let known = groups.iter().position(|group| group.name == wanted).filter(|_| sync.is_some());
     if let Some(index) = known {

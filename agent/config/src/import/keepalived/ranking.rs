@@ -76,7 +76,7 @@ pub(super) fn report(group: &Group, candidates: &[Candidate<'_>], diagnostics: &
         }
         let fails_back = group.auto_failback && standby_rank < holder_rank;
         if let Some(tracker) = weighted.filter(|_| fails_back) {
-            let text = "while the same weight fails on two nodes, xbeat may skip the failback between them";
+            let text = "if this check fails on both nodes, the virtual IP may stay where it is; keepalived moved it back";
             diagnostics.note_at(&tracker.location, text);
             let text = "xbeat fails over as soon as a weighted check fails; keepalived ignored a failure of less than three \
                         advertisements. Raise `fall` for that";

@@ -100,8 +100,9 @@ impl Conf {
         if let Some(first) = commands.first() {
             let programs = BTreeSet::from_iter(commands.iter().map(|command| command.program()));
             let needed = Vec::from_iter(programs).join(", ");
-            let text =
-                format!("{node} does not serve without {needed}: `xbeat check` there finds what is missing");
+            let text = format!(
+                "{node} does not serve without {needed}, so run `xbeat check` there to see that it exists"
+            );
             diagnostics.note_at(&first.location, text);
         }
     }

@@ -150,7 +150,7 @@ fn quorum(main: &Cluster, text: &mut String, diagnostics: &mut Diagnostics) {
         (2, true) => {
             diagnostics.note(
                 0,
-                "as before, both nodes serve during a partition (split brain). Afterwards, the one that took over keeps serving until a failback; a third [[node]] with witness = true prevents that",
+                "as before, both nodes serve during a partition (split brain). Afterwards, the one that took over keeps serving until a failback; a third [[node]] with witness = true prevents split brain",
             );
             "policy = \"two-node\"\ntie_break = \"always\"\n"
         }
