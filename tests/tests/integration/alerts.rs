@@ -1,10 +1,13 @@
 //! Tests `configs/alerts.yaml` in a real Prometheus that scrapes real agents: which alerts wake an operator, on
-//! each of the two routes of docs/monitoring.md.
+//! each of the two routes of docs/monitoring.md. Also runs the queries of the Grafana dashboard.
+
+mod dashboard;
 
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::{Read as _, Write as _};
 use std::net::{Ipv4Addr, TcpStream};
+use std::path::Path;
 use std::process::{Child, Stdio};
 use std::time::Duration;
 
@@ -12,6 +15,7 @@ use agent_tests::lab::artifacts::find_artifact;
 use agent_tests::lab::config::METRICS;
 use agent_tests::lab::connections::{Service, connect_from, round_trip};
 use agent_tests::lab::executor::ExecutorGuard;
+use agent_tests::lab::netns::Netns;
 use agent_tests::lab::{Cluster, Code, Nodes as _, Port, Spec, TIMEOUT, clock, scenario};
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
@@ -39,22 +43,25 @@ impl Prometheus {
     /// Starts it on the client's host, and waits until every node reports that the group is served.
     fn start(cluster: &Cluster) -> Result<Self> {
         let nodes = cluster.spec().nodes;
+        Self::start_on(cluster.host(nodes)?, nodes, cluster.scratch().root())
+    }
+
+    fn start_on(client: &Netns, nodes: usize, directory: &Path) -> Result<Self> {
         let targets: Vec<String> =
             (0..nodes).map(|host| format!("{}:9694", Port { host, bridge: 0 }.ipv4())).collect();
         let config = format!(
             "global: {{ scrape_interval: 1s, evaluation_interval: 1s }}\nrule_files: [{RULES:?}]\n\
              scrape_configs: [{{ job_name: xbeat, static_configs: [{{ targets: {targets:?} }}] }}]\n"
         );
-        let directory = cluster.scratch().root();
         fs::write(directory.join("prometheus.yml"), config)?;
         let program = find_artifact("tools/bin/prometheus", "cargo xtask setup prometheus")?;
-        let mut command = cluster.host(nodes)?.command(program);
+        let mut command = client.command(program);
         command.args(["--config.file=prometheus.yml", "--storage.tsdb.path=data", "--log.level=warn"]);
         command.args(["--web.listen-address", LISTEN]).current_dir(directory).stdin(Stdio::null());
         let prometheus = Self(command.spawn().context("cannot start Prometheus")?);
         clock::wait_every(POLL_INTERVAL, "Prometheus to scrape all nodes", TIMEOUT, || {
             // It may not listen yet.
-            Ok(query(cluster, "xbeat_group_served==1").ok().filter(|series| series.len() == nodes))
+            Ok(query_on(client, "xbeat_group_served==1").ok().filter(|series| series.len() == nodes))
         })?;
         Ok(prometheus)
     }
@@ -62,8 +69,12 @@ impl Prometheus {
 
 /// Returns the labels of each series that an instant query finds.
 fn query(cluster: &Cluster, expression: &str) -> Result<Vec<Value>> {
+    query_on(cluster.host(cluster.spec().nodes)?, expression)
+}
+
+fn query_on(client: &Netns, expression: &str) -> Result<Vec<Value>> {
     let encoded: String = expression.bytes().map(|byte| format!("%{byte:02X}")).collect();
-    let response = cluster.host(cluster.spec().nodes)?.run(|| {
+    let response = client.run(|| {
         let mut stream = TcpStream::connect(LISTEN)?;
         stream.set_read_timeout(Some(TIMEOUT))?;
         write!(stream, "GET /api/v1/query?query={encoded} HTTP/1.0\r\n\r\n")?;
