@@ -28,7 +28,7 @@ pub(crate) struct Args {
     /// Install Debian's packages of other cluster software first, without starting a service
     #[arg(long)]
     install_peers: bool,
-    /// report (regenerates docs/performance.md), xdp, bulk, core, failover, loss, load, flood, minority, cost, scale, etcd, services, databases, connections, backlog, soak or guard, and its options: `NAME --help` explains them
+    /// report (regenerates docs/internals/benchmarks.md), xdp, bulk, core, failover, loss, load, flood, minority, cost, scale, etcd, services, databases, connections, backlog, soak or guard, and its options: `NAME --help` explains them
     #[arg(
         trailing_var_arg = true,
         allow_hyphen_values = true,
@@ -39,8 +39,8 @@ pub(crate) struct Args {
 }
 
 #[derive(clap::Args)]
-#[command(disable_help_flag = true)]
 pub(crate) struct ChaosArgs {
+    /// See below
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     options: Vec<OsString>,
 }

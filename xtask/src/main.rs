@@ -77,7 +77,8 @@ enum Task {
     Advisories,
     /// Build, then run a benchmark
     Bench(bench::Args),
-    /// Run random faults on a database pair: `--seed S --minutes M --database D`
+    /// Run random faults on a database pair
+    #[command(after_help = CHAOS_HELP)]
     Chaos(bench::ChaosArgs),
 }
 
@@ -101,6 +102,12 @@ const SIM_HELP: &str = "Options of the simulator; `cargo xtask sim -- --help` ha
   --script FILE  Replay this script, with a trace
   --broken RULE  Break this rule of the core meanwhile
   --mutations    Show how reliably each stored script detects its broken rule";
+
+const CHAOS_HELP: &str = "Options of the run; `cargo xtask chaos -- --help` builds it, and has the rest:
+  --database D   postgresql, postgresql17, mariadb, mariadb11, mysql or redis [default: postgresql]
+  --minutes M    Duration [default: 10]
+  --seed S       Seed of the generator that draws the faults [default: 1]
+  --keep-going   Continue after a violation, as long as the pair recovers";
 
 fn main() -> ExitCode {
     let outcome = match env::var_os(dist::linker::REAL_LINKER) {
@@ -142,6 +149,14 @@ mod tests {
     use clap::{CommandFactory as _, Parser as _};
 
     use super::Cli;
+
+    #[test]
+    fn help_builds_nothing() {
+        for task in ["chaos", "bench", "sim", "demo", "test"] {
+            let error = Cli::try_parse_from(["xtask", task, "--help"]).err();
+            assert_eq!(error.map(|error| error.kind()), Some(clap::error::ErrorKind::DisplayHelp), "{task}");
+        }
+    }
 
     #[test]
     fn the_command_line_definition_is_valid() {

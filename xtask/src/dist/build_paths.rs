@@ -9,20 +9,24 @@ use std::{
 
 use anyhow::{Context as _, Result, ensure};
 
-use crate::workspace::Workspace;
+use crate::{shell, workspace::Workspace};
 
 /// The source directories outside the workspace's own crates, each with its name in the binary.
-pub(super) struct BuildPaths([(PathBuf, &'static str); 3]);
+pub(super) struct BuildPaths([(PathBuf, String); 3]);
 
 impl BuildPaths {
     pub(super) fn locate(workspace: &Workspace) -> Result<Self> {
         let cargo_home =
             env::var_os("CARGO_HOME").map(PathBuf::from).or_else(|| Some(env::home_dir()?.join(".cargo")));
         let cargo_home = cargo_home.context("neither CARGO_HOME nor HOME is set")?;
+        let version = shell::output(shell::command("rustc").current_dir(workspace.root()).arg("-vV"))?;
+        let commit = version.lines().find_map(|line| line.strip_prefix("commit-hash: "));
+        let commit = commit.context("`rustc -vV` names no commit")?;
         Ok(Self([
-            (cargo_home.join("registry/src"), "crates"),
-            (workspace.sysroot()?.join("lib/rustlib/src/rust"), "rust"),
-            (workspace.target().to_owned(), "generated"),
+            (cargo_home.join("registry/src"), "crates".to_owned()),
+            // This is the path that rustc embeds if the component `rust-src` is not installed.
+            (workspace.sysroot()?.join("lib/rustlib/src/rust"), format!("/rustc/{commit}")),
+            (workspace.target().to_owned(), "generated".to_owned()),
         ]))
     }
 
