@@ -305,7 +305,7 @@ pub struct GroupStatus {
     /// Maximum remaining wait until the watchdogs reset the nodes in `may_run`.
     #[serde(rename = "watchdogs_ms", with = "millis")]
     pub watchdog_wait: Option<Duration>,
-    /// In maintenance mode: the node for which this one has reserved the group, so that no other can take it.
+    /// The only node that may hold the group: in maintenance mode, or because it alone has the newest data.
     #[serde(rename = "reserved")]
     pub reserved_for: Option<String>,
     /// This node's services and checks; `null` if it has none for the group.

@@ -372,7 +372,7 @@ fn describe(settings: &Settings) -> Vec<Line> {
         (
             "failover",
             format!(
-                "{earliest} to {deadtime} after a node died it is declared dead; moving a virtual IP takes a few ms more"
+                "a silent node is declared dead after {earliest} to {deadtime}; moving a virtual IP takes a few ms more"
             ),
         ),
     ]);

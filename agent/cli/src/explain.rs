@@ -8,8 +8,7 @@ use crate::print::{self, Exit, Failure};
 const INTRODUCTION: &str = "\
 # Problems
 
-Each problem in [`xbeat status`](status.md#problems) has one of these codes. `xbeat explain CODE` prints its entry with the message and the remedy, in which words in capitals stand for the details.
-This page is generated from `agent/api/src/problem/table.rs`.
+Each problem in [`xbeat status`](status.md#problems) has one of these codes. The quoted text is the message and its remedy, in which words in capitals stand for the details. `xbeat explain CODE` prints the same entry.
 ";
 
 const DATABASE_CAUSES: &str = "\
@@ -33,7 +32,7 @@ pub(crate) struct ExplainArgs {
 
 pub(crate) fn explain(args: &ExplainArgs) -> Result<Exit, Failure> {
     let text = if args.all {
-        reference(Code::reference)
+        reference()
     } else if args.codes.is_empty() {
         Code::ALL
             .iter()
@@ -78,11 +77,11 @@ fn find(word: &str) -> Result<Code, Failure> {
     })
 }
 
-fn reference(format_entry: fn(Code) -> String) -> String {
+fn reference() -> String {
     let mut codes = Code::ALL.to_vec();
     codes.sort_by_key(|code| code.word());
     std::iter::once(INTRODUCTION.to_owned())
-        .chain(codes.into_iter().map(format_entry))
+        .chain(codes.into_iter().map(Code::reference))
         .chain([database_causes()])
         .collect::<Vec<_>>()
         .join("\n")
@@ -100,7 +99,7 @@ mod tests {
     /// `UPDATE_PAGES=1` rewrites the page.
     #[test]
     fn the_page_has_an_entry_for_each_code() {
-        crate::compare::compare("../../../docs/problems.md", &reference(Code::summary));
+        crate::compare::compare("../../../docs/problems.md", &reference());
     }
 
     #[test]

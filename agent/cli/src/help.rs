@@ -8,7 +8,7 @@ use clap::builder::StyledStr;
 use clap::error::{ContextKind, ContextValue};
 
 /// The headings of the top-level help, each with its commands. clap itself has only one list of subcommands.
-const SECTIONS: [(&str, &[&str]); 6] = [
+pub const SECTIONS: [(&str, &[&str]); 6] = [
     ("Set up", &["init", "join", "token", "keygen", "import", "manifest"]),
     ("Inspect", &["status", "top", "web", "events", "why", "clients", "tune"]),
     (

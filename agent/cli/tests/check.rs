@@ -114,7 +114,7 @@ fn a_valid_file_is_summarized() {
         "this node is alpha",
         "gamma (witness)",
         "keepalive 10ms, deadtime 50ms, warntime 25ms, initdead 2s",
-        "40ms to 50ms after a node died",
+        "declared dead after 40ms to 50ms",
         "majority: 2 of 3 votes",
         "mcast:lo, port 694",
         "web: 10.0.0.100/24 on eth0; on alpha, then beta",

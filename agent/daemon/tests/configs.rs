@@ -63,7 +63,7 @@ fn examples_in_the_docs_are_valid() {
     let (_, example) =
         examples().into_iter().find(|(name, _)| name.ends_with("three-node-witness.toml")).unwrap();
     let (cluster, _) = example.split_once("[[group]]").unwrap();
-    for (page, least) in [("configuration.md", 2), ("services.md", 3), ("postgresql.md", 1)] {
+    for (page, least) in [("services.md", 3), ("postgresql.md", 1)] {
         let text = std::fs::read_to_string(directory().join("../docs").join(page)).unwrap();
         let blocks = toml_blocks(&text).collect::<Vec<_>>();
         assert!(blocks.len() >= least, "{page}: {blocks:?}");
@@ -74,6 +74,23 @@ fn examples_in_the_docs_are_valid() {
             read.unwrap_or_else(|errors| {
                 panic!("{}", errors.render(agent_config::reader::RenderStyle::Plain))
             });
+        }
+    }
+}
+
+/// Each table of an example replaces the one of that name in a complete file.
+#[test]
+fn each_table_of_the_configuration_has_a_valid_example() {
+    let base: toml::Table = include_str!("../../../configs/three-node-witness.toml").parse().unwrap();
+    let page = std::fs::read_to_string(directory().join("../docs/configuration.md")).unwrap();
+    for section in page.split("\n## ").filter(|section| section.starts_with("`[")) {
+        assert!(toml_blocks(section).next().is_some(), "no example for {}", section.lines().next().unwrap());
+    }
+    for block in toml_blocks(&page) {
+        let mut file = base.clone();
+        file.extend(block.parse::<toml::Table>().unwrap());
+        if let Err(errors) = agent_config::parse("configuration.md", &file.to_string(), "alpha") {
+            panic!("{block}\n{}", errors.render(agent_config::reader::RenderStyle::Plain));
         }
     }
 }

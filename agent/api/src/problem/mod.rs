@@ -165,19 +165,13 @@ impl Code {
     pub fn reference(self) -> String {
         let entry = self.entry();
         let text = template::outline(format!("{} {}", entry.message, entry.remedy).trim_end());
-        format!("{}\n> {text}\n", self.summary())
-    }
-
-    /// Returns the reference entry without its message and remedy.
-    pub fn summary(self) -> String {
-        let entry = self.entry();
         let notifies = match entry.notify {
             Notify::Never => "",
             Notify::Cluster | Notify::Local(_) => ", notifies",
             Notify::MutesAll => ", suspends all notifications",
         };
         let help = self.help().lines().map(str::trim).collect::<Vec<_>>().join(" ");
-        format!("## {}\n\nSeverity: {}{notifies}. {help}\n", self.word(), entry.severity.word())
+        format!("## {}\n\nSeverity: {}{notifies}. {help}\n\n> {text}\n", self.word(), entry.severity.word())
     }
 }
 

@@ -1,5 +1,5 @@
 //! The table of every problem that xbeat reports. `docs/problems.md` and `xbeat explain` are generated from
-//! it. The page omits the messages, so a doc comment must be clear without them.
+//! it.
 //!
 //! A message gives the cause, and a remedy ends with the command. A cause must precede the codes that it
 //! explains; problems of equal severity are listed in table order. Codes and field names never change.
@@ -210,16 +210,16 @@ problems! {
         .explains(&[&[Code::NoQuorum, Code::GroupUnserved, Code::NoRedundancy]]);
 
     /// This node reaches no majority, and serves nothing. If its peers are permanently lost, shrink the
-    /// cluster as `docs/nodes.md` describes.
+    /// cluster as `docs/recovery.md` describes.
     NoQuorum = "no_quorum" { votes: u64, voters: u64, down: Vec<String>, last: Option<String>, tie_break: Option<String> } =>
         critical("Quorum lost: {node} has only {votes} of {voters} votes, and serves nothing.< Down or unreachable: {down}.>< It may not take over, because {tie_break}.>")
         .remedy("Check the network of {node}.< If it works, start the other nodes: $(systemctl start xbeat) on {last}.>")
         .notifies().costs(Membership)
         .explains(&[&[Code::NodeDown, Code::NodeStopped, Code::NodeNeverHeard, Code::GroupUnknown]]);
 
-    /// The node waits to learn the voters from its peers.
+    /// The node waits to learn the voters from its peers, as in a new cluster that not all nodes have joined.
     VotersUnknown = "voters_unknown" { waits_for: Sentence } =>
-        warning("This node does not know the voters yet, and serves nothing: {waits_for}.")
+        warning("{node} serves nothing yet: {waits_for}.")
         .explains(&[WAITING]);
 
     /// Voters are being added or removed, one at a time.
@@ -842,8 +842,8 @@ problems! {
 
     /// An operator or a package script stopped the service.
     ServiceStoppedExternally = "service_stopped_externally" { service: String, reason: Option<String>, restart_ms: Option<Duration>, failover_ms: Option<Duration> } =>
-        warning("{service} of {group} was stopped outside xbeat on {node}<: {reason}>.< xbeat starts it within {restart_ms}.>\
-                 < A ready node takes over after {failover_ms}.>")
+        warning("{service} of {group} was stopped outside xbeat on {node}<: {reason}>.\
+                 < Unless it is back in {failover_ms}, another node takes over.>< If it stays stopped, xbeat starts it again within {restart_ms}.>")
         .shared().explains(&[WAITING]);
 
     /// A second instance runs on a standby. That endangers an exclusive service's data.

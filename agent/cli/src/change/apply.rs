@@ -135,7 +135,8 @@ impl Node {
                 reload::reload_with_switchover(&self.config, socket, &Request::Reload { disruptive }, waits)?
             }
             ReloadMode::Plain => match restart::replace(&self.config, socket, &reload::PLAIN) {
-                Ok(replaced) => replaced.message,
+                Ok(replaced) if replaced.has_restarted => replaced.message,
+                Ok(_) => "reloaded the keys".to_owned(),
                 Err(Refused { failure, standby }) if standby.is_empty() => return Err(failure),
                 Err(Refused { failure, .. }) => {
                     let advice = "\nclients would notice this. To make the change anyway, add --move";

@@ -82,7 +82,7 @@ enum Verb {
     },
     /// Delete the backups that `apply` has made
     Commit,
-    /// Restore the old files, and reload the agent
+    /// Undo an `apply` that has not been committed, and reload the agent
     Rollback,
     /// Prepare the directory of --config for a witness without root, with a systemd user unit
     SetupUser,

@@ -60,6 +60,8 @@ pub struct Replaced {
     pub socket: Option<PathBuf>,
     /// A summary for the operator.
     pub message: String,
+    /// Unset if the configuration was unchanged, so that the agent only read its keys again.
+    pub has_restarted: bool,
 }
 
 impl Replaced {
@@ -98,7 +100,9 @@ pub fn replace(config: &Path, socket: Option<PathBuf>, request: &Request) -> Res
     let before = Agent::connect(config, socket.clone())?.status()?;
     let mut agent = Agent::connect(config, socket.clone())?;
     agent.set_timeout(Some(VALIDATION_TIMEOUT + REPLY_TIMEOUT))?;
-    let (message, socket) = match agent.send(request)? {
+    let response = agent.send(request)?;
+    let has_restarted = matches!(response, Response::Replacing(_));
+    let (message, socket) = match response {
         Response::Done => ("the keys were read again; the configuration has not changed".to_owned(), socket),
         Response::Replacing(replacement) => {
             drop(agent);
@@ -116,7 +120,7 @@ pub fn replace(config: &Path, socket: Option<PathBuf>, request: &Request) -> Res
         | Response::Precheck(_)
         | Response::Clients { .. } => return Err(version_mismatch().into()),
     };
-    Ok(Replaced { before, socket, message })
+    Ok(Replaced { before, socket, message, has_restarted })
 }
 
 fn is_served_here(group: &GroupStatus, status: &Status) -> bool {
@@ -201,5 +205,5 @@ fn report(
     } else {
         format!(", and {}", moved.join(", "))
     };
-    Ok(format!("restarted{what}: it paused for {} ms{outcome}{notes}", pause_us / 1_000))
+    Ok(format!("restarted{what}: heartbeats paused for {} ms{outcome}{notes}", pause_us / 1_000))
 }

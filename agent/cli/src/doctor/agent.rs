@@ -192,8 +192,7 @@ impl Agent {
                 "unless xdp = \"off\" is intended, fix the findings about bpffs, programs and interfaces, then restart the agent",
             );
         } else {
-            let help = "a second one needs its own socket, state_dir and bpffs";
-            report.ok("agent", format!("an agent (version {version}) runs here; {help}"));
+            report.ok("agent", format!("an agent (version {version}) runs here"));
         }
         for problem in peer_problems {
             report.warn("other nodes", &problem.message, &problem.remedy);

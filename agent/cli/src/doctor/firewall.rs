@@ -152,9 +152,7 @@ impl Firewall {
             report.warn(
                 "firewall",
                 format!("{filters}: packets are dropped, and no rule accepts {ports}"),
-                format!(
-                    "accept {ports} from and to the other nodes. Only XDP and classifiers receive before the filter"
-                ),
+                format!("accept {ports} from and to the other nodes"),
             );
         }
     }

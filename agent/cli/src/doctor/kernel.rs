@@ -149,12 +149,14 @@ impl Kernel {
             ),
             Some(_) => report.ok("jit", "eBPF is compiled"),
             None => {
-                report
-                    .ok("jit", "net.core.bpf_jit_enable is not readable; kernels without it always compile");
+                report.ok(
+                    "jit",
+                    "net.core.bpf_jit_enable is not readable, so the JIT compiler is presumably always on",
+                );
             }
         }
         if self.btf {
-            report.ok("btf", "the kernel describes its types");
+            report.ok("btf", "the kernel has BTF type information");
         } else {
             report.warn(
                 "btf",

@@ -17,7 +17,7 @@ use crate::doctor::system::{read_number, read_trimmed};
 /// Clock sources that are stable and can be read without a system call.
 const FAST_CLOCK_SOURCES: [&str; 5] =
     ["tsc", "kvm-clock", "hyperv_clocksource_tsc_page", "arch_sys_counter", "timebase"];
-/// Leases are safe up to a rate error of 1000 ppm (docs/safety.md). The other half is reserved for the
+/// Leases are safe up to a rate error of 1000 ppm (docs/internals/proofs.md). The other half is reserved for the
 /// oscillator's own error.
 const SLEW_SAFE_PPM: u32 = 500;
 /// Longer wake-up latencies matter with short deadtimes.
@@ -220,13 +220,15 @@ impl Scheduling {
                 let what = format!("all realtime threads together may run for only {runtime} of {period} us");
                 report.warn("rt_runtime", what, help);
             }
-            (Some(_), _) => report.ok("rt_runtime", "realtime threads are not throttled beyond the usual"),
+            (Some(_), _) => {
+                report.ok("rt_runtime", "realtime threads are not throttled more than by default")
+            }
             (None, _) => {}
         }
         if self.rt_groups && configuration.witness_deadtime.is_none() {
             report.warn(
                 "rt_groups",
-                "the kernel shares realtime time out by cgroup (CONFIG_RT_GROUP_SCHED), and a service gets none",
+                "the kernel limits realtime scheduling by cgroup (CONFIG_RT_GROUP_SCHED), and a service has no budget",
                 "boot with rt_group_sched=0, or give the service's cgroup a cpu.rt_runtime_us",
             );
         }
@@ -257,7 +259,7 @@ impl Processors {
         if self.governors.iter().any(|governor| governor == "powersave" || governor == "conservative") {
             report.warn(
                 "governor",
-                format!("CPUs run slowly when there is little to do (governor {governors})"),
+                format!("idle CPUs lower their frequency (governor {governors})"),
                 "cpupower frequency-set -g performance, where milliseconds count; with intel_pstate, powersave is mostly harmless",
             );
         } else if !governors.is_empty() {

@@ -471,7 +471,12 @@ impl<'t> Section<'t> {
     ) -> Vec<Section<'t>> {
         let Some(found) = self.get(key) else { return Vec::new() };
         let Some(list) = found.get_ref().as_array() else {
-            self.wrong_type(key, found, &format!("a list of tables, each under {title}"));
+            if found.get_ref().is_table() {
+                let text = format!("`{key}` in {} must be a list of tables", self.title);
+                self.findings.error(found.span(), text, format!("write {title}, with two brackets"));
+            } else {
+                self.wrong_type(key, found, &format!("a list of tables, each under {title}"));
+            }
             return Vec::new();
         };
         let mut sections = Vec::new();

@@ -13,7 +13,7 @@ pub(super) fn to_status(view: &VotersView, settings: &Settings) -> Voters {
     let initdead = settings.timing.initdead;
     let waits_for = match view.blocker {
         Some(MembershipBlocker::Nodes { unreachable, disagreeing: others }) => {
-            Some(describe_blocking_nodes(unreachable, others, settings))
+            Some(describe_blocking_nodes(unreachable, others, number == 0, settings))
         }
         Some(MembershipBlocker::Reserved) => Some("no group may be reserved for a node".into()),
         Some(MembershipBlocker::Minority) => Some("more of the voters must be reachable".into()),
@@ -45,9 +45,21 @@ fn pending_change(membership: &Membership, settings: &Settings) -> Option<String
     }
 }
 
-fn describe_blocking_nodes(unreachable: NodeSet, others: NodeSet, settings: &Settings) -> Sentence {
+fn describe_blocking_nodes(
+    unreachable: NodeSet,
+    others: NodeSet,
+    is_new: bool,
+    settings: &Settings,
+) -> Sentence {
     let mut text = Sentence::default();
-    if !unreachable.is_empty() {
+    if !unreachable.is_empty() && is_new {
+        let names = names(unreachable, settings);
+        text = text
+            + format!("it is waiting for {}. Run ", names.join(" and "))
+            + Command::new("xbeat join").there(names);
+        text =
+            text + ", or start xbeat if that was done. Remove the [[node]] of a node that no longer exists";
+    } else if !unreachable.is_empty() {
         let names = names(unreachable, settings);
         let remedy = if names.len() == 1 {
             "start it, or remove its [[node]] from the file"

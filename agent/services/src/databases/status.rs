@@ -182,7 +182,10 @@ impl Reporter<'_> {
     fn outcome(&self, failure: &Failure) -> Outcome {
         let reason = match failure {
             Failure::NoData => {
-                format!("{} has no database of this group", self.inputs.description.name.display())
+                let directory = self.inputs.description.name.display();
+                format!(
+                    "{directory} has no database of this group; if no node has one yet, create it on the holder"
+                )
             }
             Failure::Resyncing => RESYNCING.to_owned(),
             Failure::PeerNewer(node) => peer_is_newer(node),

@@ -213,7 +213,7 @@ mod tests {
             (
                 json!({ "services": nginx(&json!({ "interference": { "stopped": "return" } })) }),
                 Code::ServiceStoppedExternally,
-                "xbeat starts it within 15 s. A ready node takes over after 6 s.",
+                "Unless it is back in 6 s, another node takes over.",
             ),
             (
                 json!({ "services": nginx(&json!({ "ignored_at": "0.0.0.0:80" })) }),

@@ -153,7 +153,10 @@ async fn correct_variables(instance: &Instance) -> Result<Vec<Problem>, WireErro
     for (name, value) in variables.corrections(instance) {
         match session.run(&format!("SET GLOBAL {name} = {value}")).await {
             Ok(()) => {
-                info!("{}: set {name} = {value} (see docs/mariadb.md)", instance.directory.display())
+                info!(
+                    "{}: set {name} = {value} (see docs/mariadb-reference.md)",
+                    instance.directory.display()
+                )
             }
             Err(error) => warn!("{}: cannot set {name} = {value}: {error}", instance.directory.display()),
         }
