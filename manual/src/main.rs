@@ -4,6 +4,8 @@
 #![forbid(unsafe_code)]
 
 mod markdown;
+#[cfg(test)]
+mod reference;
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -42,7 +44,9 @@ const COMMANDS: Page = Page {
         "commands.md",
         "maintenance.md",
         "failures.md",
+        "internals/thresholds.md",
         "import.md",
+        "import-reference.md",
         "monitoring.md",
         "status.md",
         "events.md",
@@ -54,13 +58,21 @@ const COMMANDS: Page = Page {
 };
 const PAGES: [Page; 4] = [
     Page {
-        files: &["configuration.md", "nodes.md", "keys.md"],
+        files: &[
+            "configuration.md",
+            "change.md",
+            "reload.md",
+            "nodes.md",
+            "automation.md",
+            "recovery.md",
+            "keys.md",
+        ],
         name: "xbeat.toml",
         section: "5",
         about: "configuration of xbeat",
     },
     Page {
-        files: &["services.md", "postgresql.md"],
+        files: &["services.md", "service-rules.md", "postgresql.md", "postgresql-reference.md"],
         name: "xbeat-services",
         section: "7",
         about: "services that xbeat runs",

@@ -32,7 +32,7 @@ pub(crate) fn append(text: &str, roff: &mut Roff, resolve_link: impl Fn(&str) ->
             Event::Start(tag) => writer.start(&tag),
             Event::End(tag) => writer.end(tag),
             Event::HardBreak => writer.line.push(Inline::LineBreak),
-            // `docs/` uses none of these.
+            // Comments direct the tests, and `docs/` uses none of the others.
             Event::Html(_)
             | Event::InlineHtml(_)
             | Event::InlineMath(_)

@@ -1,4 +1,4 @@
-//! The rows of the summary in `docs/performance.md` and the README, and the cells that they come from.
+//! The rows of the summary in `docs/internals/benchmarks.md` and the README, and the cells that they come from.
 
 pub(super) struct Comparison {
     pub what: &'static str,
@@ -27,6 +27,18 @@ pub(super) enum Unit {
 
 const TIME: Unit = Unit::Milliseconds { resolution: 1.0 };
 const LOST_TIME: Unit = Unit::Milliseconds { resolution: 3.0 };
+
+/// The comparisons that the README shows.
+pub(super) const HEADLINES: [&str; 8] = [
+    "a partition: runs with split brain",
+    "planned moves of HAProxy, with `drain`: failed requests",
+    "nginx is killed, and starts on the other node",
+    "the PostgreSQL primary loses power, 100 ms deadtime",
+    "the holder's link is cut, 30 ms deadtime",
+    "the holder loses its carrier, and a second link is up",
+    "10 % packet loss in bursts: lost time",
+    "idle CPU, 10 ms keepalive",
+];
 
 pub(super) const COMPARISONS: &[Comparison] = &[
     Comparison {

@@ -1,4 +1,4 @@
-//! `cargo xtask bench report`: runs the benchmarks of `docs/performance.md`, and writes their tables into it.
+//! `cargo xtask bench report`: runs the benchmarks of `docs/internals/benchmarks.md`, and writes their tables into it.
 
 mod comparisons;
 mod regions;
@@ -17,18 +17,19 @@ use clap::Parser as _;
 use clap::builder::PossibleValuesParser;
 use jiff::Timestamp;
 
+use self::comparisons::HEADLINES;
 use self::regions::{ENVIRONMENT, Page, Provenance};
 use self::sections::{SECTIONS, Section};
 use self::summary::SUMMARY;
 use crate::benchmark::Benchmark;
 
 /// Relative to the workspace root, where xtask starts the benchmarks.
-const PATH: &str = "docs/performance.md";
+const PATH: &str = "docs/internals/benchmarks.md";
 const README: &str = "README.md";
 /// Keeps the durations within the limits of the benchmarks' options.
 const SCALE_MAX: u32 = 10;
 
-/// Regenerate the tables of docs/performance.md; several hours
+/// Regenerate the tables of docs/internals/benchmarks.md; several hours
 #[derive(clap::Args)]
 pub struct Args {
     /// Only these tables
@@ -98,7 +99,8 @@ fn is_packaged() -> Result<bool> {
 
 /// Copies the pages that a draft does not have yet.
 fn copy_pages(draft: &Path) -> Result<()> {
-    fs::create_dir_all(draft.join("docs")).with_context(|| format!("cannot create {}", draft.display()))?;
+    fs::create_dir_all(draft.join("docs/internals"))
+        .with_context(|| format!("cannot create {}", draft.display()))?;
     let mut missing = [PATH, README].into_iter().filter(|path| !draft.join(path).exists());
     missing.try_for_each(|path| write(&draft.join(path), &read(Path::new(path))?.text))
 }
@@ -136,8 +138,9 @@ fn save(root: &Path, mut page: Page) -> Result<()> {
 
 /// Updates the summaries and the environment. Returns the comparisons without figures.
 fn derive(page: &mut Page, readme: &mut Page) -> Result<Vec<&'static str>> {
-    let (table, missing) = summary::generate(page)?;
-    readme.replace(SUMMARY, &table)?;
+    let (headlines, _) = summary::generate(page, |comparison| HEADLINES.contains(&comparison.what))?;
+    readme.replace(SUMMARY, &headlines)?;
+    let (table, missing) = summary::generate(page, |_| true)?;
     page.replace(SUMMARY, &table)?;
     page.replace(ENVIRONMENT, &page.environment()?)?;
     Ok(missing)
@@ -168,6 +171,13 @@ mod tests {
     fn the_page_has_one_region_per_section() {
         let names = [SUMMARY, ENVIRONMENT].into_iter().chain(SECTIONS.iter().map(|section| section.name));
         assert_eq!(committed(PATH).regions().collect::<Vec<_>>(), names.collect::<Vec<_>>());
+    }
+
+    #[test]
+    fn every_headline_is_a_comparison() {
+        let is_known =
+            |what: &&str| comparisons::COMPARISONS.iter().any(|comparison| comparison.what == *what);
+        assert!(HEADLINES.iter().all(is_known));
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! The generated sections of `docs/performance.md`. To add one, add an entry here, and the lines
+//! The generated sections of `docs/internals/benchmarks.md`. To add one, add an entry here, and the lines
 //! `<!-- begin NAME -->` and `<!-- end NAME -->` to the page.
 
 pub(super) struct Section {

@@ -19,11 +19,14 @@ enum Verdict {
     Behind,
 }
 
-/// Returns the table as Markdown, and the comparisons for which the page has no figures.
-pub(super) fn generate(page: &Page) -> Result<(String, Vec<&'static str>)> {
+/// Returns the table of the selected comparisons as Markdown, and those for which the page has no figures.
+pub(super) fn generate(
+    page: &Page,
+    is_selected: fn(&Comparison) -> bool,
+) -> Result<(String, Vec<&'static str>)> {
     let mut rows = Vec::new();
     let mut missing = Vec::new();
-    for comparison in COMPARISONS {
+    for comparison in COMPARISONS.iter().filter(|comparison| is_selected(comparison)) {
         let region = &page.text[page.range(comparison.region).context(comparison.what)?];
         match [&comparison.ours, &comparison.theirs].map(|cell| find(region, comparison.table, cell)) {
             [Some(ours), Some(theirs)] => rows.push(row(comparison, ours, theirs)),

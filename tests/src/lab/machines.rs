@@ -140,7 +140,7 @@ impl Machines {
         self.get(node)?.exec(&["sh", "-ec", script])
     }
 
-    /// Makes `node` the holder of a new cluster. Whichever server reaches all voters first wins its election.
+    /// Makes `node` the holder of a new cluster. Another server wins its election if `node` starts late.
     pub fn move_all_to(&self, node: usize) -> Result<()> {
         let holder = self.wait_status(node, "a holder", |status| status.groups.first()?.holder.clone())?;
         if holder != NODE_NAMES[node] {

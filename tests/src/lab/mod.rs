@@ -8,6 +8,7 @@
 //! | [`routed`] | racks with BGP routers |
 //! | [`cluster`] | agents without systemd |
 //! | [`machines`] | machines with systemd |
+//! | [`session`] | the manual's commands, and their output |
 //! | [`client`], [`echo`] | a UDP service and its client |
 //! | [`connections`] | a TCP service and its clients |
 //! | [`capture`], [`inject`] | frames on the network |
@@ -62,6 +63,7 @@ pub mod routed;
 pub mod samples;
 pub mod scratch;
 pub mod serial;
+pub mod session;
 pub mod shared_directory;
 pub mod stability;
 pub mod syn_flood;

@@ -42,6 +42,7 @@ mod keys;
 mod layouts;
 mod links;
 mod loss;
+mod manual;
 mod manual_restart;
 mod mariadb;
 mod mariadb_backlog;

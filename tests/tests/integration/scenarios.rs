@@ -14,7 +14,7 @@
 //! | `rules` | judges a recording |
 //! | `sequences`, `random` | generates random sequences of faults; runs and judges one |
 //! | `expected` | known failures and deliberate exceptions |
-//! | `page` | generates the table in docs/failures.md |
+//! | `page` | generates the table in docs/internals/scenarios.md |
 //! | `differential` | compares imported configurations with their originals, outside the matrix |
 
 mod cells;

@@ -138,7 +138,7 @@ fn config_step(pair: &Pair, node: usize, step: &str, input: &Value) -> Result<Va
     Ok(serde_json::from_str(&pair.sh(node, &format!("xbeat config {step} </srv/input.json"))?)?)
 }
 
-/// Makes a change with the steps of docs/nodes.md, on beta last.
+/// Makes a change with the steps of docs/automation.md, on beta last.
 fn change_all(pair: &Pair, config: &str) -> Result<()> {
     const ORDER: [usize; 3] = [WITNESS, ALPHA, BETA];
     let request = json!({ "config": config });

@@ -8,6 +8,7 @@ use anyhow::{Context as _, Result, ensure};
 
 use crate::lab::clock::TIMEOUT;
 use crate::lab::machines::{Machines, NODES};
+use crate::lab::session::page::{Host, Prompted, commands};
 use crate::lab::systemd::Systemd;
 
 /// The marker that the shell prints after each command, followed by its exit code.
@@ -31,12 +32,6 @@ struct Shell {
     command: Option<String>,
 }
 
-/// A command from the page, and the node that its prompt names.
-struct PromptedCommand {
-    node: usize,
-    command: String,
-}
-
 /// Runs all commands of a section, with the page's addresses mapped to the lab network.
 pub fn run_section(page: &str, section: &str, machines: &Machines) -> Result<()> {
     let text = page.split("\n## ").find(|text| text.starts_with(section)).context("no such section")?;
@@ -46,7 +41,8 @@ pub fn run_section(page: &str, section: &str, machines: &Machines) -> Result<()>
         shells.push(Shell::open(machines.get(node)?)?);
     }
     let mut token = String::new();
-    for PromptedCommand { node, command } in commands(&text) {
+    for Prompted { host, command, .. } in commands(&text) {
+        let Host::Node(node) = host else { continue };
         eprintln!("{}# {command}", NODES[node]);
         // The nodes of a new cluster wait for each other, so their commands run at the same time.
         if command.starts_with("xbeat init") {
@@ -83,26 +79,6 @@ pub fn set_up_ssh(machines: &Machines) -> Result<()> {
         }
     }
     Ok(())
-}
-
-/// Extracts the commands. A line without a prompt continues the previous command.
-fn commands(text: &str) -> Vec<PromptedCommand> {
-    let mut found: Vec<PromptedCommand> = Vec::new();
-    for block in text.split("```console\n").skip(1).filter_map(|rest| rest.split("```").next()) {
-        let indent = block.len() - block.trim_start().len();
-        // The last line is only the indentation of the closing fence.
-        for line in block.trim_end().lines().filter_map(|line| line.get(indent..)) {
-            let prompt = NODES.iter().position(|node| line.starts_with(&format!("{node}# ")));
-            match (prompt, line.split_once("# "), found.last_mut()) {
-                (Some(node), Some((_, command)), _) => {
-                    found.push(PromptedCommand { node, command: command.to_owned() })
-                }
-                (_, _, Some(typed)) => typed.command += &format!("\n{line}"),
-                (_, _, None) => {}
-            }
-        }
-    }
-    found
 }
 
 impl Shell {

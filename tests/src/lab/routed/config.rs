@@ -8,7 +8,10 @@ use super::router::Software;
 use crate::lab::config::NODE_NAMES;
 use crate::lab::network::Port;
 
-const GUIDE: &str = include_str!("../../../../docs/guides/routed.md");
+const GUIDE: &str = concat!(
+    include_str!("../../../../docs/guides/routed.md"),
+    include_str!("../../../../docs/routing-reference.md")
+);
 
 const BIRD_SPINE: &str = "\
 router id 10.0.0.1;

@@ -1,4 +1,4 @@
-//! Generates the table of docs/failures.md from the bounds that the cells enforce. `UPDATE_PAGES=1` writes it.
+//! Generates the table of docs/internals/scenarios.md from the bounds that the cells enforce. `UPDATE_PAGES=1` writes it.
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -77,7 +77,7 @@ fn the_page_shows_the_matrix() {
     for (text, faults) in ROWS {
         writeln!(table, "| {text} | {} |", outcomes(faults)).unwrap();
     }
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/failures.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/internals/scenarios.md");
     let page = fs::read_to_string(&path).unwrap();
     let ((before, _), (_, after)) = page.split_once(BEGIN).zip(page.split_once(END)).unwrap();
     let generated = format!("{before}{BEGIN}{table}\n{END}{after}");
