@@ -59,19 +59,12 @@ impl World {
         }
         let resets_maps = self.noise.hosts.chance(700);
         let (now, generation) = (self.now, self.plan.generation);
-        let logged_epoch =
-            self.reporting.as_ref().map_or(0, |reporting| reporting.remains[index].highest_epoch());
+        let mut config = Config { left_open, ..self.stored_config(index) };
         let machine = &mut self.machines[index];
         machine.is_up = true;
         machine.process += 1;
         machine.has_opened = [is_handover; GROUPS];
         let local = machine.clock.at(now);
-        let mut config = self.plan.config(node_id, machine.list, machine.knows_joined);
-        config.quorum.membership = machine.membership;
-        config.persistent = machine.stored.clone();
-        config.left_open = left_open;
-        config.logged_epoch = logged_epoch;
-        config.wall_ms_at_zero = machine.wall_ms_at_zero;
         load_timing(machine, &mut config);
         config.seed = self.noise.hosts.next();
         (self.configure)(&mut config);
@@ -116,6 +109,18 @@ impl World {
         self.wake(node);
         self.ping(node);
         self.poll_etcd(node);
+    }
+
+    /// Returns the configuration of a starting agent, with what it reads from its disk and its clock.
+    fn stored_config(&self, index: usize) -> Config {
+        let machine = &self.machines[index];
+        let mut config = self.plan.config(machine.node_id, machine.list, machine.knows_joined);
+        config.quorum.membership = machine.membership;
+        config.persistent = machine.stored.clone();
+        config.logged_epoch =
+            self.reporting.as_ref().map_or(0, |reporting| reporting.remains[index].highest_epoch());
+        config.wall_ms_at_zero = machine.wall_ms_at_zero;
+        config
     }
 
     fn close_inherited_gates(&mut self, node: u8) {

@@ -207,6 +207,10 @@ impl Scheduling {
             ),
             None => {}
         }
+        self.evaluate_limits(configuration, report);
+    }
+
+    fn evaluate_limits(&self, configuration: &Configuration, report: &mut Report) {
         let help = "sysctl -w kernel.sched_rt_runtime_us=950000";
         match (self.rt_runtime_us, self.rt_period_us) {
             (Some(0), _) => {

@@ -7,7 +7,7 @@ mod terminal;
 
 use std::path::Path;
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use std::{env, fs};
 
 use anyhow::{Context as _, Result, bail, ensure};
@@ -253,7 +253,7 @@ impl Session {
         timeout: Duration,
         is_expected: impl Fn(&Outcome) -> bool,
     ) -> Result<Outcome> {
-        let start = Instant::now();
+        let end_ns = clock::now_ns() + clock::ns(timeout);
         loop {
             let shell = self.shell(host, command)?;
             let outcome = if command == TOP {
@@ -262,7 +262,7 @@ impl Session {
                 Terminal::start(shell, &self.token)?.finish()
             };
             let outcome = outcome.with_context(|| command.to_owned())?;
-            if is_expected(&outcome) || start.elapsed() >= timeout {
+            if is_expected(&outcome) || clock::now_ns() >= end_ns {
                 return Ok(outcome);
             }
             clock::pause(Duration::from_millis(300))?;
