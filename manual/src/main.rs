@@ -159,9 +159,15 @@ fn source(command: &Command) -> String {
 
 fn append(page: &Page, roff: &mut Roff) -> Result<()> {
     for file in page.files {
+        let directory = file.rsplit_once('/').map(|(directory, _)| directory);
+        let from_docs = |target: &str| match (directory, target.strip_prefix("../")) {
+            (None, _) => target.to_owned(),
+            (Some(_), Some(outside)) => outside.to_owned(),
+            (Some(directory), None) => format!("{directory}/{target}"),
+        };
         let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs").join(file);
         let text = fs::read_to_string(&file).with_context(|| format!("cannot read {}", file.display()))?;
-        markdown::append(&text, roff, |target| resolve_link(target, page));
+        markdown::append(&text, roff, |target| resolve_link(&from_docs(target), page));
     }
     Ok(())
 }

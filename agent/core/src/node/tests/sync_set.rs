@@ -375,6 +375,7 @@ fn a_sync_set_admits_a_node_only_once_it_is_on_disk() {
     lab.claim(1, 5 << 8 | 2, 2, 0);
     lab.advertise_sync_set(1, 0b010, 5, true);
     lab.run_for(1_000, &[1, 2]);
+    lab.report(ServicesState::Stopped);
     lab.saves = false;
     lab.advertise_sync_set(1, 0b011, 6, true);
     lab.run_for(1_000, &[1, 2]);
