@@ -791,6 +791,11 @@ pub const MUTATIONS: &[Rule] = &[
 /// The bugs that the search has found. Each patch reverts a fix.
 pub const REGRESSIONS: &[Rule] = &[
     rule(
+        "split-vote-not-retried",
+        "two candidates that cannot reach each other both give up after a split vote",
+        &[("lease/campaign_timer.rs", "let is_split =", "OLD !BROKEN &&")],
+    ),
+    rule(
         "restart-forgets-slew",
         "after a restart, no timer frees a vote that a slewed clock has prolonged",
         &[("base/settings.rs", "handover.slew.worst_ppm", "if BROKEN { 0 } else { OLD }")],

@@ -16,6 +16,16 @@ pub(super) struct Wait {
     pub(super) until: Instant,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum LastCampaign {
+    /// Or there was none.
+    Won,
+    /// It got some votes, and a candidate that this node cannot reach may have got the others.
+    Split,
+    /// It got no vote, or followed a split vote.
+    Lost,
+}
+
 /// The delay before this node campaigns for one group.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct CampaignTimer {
@@ -26,8 +36,7 @@ pub(crate) struct CampaignTimer {
     backoff_until: Instant,
     /// The time until which this node yields to other nodes that are ready.
     yields_until: Instant,
-    /// The number of consecutive lost campaigns.
-    failures: u32,
+    last: LastCampaign,
     /// The random number of keepalives added to the delay after a lost campaign, so that colliding candidates
     /// do not collide again.
     stagger: u32,
@@ -41,7 +50,7 @@ impl CampaignTimer {
             is_deferring: false,
             backoff_until: Instant::ZERO,
             yields_until: Instant::ZERO,
-            failures: 0,
+            last: LastCampaign::Won,
             stagger: 0,
             random: seed | 1,
         }
@@ -70,7 +79,7 @@ impl CampaignTimer {
     }
 
     /// Backs off after a campaign that was not won within a deadtime.
-    pub(super) fn lost(&mut self, rank: CampaignRank, context: &GroupContext<'_>) {
+    pub(super) fn lost(&mut self, rank: CampaignRank, has_votes: bool, context: &GroupContext<'_>) {
         let spread = 2 * context.group.prefer.len().max(1) as u64;
         let [jitter, stagger] = self.draw_below(spread);
         let keepalives = rank.position.saturating_add(jitter).saturating_add(1);
@@ -79,7 +88,12 @@ impl CampaignTimer {
         // blocks all of them until it is over, only the stagger separates them, because it counts from when
         // the precondition is met.
         self.stagger = stagger;
-        self.failures = self.failures.saturating_add(1);
+        let is_split = has_votes && self.last != LastCampaign::Split;
+        self.last = if is_split {
+            LastCampaign::Split
+        } else {
+            LastCampaign::Lost
+        };
         self.running_since = None;
     }
 
@@ -100,9 +114,10 @@ impl CampaignTimer {
         self.yields_until = until;
     }
 
-    /// Returns whether the last campaign was lost.
-    pub(super) const fn has_failed(&self) -> bool {
-        self.failures > 0
+    /// Returns whether the last campaign was lost. A split vote is tried once more, since the other candidate
+    /// withdraws too, and this node may not see that.
+    pub(super) fn has_failed(&self) -> bool {
+        self.last == LastCampaign::Lost
     }
 
     /// Returns the remaining wait, or `None` if this node may campaign now.

@@ -185,7 +185,8 @@ impl Lease {
             return;
         }
         if self.phase == LeasePhase::Campaigning {
-            self.campaign_timer.lost(self.advice.rank, context);
+            self.campaign_timer
+                .lost(self.advice.rank, !self.candidacy.votes.is_empty(), context);
             self.reason = Some(Reason::Waiting);
         }
         // The voters are free by now, so keeping this node's vote until the services have stopped would
