@@ -5,11 +5,12 @@
 //! recover together. So nothing starts or stops while a pair is measured, and noise on the machine affects
 //! all software equally.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use agent_tests::lab::failover::sleep_to_phase;
 use agent_tests::lab::observer::Tenure;
-use agent_tests::lab::{clock, realtime};
+use agent_tests::lab::{Cluster, clock, realtime};
 use anyhow::{Context as _, Result, anyhow};
 use clap::ValueEnum as _;
 use serde_json::Value;
@@ -52,6 +53,9 @@ pub struct Args {
     /// Only those whose name and setting contain one of these, such as "10/30"
     #[arg(long, value_name = "TEXT", value_delimiter = ',', default_value = "")]
     only: Vec<String>,
+    /// Also measure this xbeat binary, such as the last release
+    #[arg(long, value_name = "FILE", conflicts_with = "routed")]
+    baseline: Option<PathBuf>,
 }
 
 /// One failover. Times are milliseconds.
@@ -74,6 +78,8 @@ struct Run {
 /// The runs of one software under one fault.
 struct Series {
     setup: Setup,
+    /// The binary of `--baseline`, if this series runs it.
+    baseline: Option<PathBuf>,
     /// `None` if it must be restarted.
     rig: Option<Rig>,
     /// `None` if nothing can be measured in this round.
@@ -89,6 +95,10 @@ pub fn run(args: &Args) -> Result<Report> {
     if args.routed.routed {
         return routed::run(&args.routed, args.runs, &args.fault);
     }
+    let baseline = args.baseline.as_ref().map(|file| {
+        file.canonicalize().with_context(|| format!("cannot find the baseline {}", file.display()))
+    });
+    let baseline = baseline.transpose()?;
     let mut report = Report::new("failover");
     let competitors = if args.peers { Competitor::installed(&mut report) } else { Vec::new() };
     let mut setups = setups(&competitors);
@@ -109,8 +119,13 @@ pub fn run(args: &Args) -> Result<Report> {
     let stalls = Stalls::watch()?;
     let mut progress = Progress::new("failover", args.runs * faults.len());
     for fault in faults {
-        let mut all: Vec<Series> =
-            setups.iter().filter_map(|setup| setup.for_fault(*fault)).map(Series::new).collect();
+        let mut all = Vec::new();
+        for setup in setups.iter().filter_map(|setup| setup.for_fault(*fault)) {
+            all.push(Series::new(setup, None));
+            if setup.is_xbeat() && baseline.is_some() {
+                all.push(Series::new(setup, baseline.clone()));
+            }
+        }
         for number in 0..args.runs {
             progress.set_message(format!("{fault:?}: round {} of {}", number + 1, args.runs));
             round(&mut all, *fault, number, &stalls)?;
@@ -136,7 +151,7 @@ fn round(all: &mut [Series], fault: Fault, number: usize, stalls: &Stalls) -> Re
     for series in &mut *all {
         series.attempt(number, |series| match &mut series.rig {
             Some(rig) => rig.revert(),
-            None => Rig::start(series.setup).map(|rig| series.rig = Some(rig)),
+            None => series.start(),
         })?;
     }
     for series in &mut *all {
@@ -153,10 +168,25 @@ fn round(all: &mut [Series], fault: Fault, number: usize, stalls: &Stalls) -> Re
 }
 
 impl Series {
-    fn new(setup: Setup) -> Self {
+    fn new(setup: Setup, baseline: Option<PathBuf>) -> Self {
         let runs = Vec::new();
         let failures = Vec::new();
-        Self { setup, rig: None, holder: None, runs, spurious: 0, failures, failures_in_a_row: 0 }
+        Self { setup, baseline, rig: None, holder: None, runs, spurious: 0, failures, failures_in_a_row: 0 }
+    }
+
+    fn label(&self) -> String {
+        self.setup.label() + if self.baseline.is_some() { ", baseline" } else { "" }
+    }
+
+    fn start(&mut self) -> Result<()> {
+        let mut cluster = Cluster::new(self.setup.spec())?;
+        if let Some(binary) = &self.baseline {
+            for node in 0..cluster.spec().nodes {
+                cluster.agent_mut(node)?.set_binary(binary);
+            }
+        }
+        self.rig = Some(Rig::start_in(self.setup, cluster)?);
+        Ok(())
     }
 
     /// Runs one step of a round. On failure, counts it and restarts the pair in the next round.
@@ -168,7 +198,7 @@ impl Series {
             // An interrupt looks like a failed wait.
             clock::check_interrupt()?;
             let failure = format!("round {}: {error:#}", number + 1);
-            eprintln!("{}: {failure}", self.setup.label());
+            eprintln!("{}: {failure}", self.label());
             self.failures.push(failure);
             self.failures_in_a_row += 1;
             self.rig = None;
@@ -216,7 +246,7 @@ impl Series {
     /// The cells of the table.
     fn row(&self) -> Vec<Value> {
         let both = self.summary(|run| Some(run.split_brain));
-        let mut row = vec![self.setup.label().into(), self.runs.len().into()];
+        let mut row = vec![self.label().into(), self.runs.len().into()];
         row.extend(self.summary(|run| Some(run.outage)).cells(1));
         row.extend(self.summary(|run| run.reporting_error).cells(1));
         row.extend(self.summary(|run| run.late).cells(2));
@@ -356,7 +386,7 @@ fn add_table(report: &mut Report, fault: Fault, all: &[Series]) {
     ];
     report.table(title, &columns, all.iter().map(Series::row).collect());
     for series in all {
-        let label = series.setup.label();
+        let label = series.label();
         report.notes.extend(series.failures.iter().map(|failure| format!("{title}: {label}: {failure}")));
         // With `tie_break = "always"`, two partitioned nodes without a witness both serve by design.
         let allows_split_brain =
