@@ -701,3 +701,20 @@ fn two_nodes_report_whether_both_were_alive() -> Result<()> {
         Ok(())
     })
 }
+
+#[test]
+fn a_holder_reports_that_its_voters_were_stopped() -> Result<()> {
+    scenario(Spec { monitored: false, ..Spec::with_witness() }, |cluster| {
+        cluster.start_on(ALPHA)?;
+        for node in [GAMMA, BETA] {
+            cluster.agent_mut(node)?.stop(TIMEOUT)?;
+            clock::pause(cluster.spec().deadtime * 2)?;
+        }
+        let is_lapse = |transition: &Value| transition["cause"] == "link";
+        let lapse = clock::wait_every(POLL_INTERVAL, "the lease to lapse", TIMEOUT, || {
+            Ok(moves(cluster, ALPHA)?.into_iter().find(is_lapse))
+        })?;
+        assert_eq!(lapse["why"], "alpha lost quorum: gamma was stopped, then beta was stopped");
+        Ok(())
+    })
+}

@@ -514,26 +514,47 @@ fn carries_heartbeats(interface: &str, settings: &Settings) -> bool {
     settings.own_networks().any(|network| network.interface == interface)
 }
 
-/// Names the peers in the order in which their heartbeats stopped. Returns `None` if all stopped together, as
+/// A peer that no longer votes.
+struct LostPeer<'a> {
+    name: &'a str,
+    last_seen: Instant,
+    was_stopped: bool,
+}
+
+/// Names the peers in the order in which their heartbeats stopped. Returns `None` if all went silent together, as
 /// when this node is partitioned.
 fn describe_peer_loss_order(context: &NodeContext<'_>) -> Option<String> {
     let settings = context.settings;
     let others = settings.known_nodes().filter(|(id, _)| *id != settings.me);
-    let mut peers: Vec<(Instant, &str)> = others
-        .map(|(id, node)| {
-            let last_seen = context.snapshot.nodes.get(id.index()).and_then(|view| view.valid_at);
-            (last_seen.unwrap_or_default(), node.name.as_str())
-        })
-        .collect();
-    peers.sort_unstable();
-    let (newest, _) = *peers.last()?;
+    let mut peers = Vec::from_iter(others.map(|(id, node)| {
+        let view = context.snapshot.nodes.get(id.index()).copied().unwrap_or_default();
+        LostPeer {
+            name: &node.name,
+            last_seen: view.valid_at.unwrap_or_default(),
+            was_stopped: view.is_leaving,
+        }
+    }));
+    peers.sort_unstable_by_key(|peer| (peer.last_seen, peer.name));
+    let newest = peers.last()?.last_seen;
     let (earlier, last): (Vec<_>, Vec<_>) =
-        peers.into_iter().partition(|(last_seen, _)| newest.since(*last_seen) > settings.timing.deadtime);
-    (!earlier.is_empty()).then(|| format!("{} went silent, then {}", join_names(&earlier), join_names(&last)))
+        peers.into_iter().partition(|peer| newest.since(peer.last_seen) > settings.timing.deadtime);
+    let [earlier_text, last_text] = [&earlier, &last].map(|peers| describe_peer_loss(peers));
+    if earlier.is_empty() {
+        last.iter().any(|peer| peer.was_stopped).then_some(last_text)
+    } else {
+        Some(format!("{earlier_text}, then {last_text}"))
+    }
 }
 
-fn join_names(nodes: &[(Instant, &str)]) -> String {
-    nodes.iter().map(|(_, name)| *name).collect::<Vec<_>>().join(", ")
+/// Returns a text such as `beta went silent and gamma was stopped`.
+fn describe_peer_loss(peers: &[LostPeer<'_>]) -> String {
+    let (stopped, silent): (Vec<_>, Vec<_>) = peers.iter().partition(|peer| peer.was_stopped);
+    let stopped_verb = if stopped.len() == 1 { "was stopped" } else { "were stopped" };
+    let parts = [(silent, "went silent"), (stopped, stopped_verb)].into_iter();
+    let parts = parts.filter(|(peers, _)| !peers.is_empty()).map(|(peers, verb)| {
+        format!("{} {verb}", Vec::from_iter(peers.iter().map(|peer| peer.name)).join(", "))
+    });
+    Vec::from_iter(parts).join(" and ")
 }
 
 /// Returns whether a command for `target` applies to `group`. `None` targets all groups.

@@ -54,7 +54,13 @@ fn the_holder_reports_why_it_lost_the_group() {
         // Its own clock was paused as well.
         (nothing, Preempted, Cause::Stalled, 0, ""),
         (nothing, Expired, Cause::OneWayLink, 0, ""),
-        (|cluster| cluster.wait(&[], 9000), Expired, Cause::Link, 0, "gamma went silent, then beta"),
+        (
+            |cluster| cluster.wait(&[], 9000),
+            Expired,
+            Cause::Link,
+            0,
+            "gamma went silent, then beta went silent",
+        ),
         (
             |cluster| (0..3).for_each(|_| cluster.fail_service(ALPHA)),
             Unhealthy,
@@ -67,7 +73,7 @@ fn the_holder_reports_why_it_lost_the_group() {
         (|cluster| cluster.drill(ALPHA), Expired, Cause::OneWayLink, 0, "maria"),
         // The drill was refused, or has ended.
         (|cluster| cluster.run_command(ALPHA, DRILL), Expired, Cause::OneWayLink, 0, ""),
-        (outlast_drill, Expired, Cause::Link, 0, "gamma went silent, then beta"),
+        (outlast_drill, Expired, Cause::Link, 0, "gamma went silent, then beta went silent"),
     ];
     for (index, (setup, reason, cause, number, detail)) in cases.into_iter().enumerate() {
         let mut cluster = Cluster::new();
