@@ -83,7 +83,7 @@ impl Display for Effect {
                 write!(out, "{address} goes away until {node} has this file too")
             }
             Self::ServiceStarted { service } => {
-                write!(out, "{service} is started, and clients may wait until it runs")
+                write!(out, "{service} is started unless it runs already; clients may wait for it")
             }
             Self::ServiceStopped { service } => {
                 write!(out, "{service} is stopped, and clients wait meanwhile")
