@@ -113,10 +113,19 @@ mod tests {
         assert_eq!(Progress::parse("damaged 000000030000000000000010"), Progress::UNKNOWN);
     }
 
+    /// A regular expression is too slow to generate thousands of names for each case.
+    fn file_name() -> impl Strategy<Value = String> {
+        prop_oneof![
+            2 => (0..1_u128 << 96).prop_map(|number| format!("{number:024X}")),
+            1 => (1..=4, 0..=9).prop_map(|(timeline, segment)| format!("{timeline:08X}{segment:016X}")),
+            1 => (1..=4).prop_map(|timeline| format!("{timeline:08X}.history")),
+        ]
+    }
+
     proptest! {
         #[test]
         fn any_records_take_little_memory_and_merge_in_any_order(
-            words in vec("[0-9A-F]{24}|0000000[1-4](0{15}[0-9]|[.]history)", 0..2000),
+            words in vec(file_name(), 0..2000),
             tail in ".{0,30}",
             split in 0..20_usize,
         ) {
