@@ -24,9 +24,13 @@ pub const RESTARTED_HOLDER: &str = "restarted-holder";
 pub const NO_POLLS: &str = "no-polls";
 pub const NO_ANSWERS: &str = "no-answers";
 pub const DEAD_VOTERS_UNPOLLED: &str = "dead-voters-unpolled";
-pub const LOST_TIMER: &str = "lost-timer";
 pub const LEAD_ENDS_AT_ONCE: &str = "lead-ends-at-once";
 pub const NO_RESTART_GRACE: &str = "no-restart-grace";
+
+const LOST_TIMER: &str = "lost-timer";
+const MOVED_TIMER: &str = "outbid-moves-with-backoff";
+/// The rules that only the check for missing timers detects.
+pub const TIMER_RULES: [&str; 2] = [LOST_TIMER, MOVED_TIMER];
 
 const fn rule(name: &'static str, text: &'static str, patches: &'static [Patch]) -> Rule {
     Rule { name, text, patches }
@@ -895,6 +899,22 @@ pub const REGRESSIONS: &[Rule] = &[
         "slew-revives-peer",
         "a slew that begins after a peer's death keeps its votes bound",
         &[("votes/cluster.rs", "peer.apply_slew(&self.settings);", "if !BROKEN { OLD }")],
+    ),
+    rule(
+        MOVED_TIMER,
+        "the end of a backoff moves the time at which a holder outbids an epoch, but not its timer",
+        &[
+            (
+                "lease/candidacy.rs",
+                "cluster.now.after(cluster.deadtime_in_force())",
+                "if BROKEN { cluster.now } else { OLD }",
+            ),
+            (
+                "lease/candidacy.rs",
+                ".unwrap_or(self.raised_at.after(cluster.deadtime()))",
+                ".map(|at| if BROKEN { at.after(cluster.deadtime_in_force()) } else { at })OLD",
+            ),
+        ],
     ),
     rule(LEAD_ENDS_AT_ONCE, "the check of switchovers counts a break in a lead that no peer can see", &[]),
     rule(NO_RESTART_GRACE, "the check of I3 ignores that a restarted agent counts from its restart", &[]),

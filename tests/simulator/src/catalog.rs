@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use agent_core::{LOST_TIMER, REGRESSIONS, Rule};
+use agent_core::{REGRESSIONS, Rule, TIMER_RULES};
 
 use super::report::Violation;
 use super::run::run;
@@ -55,7 +55,7 @@ pub fn replay_take(rule: &Rule, script: &Script, take: u64) -> Result<Option<Vio
         &script,
         RunOptions {
             broken: Some(rule.name),
-            skips_timers: rule.name != LOST_TIMER,
+            skips_timers: !TIMER_RULES.contains(&rule.name),
             ..RunOptions::default()
         },
     )

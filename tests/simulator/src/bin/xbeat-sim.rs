@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use agent_core::{LOST_TIMER, Rule, all_rules};
+use agent_core::{Rule, TIMER_RULES, all_rules};
 use anyhow::{Context as _, Result};
 use clap::{ArgGroup, Parser};
 use simulator::catalog::{self, ReplayError, TAKES};
@@ -84,7 +84,7 @@ fn main() -> Result<ExitCode> {
     let options = RunOptions {
         broken,
         by_effect: args.effects,
-        skips_timers: broken.is_some_and(|name| name != LOST_TIMER),
+        skips_timers: broken.is_some_and(|name| !TIMER_RULES.contains(&name)),
         ..RunOptions::default()
     };
     let Args { short, small: only_small, only, databases: only_databases, drains: only_drains, .. } = args;
