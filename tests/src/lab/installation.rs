@@ -89,12 +89,16 @@ pub fn install_package(machine: &Systemd) -> Result<()> {
 
 /// Replaces xbeat on a machine, as a package upgrade does.
 pub fn change_release(machine: &Systemd, release: &Path) -> Result<()> {
+    let has_executor = !machine.status()["executor"].is_null();
     machine.copy(release, "/usr/sbin/xbeat.new")?;
     machine.exec(&[
         "sh",
         "-ec",
         "mv /usr/sbin/xbeat.new /usr/sbin/xbeat; xbeat restart; systemctl try-restart xbeat-executor",
     ])?;
+    if !has_executor {
+        return Ok(());
+    }
     // Until the new executor connects, the agent shows the last report of the old one.
     let version = machine.exec(&["xbeat", "--version"])?;
     clock::wait_for("the executor of this release", clock::TIMEOUT, || {

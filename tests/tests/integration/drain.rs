@@ -7,3 +7,4 @@ mod interfaces;
 mod networks;
 mod operations;
 mod recipes;
+mod upgrade;

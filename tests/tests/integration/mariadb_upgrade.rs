@@ -5,6 +5,7 @@ use std::path::Path;
 use agent_tests::lab::agent::xbeat_binary;
 use agent_tests::lab::installation::change_release;
 use agent_tests::lab::mariadb::{Cluster, Server};
+use agent_tests::lab::postgresql::ADDRESS;
 use agent_tests::lab::upgrade::last_release;
 use agent_tests::privileged;
 use anyhow::{Result, ensure};
@@ -33,6 +34,29 @@ fn a_clone_that_the_last_release_began_is_replaced() -> Result<()> {
     cluster.sh(1, "test -e /var/lib/mysql.xbeat-copy; systemctl start xbeat")?;
     cluster.expect_nothing_lost(&cluster.writers()?)?;
     cluster.sh(1, "test ! -e /var/lib/mysql.xbeat-copy").map(drop)
+}
+
+#[test]
+fn no_write_fails_in_an_upgrade_and_a_rollback() -> Result<()> {
+    if privileged::skip() {
+        return Ok(());
+    }
+    let (last, this) = (last_release()?, xbeat_binary()?);
+    let cluster = Cluster::prepared(Server::Mariadb)?;
+    (0..3).try_for_each(|node| cluster.machines.get(node)?.copy(&last, "/usr/sbin/xbeat"))?;
+    cluster.join()?;
+    cluster.wait_healthy(Some(0))?;
+    let writers = cluster.writers_at(ADDRESS, 1)?;
+    for release in [&this, &last] {
+        for node in (0..3).rev() {
+            writers.speed_up()?;
+            change_release(cluster.machines.get(node)?, release)?;
+            cluster.expect_nothing_lost(&writers)?;
+            ensure!(cluster.wait_healthy(None)? == 0, "the group has moved");
+            ensure!(writers.errors().is_empty(), "writes have failed: {:?}", writers.errors());
+        }
+    }
+    Ok(())
 }
 
 fn upgrade_and_downgrade(old: &Path) -> Result<()> {

@@ -75,7 +75,7 @@ fn with_release(
 }
 
 /// Puts a release on a node, as a package does.
-fn install(cluster: &mut Cluster, node: usize, release: &Path) -> Result<()> {
+pub(crate) fn install(cluster: &mut Cluster, node: usize, release: &Path) -> Result<()> {
     let installed = cluster.agent(node)?.directory().join("xbeat");
     replace_binary(&installed, &fs::read(release)?)?;
     cluster.agent_mut(node)?.set_binary(&installed);
@@ -161,8 +161,12 @@ fn upgrade_and_downgrade(
     watch.observe(cluster, "between")?;
     change_all(cluster, &releases.last)?;
     let down = watch.observe(cluster, "downgrade")?;
-    // A downgrade may cause a switchover.
+    // A downgrade to an older release may cause a switchover.
     ensure!(down.responders.len() <= 1 + cluster.spec().nodes, "two nodes answered: {:?}", down.responders);
+    if releases.last == last_release()? {
+        ensure!(down.requests > 0 && down.lost == 0, "the downgrade lost {} of {}", down.lost, down.requests);
+        ensure!(down.responders == [holder], "the downgrade moved the group: {:?}", down.responders);
+    }
     Ok(())
 }
 

@@ -57,6 +57,8 @@ impl Clients {
     fn expect_nothing_lost(&self, pair: &Databases, from_ns: u64) -> Result<()> {
         let (sent, lost) = (self.requests.since(from_ns).len(), self.requests.lost(from_ns));
         ensure!(sent > 100 && lost == 0, "{lost} of {sent} requests were lost: {}", pair.describe());
+        let errors = self.rows.errors();
+        ensure!(errors.is_empty(), "writes have failed: {errors:?}");
         let alpha = pair.machines.get(0)?;
         let rows = self.rows.lost(|| numbers(alpha))?;
         ensure!(rows.is_empty(), "{} of {} rows are lost", rows.len(), self.rows.count());

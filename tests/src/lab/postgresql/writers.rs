@@ -89,7 +89,8 @@ struct Log {
     rate: WriteRate,
     next: AtomicI64,
     rows: Mutex<Vec<Row>>,
-    error: Mutex<Option<String>>,
+    /// Why writes have failed, in order.
+    errors: Mutex<Vec<String>>,
 }
 
 impl Writers {
@@ -101,9 +102,9 @@ impl Writers {
     /// Starts the clients. `fast` of them keep their connection.
     pub fn start_with(database: Database, netns: &Netns, address: Ipv4Addr, fast: usize) -> Result<Self> {
         let first = NEXT_RANGE.fetch_add(1, Ordering::Relaxed) * RANGE_SIZE;
-        let (rows, error) = (Mutex::default(), Mutex::default());
+        let (rows, errors) = (Mutex::default(), Mutex::default());
         let log =
-            Arc::new(Log { database, rate: WriteRate::default(), next: AtomicI64::new(first), rows, error });
+            Arc::new(Log { database, rate: WriteRate::default(), next: AtomicI64::new(first), rows, errors });
         let mut workers = Workers::default();
         for connection in std::iter::repeat_n(Connection::Persistent, fast).chain([Connection::New]) {
             let (network, log) = (File::open(netns.path())?, Arc::clone(&log));
@@ -147,7 +148,7 @@ impl Writers {
     }
 
     fn newest_error(&self) -> String {
-        format!("the newest error: {:?}", lock(&self.log.error))
+        format!("the newest error: {:?}", lock(&self.log.errors).last())
     }
 
     /// Returns the longest time since `from_ns` in which no new connection had a row acknowledged.
@@ -169,6 +170,11 @@ impl Writers {
         Ok(rows)
     }
 
+    /// Returns the error of each write that was not acknowledged.
+    pub fn errors(&self) -> Vec<String> {
+        lock(&self.log.errors).clone()
+    }
+
     /// Returns the number of acknowledged rows.
     pub fn count(&self) -> usize {
         lock(&self.log.rows).len()
@@ -187,7 +193,7 @@ impl Log {
 
     fn record_error(&self, outcome: Result<()>) {
         if let Err(error) = outcome {
-            *lock(&self.error) = Some(format!("{error:#}"));
+            lock(&self.errors).push(format!("{error:#}"));
         }
     }
 }

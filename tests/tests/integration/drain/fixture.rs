@@ -2,9 +2,10 @@
 
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, TcpListener, TcpStream};
+use std::thread;
 use std::time::Duration;
 
-use agent_tests::lab::connections::PORT;
+use agent_tests::lab::connections::{PORT, Service, round_trip};
 use agent_tests::lab::netns::Netns;
 use agent_tests::lab::{Cluster, GROUP, Nodes as _, Spec, TIMEOUT, clock, scenario};
 use anyhow::{Context as _, Result, ensure};
@@ -61,6 +62,32 @@ pub(super) fn wait_known(cluster: &Cluster) -> Result<()> {
 pub(super) fn take_over(cluster: &Cluster, node: usize) -> Result<()> {
     cluster.agent(node)?.cli(&["takeover", GROUP, "--no-wait"])?;
     cluster.wait_service_from(node, TIMEOUT)
+}
+
+/// Runs `operate` while the client uses the open connections, and sends requests on new ones. Fails if one is
+/// lost, and returns their number otherwise.
+pub(super) fn under_load(
+    cluster: &Cluster,
+    open: [&Connections; 2],
+    operate: impl FnOnce() -> Result<()> + Send,
+) -> Result<usize> {
+    let any = Ipv6Addr::UNSPECIFIED.into();
+    let _services = [Service::start(cluster.host(ALPHA)?, any)?, Service::start(cluster.host(BETA)?, any)?];
+    thread::scope(|scope| {
+        let operator = scope.spawn(operate);
+        let requests = client(cluster)?.run(|| {
+            let mut count = 0;
+            for vip in VIPS.into_iter().cycle().take_while(|_| !operator.is_finished()) {
+                count += 1;
+                let request = || round_trip(&mut TcpStream::connect((vip, PORT))?);
+                request().with_context(|| format!("request {count}"))?;
+                open.into_iter().try_for_each(Connections::exchange)?;
+            }
+            Ok(count)
+        })?;
+        operator.join().unwrap()?;
+        Ok(requests)
+    })
 }
 
 pub(super) fn client(cluster: &Cluster) -> Result<&Netns> {

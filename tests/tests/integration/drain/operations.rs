@@ -1,16 +1,14 @@
 //! Tests drains together with commands, shutdowns, restarts and further switchovers.
 
-use std::net::{Ipv6Addr, TcpStream};
 use std::thread;
 use std::time::Duration;
 
-use agent_tests::lab::connections::{PORT, Service, round_trip};
 use agent_tests::lab::{GROUP, Nodes as _, Policy, Spec, TIMEOUT, clock, scenario};
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Result, ensure};
 use nix::sys::signal::Signal;
 
 use super::fixture::{
-    ALPHA, BETA, Connections, LONG, VIPS, client, during_drain, expect_outcome, spec, start, take_over,
+    ALPHA, BETA, Connections, LONG, during_drain, expect_outcome, spec, start, take_over, under_load,
 };
 
 #[test]
@@ -146,25 +144,10 @@ fn switching_back_and_forth_loses_no_request() -> Result<()> {
     during_drain(spec(LONG), |cluster, first| {
         let second = Connections::to_node(cluster, BETA)?;
         let agents = [cluster.agent(ALPHA)?, cluster.agent(BETA)?];
-        let any = Ipv6Addr::UNSPECIFIED.into();
-        let _services =
-            [Service::start(cluster.host(ALPHA)?, any)?, Service::start(cluster.host(BETA)?, any)?];
-        thread::scope(|scope| {
+        under_load(cluster, [&first, &second], move || {
             let mut targets = agents.iter().cycle().take(20);
-            let operator = scope.spawn(move || {
-                targets.try_for_each(|agent| agent.cli(&["takeover", GROUP, "--no-wait"]).map(drop))
-            });
-            client(cluster)?.run(|| {
-                for (count, vip) in
-                    VIPS.into_iter().cycle().take_while(|_| !operator.is_finished()).enumerate()
-                {
-                    round_trip(&mut TcpStream::connect((vip, PORT))?)
-                        .with_context(|| format!("request {count}"))?;
-                    first.exchange().and_then(|()| second.exchange())?;
-                }
-                Ok(())
-            })?;
-            operator.join().unwrap()
+            targets.try_for_each(|agent| agent.cli(&["takeover", GROUP, "--no-wait"]).map(drop))
         })
+        .map(drop)
     })
 }
