@@ -120,8 +120,10 @@ pub(crate) fn arrived_on(ctx: &TcContext) -> u32 {
 /// which the kernel sends resets has none.
 #[inline(always)]
 pub(crate) fn has_other_source(ctx: &TcContext, source: &Address) -> bool {
+    // SAFETY: the union's other members only pad the pointer to 64 bits.
+    let socket = unsafe { buffer(ctx).__bindgen_anon_2.sk };
     // SAFETY: the verifier makes the field a pointer to the packet's socket, or null.
-    let Some(socket) = (unsafe { buffer(ctx).__bindgen_anon_2.sk.as_ref() }) else { return false };
+    let Some(socket) = (unsafe { socket.as_ref() }) else { return false };
     if let Some(v4) = source.as_v4() {
         let bound = get(&socket.src_ip4);
         return bound != 0 && bound != v4;

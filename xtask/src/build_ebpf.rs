@@ -57,6 +57,8 @@ pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
         return compare(workspace).and_then(|()| lint(workspace));
     }
     rebuild(workspace, &PROGRAMS)?;
+    // `ci` lacks the toolchain, so whoever changes the programs has to see the lints.
+    lint(workspace)?;
     if args.no_load {
         return Ok(());
     }
