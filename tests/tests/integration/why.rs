@@ -496,9 +496,12 @@ fn is_on_the_page(cluster: &Cluster, node: usize, report: &Report) -> Result<()>
 fn expect_failback(cluster: &mut Cluster) -> Result<()> {
     wait_for_alpha(cluster)?;
     for node in [BETA, GAMMA] {
-        let mut moves = moves(cluster, node)?.into_iter();
-        let last =
-            moves.find(|transition| transition["from"] == "beta").context("the group never failed back")?;
+        // The witness sees the move before beta's heartbeats have brought it the cause.
+        let last = clock::wait_every(POLL_INTERVAL, "the cause of the failback", TIMEOUT, || {
+            let last = moves(cluster, node)?.into_iter().find(|transition| transition["from"] == "beta");
+            let last = last.context("the group never failed back")?;
+            Ok((last["cause"] != "unknown").then_some(last))
+        })?;
         ensure!(last["cause"] == "failback" && last["to"] == "alpha", "{}: {last}", cluster.name(node));
         println!("{:<45} {}", "it has recovered", last["why"]);
     }
