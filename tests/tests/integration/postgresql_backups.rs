@@ -77,8 +77,11 @@ fn dead_slots_of_a_former_primary_and_an_unready_slot_are_reported_before_they_a
     pair.wait_problem(ALPHA, "postgresql_slot_syncing")?;
 
     pair.write_wal(BETA, HALF_LIMIT)?;
-    let problem = pair.wait_problem(WITNESS, "postgresql_slot_expiring")?;
-    ensure!(problem["details"]["slots"] == serde_json::json!(["dead_logical", "dead_physical"]), "{problem}");
+    // The physical slot begins at an earlier position, so it can be reported first.
+    pair.wait("both dead slots to be reported", || {
+        let problem = pair.wait_problem(WITNESS, "postgresql_slot_expiring")?;
+        Ok(problem["details"]["slots"] == serde_json::json!(["dead_logical", "dead_physical"]))
+    })?;
     ensure!(pair.admin(ALPHA, SLOTS)? == "dead_logical dead_physical", "the report is late");
     pair.write_wal(BETA, HALF_LIMIT)?;
     pair.wait("the dead slots to be dropped", || Ok(pair.admin(ALPHA, SLOTS)?.is_empty()))?;
