@@ -233,7 +233,7 @@ impl PeerClaims {
                     peer_claim.may_win && peer.is_available() && !missing_groups.contains(group.id);
                 if is_available && may_serve(peer.id()) {
                     claims.record_available(&peer_claim);
-                } else if !peer_claim.may_win && peer.is_available() && peer.known.membership.version == 0 {
+                } else if !peer_claim.may_win && peer.is_bootstrapping() {
                     claims.bootstrapping.insert(peer.id());
                 }
             }

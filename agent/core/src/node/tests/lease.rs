@@ -3,7 +3,7 @@
 use std::vec;
 use std::vec::Vec;
 
-use agent_common::{Claim, GroupId, NodeSet};
+use agent_common::{Claim, GroupId, NodeSet, NodeState};
 
 use super::lab::{HELD, Lab, WANT};
 use crate::base::*;
@@ -35,6 +35,26 @@ fn preferred_node_of_a_new_cluster_campaigns_first_although_it_learns_the_voters
     };
     assert!(campaigns_at([0, 1, 2], 0).unwrap() < campaigns_at([1, 0, 2], 0).unwrap());
     assert_eq!(campaigns_at([1, 0, 2], 0), campaigns_at([1, 0, 2], 1));
+}
+
+#[test]
+fn preferred_node_of_a_new_cluster_campaigns_first_although_the_last_node_comes_late() {
+    let campaigns_at = |prefer: [u8; 3], state| {
+        let mut config = test_config(3);
+        config.groups[0].prefer = prefer.map(id).into();
+        let mut lab = Lab::new(&config);
+        lab.beat(1).membership_version = 0;
+        lab.beat(1).state = state;
+        // Longer than a joining node is waited for.
+        lab.run(200, &[1]);
+        (1..100).find(|_| {
+            lab.run_for(5, &[1, 2]);
+            lab.own_claim().epoch != 0
+        })
+    };
+    let at_once = campaigns_at([0, 1, 2], NodeState::Joining).unwrap();
+    assert!(at_once < campaigns_at([1, 0, 2], NodeState::Joining).unwrap());
+    assert_eq!(campaigns_at([1, 0, 2], NodeState::Standby), Some(at_once));
 }
 
 #[test]
