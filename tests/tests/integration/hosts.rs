@@ -262,12 +262,24 @@ fn carrier_loss_fails_over_before_the_deadtime() -> Result<()> {
     })
 }
 
+/// Gives `node` the interfaces `near0`, `far0` and so on. The test must end with [`delete_veth_pairs`].
+fn add_veth_pairs(cluster: &Cluster, node: usize, pairs: usize) -> Result<()> {
+    let lines = (0..pairs).map(|pair| format!("link add near{pair} type veth peer name far{pair}\n"));
+    cluster.host(node)?.ip(&lines.collect::<String>())
+}
+
+/// Deletes them one by one. Gates that are released together queue up for the RTNL lock, which all namespaces share.
+/// The agents of other tests then cannot add a VIP for seconds.
+fn delete_veth_pairs(cluster: &Cluster, node: usize, pairs: usize) -> Result<()> {
+    let lines = (0..pairs).map(|pair| format!("link delete near{pair}\n"));
+    cluster.host(node)?.ip(&lines.collect::<String>())
+}
+
 /// Each gate takes four open files.
 fn many_interfaces(pairs: usize) -> Result<()> {
     scenario(Spec { runtime: "gate_exclude = [\"guest*\"]\n".to_owned(), ..unwatched() }, |cluster| {
-        let lines: String =
-            (0..pairs).map(|pair| format!("link add near{pair} type veth peer name far{pair}\n")).collect();
-        cluster.host(ALPHA)?.ip(&(lines + "link add guest0 type veth peer name guest1"))?;
+        add_veth_pairs(cluster, ALPHA, pairs)?;
+        cluster.host(ALPHA)?.ip("link add guest0 type veth peer name guest1")?;
         let (_, hard_limit) = getrlimit(Resource::RLIMIT_NOFILE)?;
         setrlimit(Resource::RLIMIT_NOFILE, 1024, hard_limit)?;
         cluster.start_on(ALPHA)?;
@@ -288,13 +300,17 @@ fn many_interfaces(pairs: usize) -> Result<()> {
         let is_free = || Ok(classifiers(cluster.host(ALPHA)?, "near0")?.is_empty().then_some(()));
         clock::wait_every(Duration::from_millis(200), "the gate to be detached", 3 * TIMEOUT, is_free)?;
         ensure!(cluster.wait_healthy()? == ALPHA, "the reload moved the group");
-        cluster.agent_mut(ALPHA)?.stop(TIMEOUT)
+        cluster.agent_mut(ALPHA)?.stop(TIMEOUT)?;
+        delete_veth_pairs(cluster, ALPHA, pairs)
     })
 }
 
-#[test]
-fn all_interfaces_are_gated_beyond_the_open_file_limit() -> Result<()> {
-    many_interfaces(150)
+/// Tests that run alone, because the agent's stop releases all gates at once.
+mod timing {
+    #[test]
+    fn all_interfaces_are_gated_beyond_the_open_file_limit() -> anyhow::Result<()> {
+        super::many_interfaces(150)
+    }
 }
 
 mod large {

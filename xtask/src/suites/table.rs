@@ -299,6 +299,7 @@ pub(crate) static SUITES: &[Suite] = &[
             &[
                 "integration::failover::timing",
                 "integration::fixtures::timing",
+                "integration::hosts::timing",
                 "integration::interface_changes::timing",
                 "integration::init::timing",
                 "integration::interfaces::timing",
@@ -306,7 +307,7 @@ pub(crate) static SUITES: &[Suite] = &[
             ],
         ),
         needs: AGENTS,
-        seconds: 50,
+        seconds: 80,
     },
     Suite {
         name: "stalls",

@@ -160,9 +160,7 @@ fn an_agent_in_a_time_namespace_serves_and_names_the_cause_of_its_missing_gate()
 #[test]
 fn three_hundred_interfaces_are_gated_within_a_hard_limit_of_open_files() -> Result<()> {
     scenario(Spec::default(), |cluster| {
-        let lines: String =
-            (0..150).map(|pair| format!("link add near{pair} type veth peer name far{pair}\n")).collect();
-        cluster.host(BETA)?.ip(&lines)?;
+        super::add_veth_pairs(cluster, BETA, 150)?;
         wrap_beta(cluster, "prlimit --nofile=1024 setpriv --bounding-set=-sys_resource")?;
         cluster.start_on(BETA)?;
         let is_gated = || {
@@ -179,6 +177,6 @@ fn three_hundred_interfaces_are_gated_within_a_hard_limit_of_open_files() -> Res
         cluster.agent(BETA)?.cli(&["restart", "--wait"])?;
         ensure!(is_gated()?);
         ensure!(cluster.wait_healthy()? == BETA, "the restart moved the group");
-        Ok(())
+        super::delete_veth_pairs(cluster, BETA, 150)
     })
 }
