@@ -26,7 +26,8 @@ environment = dict(os.environ, DPKG_MAINTSCRIPT_PACKAGE=package, DEBIAN_FRONTEND
 subprocess.run([before, "upgrade", "99"], env=environment, check=True)
 for _ in range(20):
     time.sleep(0.1)
-    assert subprocess.run(["pidof", "postgres"]).returncode == 1, "a server runs while its files are replaced"
+    # `pidof` would also find a `postgres -C`, which only prints a setting.
+    assert not glob.glob("/var/lib/postgresql/*/main/postmaster.pid"), "a server runs while its files are replaced"
 subprocess.run(["invoke-rc.d", "postgresql", "start"], env=environment, check=True)
 "#;
 
