@@ -38,7 +38,9 @@ impl World {
         let known =
             self.machines.iter().map(|machine| machine.membership).max_by_key(|committed| committed.version);
         let voters = known.map_or(all, |committed| committed.voter_config.voters);
-        let too_many = (voters & nodes).len() * 2 <= voters.len();
+        // The nodes that still have the last list may yet complete its additions.
+        let loses_majority = |voters: NodeSet| (voters & nodes).len() * 2 <= voters.len();
+        let too_many = loses_majority(voters) || loses_majority(voters | newest.nodes);
         let has_only_witnesses = nodes.0 & !self.plan.witnesses == 0;
         // docs/internals/proofs.md assumes that the voters are not known only to nodes outside the list.
         let are_established = known.is_some_and(|committed| committed.version != 0);
