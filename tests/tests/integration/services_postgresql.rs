@@ -23,11 +23,14 @@ fcntl.lockf(lock, fcntl.LOCK_EX)
 before, = glob.glob("/var/lib/dpkg/info/postgresql-[0-9]*.prerm")
 package = os.path.basename(before)[:-len(".prerm")]
 environment = dict(os.environ, DPKG_MAINTSCRIPT_PACKAGE=package, DEBIAN_FRONTEND="noninteractive")
+# `pidof` would also find a `postgres -C`, which only prints a setting.
+def is_running() -> bool:
+    return bool(glob.glob("/var/lib/postgresql/*/main/postmaster.pid"))
+assert is_running(), "no server runs before the upgrade"
 subprocess.run([before, "upgrade", "99"], env=environment, check=True)
 for _ in range(20):
     time.sleep(0.1)
-    # `pidof` would also find a `postgres -C`, which only prints a setting.
-    assert not glob.glob("/var/lib/postgresql/*/main/postmaster.pid"), "a server runs while its files are replaced"
+    assert not is_running(), "a server runs while its files are replaced"
 subprocess.run(["invoke-rc.d", "postgresql", "start"], env=environment, check=True)
 "#;
 
