@@ -42,7 +42,7 @@ impl Sighting {
     }
 }
 
-/// An earlier incarnation of a node, to which this node has promised its vote in one group.
+/// An earlier incarnation of a node, which may still have the lease of one group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct Predecessor {

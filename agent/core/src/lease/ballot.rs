@@ -14,7 +14,8 @@
 //!
 //! *Predecessor*: a new incarnation of the candidate does not prove that the old one is gone, since it may be
 //! a clone. The vote goes to no node until the promise to the old one has expired. If that one still sends
-//! heartbeats and serves, the promise lasts for as long as it does.
+//! heartbeats and serves, the promise lasts for as long as it does. The same wait applies to a candidate that
+//! this node did not vote for. Other voters may have elected it, and two majorities need share no more than its ID.
 
 use agent_common::{Beat, NodeId};
 
@@ -31,6 +32,8 @@ pub(crate) struct Ballot {
     pub(crate) candidate: Option<NodeId>,
     /// The last candidate, if a new incarnation has replaced it.
     pub(super) predecessor: Option<Predecessor>,
+    /// The latest other candidate that a new incarnation has replaced.
+    other_predecessor: Option<Predecessor>,
 }
 
 /// Indicates whether the vote may go to another node.
@@ -43,7 +46,7 @@ pub(crate) enum Binding {
     InGrace {
         until: Instant,
     },
-    /// The vote is promised to an earlier incarnation of its candidate.
+    /// An earlier incarnation of a candidate may still have a lease.
     ToPredecessor {
         until: Instant,
     },
@@ -72,27 +75,50 @@ impl Ballot {
     }
 
     fn promised_to_predecessor(&self, cluster: &Cluster) -> Option<Instant> {
-        Some(self.predecessor?.promised_until(cluster.promises.slew)).filter(|until| *until > cluster.now)
+        let predecessors = self.predecessor.iter().chain(&self.other_predecessor);
+        predecessors
+            .map(|predecessor| predecessor.promised_until(cluster.promises.slew))
+            .max()
+            .filter(|until| *until > cluster.now)
     }
 
-    /// *Predecessor*: extends the promise if `beat`, an outdated heartbeat, shows that its host still serves.
-    pub(super) fn follow_predecessor(&mut self, beat: &Beat, group: &Group, cluster: &Cluster) {
-        let is_promised = self.promised_to_predecessor(cluster).is_some();
-        let Some(predecessor) = self.predecessor.as_mut().filter(|_| is_promised) else {
-            return;
-        };
-        let mut seen = predecessor.seen;
-        if predecessor.node != beat.node || !seen.follow(beat, cluster.now) {
-            return;
+    /// Returns the predecessor that the next process must wait for. There is room for one, so a promise comes first.
+    pub(super) fn predecessor_for_handover(&self, cluster: &Cluster) -> Option<Predecessor> {
+        let mut predecessors = self.predecessor.into_iter().chain(self.other_predecessor);
+        predecessors.find(|predecessor| is_awaited(predecessor, cluster))
+    }
+
+    /// Drops the vote if `node` has it, and waits for `predecessor`, its previous incarnation.
+    pub(super) fn peer_restarted(&mut self, node: NodeId, predecessor: Option<Predecessor>) {
+        if self.candidate == Some(node) {
+            // The epoch is dropped with the vote. After a power failure the clock of `node` may be a minute
+            // behind, and so may its new epochs.
+            self.epoch = 0;
+            self.candidate = None;
+            self.predecessor = predecessor;
+        } else {
+            let others = self.other_predecessor.into_iter().chain(predecessor);
+            self.other_predecessor = others.max_by_key(|other| other.seen.at);
         }
-        if beat.has_claims {
-            let claim = beat.claim_of(group.id).copied().unwrap_or_default();
-            let may_write = group.is_exclusive() && !claim.is_cleanly_stopped();
-            predecessor.may_serve = claim.held() || may_write;
-        }
-        if predecessor.may_serve {
-            predecessor.seen = seen;
-            predecessor.deadtime_us = predecessor.deadtime_us.max(beat.deadtime_us);
+    }
+
+    /// *Predecessor*: extends the wait if `beat`, an outdated heartbeat, shows that its host still serves.
+    pub(super) fn follow_predecessors(&mut self, beat: &Beat, group: &Group, cluster: &Cluster) {
+        let predecessors = self.predecessor.iter_mut().chain(&mut self.other_predecessor);
+        for predecessor in predecessors.filter(|predecessor| is_awaited(predecessor, cluster)) {
+            let mut seen = predecessor.seen;
+            if predecessor.node != beat.node || !seen.follow(beat, cluster.now) {
+                continue;
+            }
+            if beat.has_claims {
+                let claim = beat.claim_of(group.id).copied().unwrap_or_default();
+                let may_write = group.is_exclusive() && !claim.is_cleanly_stopped();
+                predecessor.may_serve = claim.held() || may_write;
+            }
+            if predecessor.may_serve {
+                predecessor.seen = seen;
+                predecessor.deadtime_us = predecessor.deadtime_us.max(beat.deadtime_us);
+            }
         }
     }
 
@@ -140,6 +166,10 @@ impl Ballot {
         }
         false
     }
+}
+
+fn is_awaited(predecessor: &Predecessor, cluster: &Cluster) -> bool {
+    predecessor.promised_until(cluster.promises.slew) > cluster.now
 }
 
 /// Returns whether `peer` is a live candidate with a compatible membership.

@@ -128,7 +128,7 @@ impl Lease {
             has_newest_data: self.reservation.commit.has_majority || self.sync_set.is_sole_member,
             services,
             confirmed_stopped: self.exclusive.writers.confirmed_stopped,
-            predecessor: self.ballot.predecessor,
+            predecessor: self.ballot.predecessor_for_handover(cluster),
             ..HandoverGroup::default()
         }
     }

@@ -320,17 +320,12 @@ impl Lease {
         let node = peer.id();
         self.candidacy.votes.remove(node);
         self.forget_former_voters();
-        if self.ballot.candidate == Some(node) {
-            // The epoch is dropped with the vote. After a power failure the clock of `node` may be a minute
-            // behind, and so may its new epochs.
-            self.ballot = Ballot::default();
-            self.ballot.predecessor = peer.predecessor(group);
-        }
+        self.ballot.peer_restarted(node, peer.predecessor(group));
     }
 
     /// Handles a heartbeat that the replay window has rejected.
     pub(crate) fn examine_outdated(&mut self, beat: &Beat, group: &Group, cluster: &Cluster) {
-        self.ballot.follow_predecessor(beat, group, cluster);
+        self.ballot.follow_predecessors(beat, group, cluster);
     }
 
     /// Advances the state machine, and returns the command for the group's resources.

@@ -1,6 +1,7 @@
 //! Scenario tests that drive one node round by round. `lab` has the shared harness.
 
 mod carrier;
+mod clones;
 mod commands;
 mod configurations;
 mod connectivity;
