@@ -40,8 +40,8 @@ const FAILOVER_TIMEOUT: Duration = Duration::from_secs(600);
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(3600);
 /// Time until a fence request is visible in the status.
 const FENCE_REQUEST_DELAY: Duration = Duration::from_secs(2);
-/// Time for which the new holder's report of the downtime is awaited, once it serves the group.
-const OUTAGE_REPORT_TIMEOUT: Duration = Duration::from_secs(15);
+/// Time for which the new holder's reports are awaited, once it serves the group.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(15);
 /// A peer reports that it is waiting for a route once it has waited this long.
 const ROUTE_PROGRESS_MIN: Duration = Duration::from_secs(1);
 /// Interval between progress messages.
@@ -228,7 +228,7 @@ impl ActiveDrill<'_> {
         self.wait_until_healthy()?;
         self.report(|transition| transition.from == self.node)?;
         self.groups().try_for_each(|group| self.fail_back(group))?;
-        let now = self.wait_until_healthy()?;
+        let now = self.wait_until_unpinned(|| self.wait_until_healthy())?;
         self.report(|transition| transition.to.as_deref() == Some(self.node))?;
         let commands: Vec<String> = self.groups().filter_map(|group| restore_command(group, &now)).collect();
         if commands.is_empty() {
@@ -343,6 +343,26 @@ impl ActiveDrill<'_> {
         self.step(Drill::ClearOverride { group: group.name.clone() })
     }
 
+    /// Returns the status once the failback's own pins have ended. A node that is invited to take a group pins it
+    /// until it sees the invitation end, which is after the switchover has returned.
+    fn wait_until_unpinned(
+        &self,
+        mut status: impl FnMut() -> Result<Box<Status>, Failure>,
+    ) -> Result<Box<Status>, Failure> {
+        let deadline = clock::now().after(REPORT_TIMEOUT);
+        loop {
+            let now = status()?;
+            let is_newly_pinned = |before: &GroupStatus| {
+                let found = now.find_group(&before.name);
+                found.is_some_and(|now| now.holder == before.holder && now.is_pinned && !before.is_pinned)
+            };
+            if !self.groups().any(is_newly_pinned) || clock::now() >= deadline {
+                return Ok(now);
+            }
+            park_timeout(POLL_INTERVAL);
+        }
+    }
+
     /// Returns the group's last transition that matches `is_wanted`, once its downtime is known. A cluster is
     /// already healthy while the services are starting.
     fn wait_for_outage(
@@ -351,21 +371,21 @@ impl ActiveDrill<'_> {
         is_wanted: impl Fn(&GroupTransition) -> bool,
     ) -> Result<Option<GroupTransition>, Failure> {
         let limit = clock::now().after(FAILOVER_TIMEOUT);
-        let mut deadline = clock::now().after(OUTAGE_REPORT_TIMEOUT);
+        let mut deadline = clock::now().after(REPORT_TIMEOUT);
         let mut last_seen = None;
         loop {
             let found = self.transitions(group)?.into_iter().rfind(&is_wanted);
             let so_far = found.as_ref().and_then(|transition| transition.outage);
             let is_pending = found.as_ref().is_some_and(may_grow);
             if std::mem::replace(&mut last_seen, so_far) != so_far {
-                deadline = limit.min(clock::now().after(OUTAGE_REPORT_TIMEOUT));
+                deadline = limit.min(clock::now().after(REPORT_TIMEOUT));
             }
             if !is_pending || clock::now() >= deadline {
                 return Ok(found);
             }
             let status = self.agent.status()?;
             if status.groups.iter().any(|known| known.name == group && !known.is_running()) {
-                deadline = limit.min(clock::now().after(OUTAGE_REPORT_TIMEOUT));
+                deadline = limit.min(clock::now().after(REPORT_TIMEOUT));
             }
             park_timeout(POLL_INTERVAL);
         }
@@ -470,6 +490,27 @@ mod tests {
                 "beta stops its heartbeats for a few seconds, as if it had crashed:\n  mail goes"
             )
         );
+    }
+
+    #[test]
+    fn the_result_waits_only_for_the_pin_of_the_failback() {
+        for (was_pinned, holder, expected_polls) in
+            [(false, "alpha", 2), (true, "alpha", 1), (false, "gamma", 1)]
+        {
+            let mut before = status();
+            before.groups[0].is_pinned = was_pinned;
+            let agent = Connection { config: Path::new(""), socket: None };
+            let drill = ActiveDrill { agent, node: "alpha", before: &before, start: Instant::ZERO };
+            let mut polls = 0;
+            let result = drill.wait_until_unpinned(|| {
+                polls += 1;
+                let mut now = Box::new(status());
+                now.groups[0].holder = Some(holder.to_owned());
+                now.groups[0].is_pinned = polls == 1;
+                Ok(now)
+            });
+            assert_eq!((result.is_ok(), polls), (true, expected_polls), "{was_pinned} {holder}");
+        }
     }
 
     #[test]
