@@ -56,6 +56,7 @@ case $action in off | on) touch SHARED/$action.$node; while test -e SHARED/$acti
 /// Records that another node runs it too.
 const WRITER: &str = "[Service]\nExecStart=sh -c 'flock -n -E 77 SHARED/writer sleep infinity; test $$? != 77 || touch SHARED/overlap'\n";
 
+const DRILL_WEB: &str = "xbeat drill web";
 /// Each command, and whether it waits or refuses unless the cluster is healthy.
 const COMMANDS: [(&str, bool); 16] = [
     ("systemctl stop xbeat", false),
@@ -72,7 +73,7 @@ const COMMANDS: [(&str, bool); 16] = [
     ("xbeat maintenance on", false),
     ("xbeat maintenance off", false),
     ("xbeat reboot", true),
-    ("xbeat drill web", true),
+    (DRILL_WEB, true),
     ("xbeat drill data --power", true),
 ];
 
@@ -224,10 +225,25 @@ impl Site {
         NODE_NAMES.iter().position(|name| *name == holder)
     }
 
+    /// Runs a drill without `--power`. It is refused unless `web` is alone on its node, which chance rarely brings
+    /// about.
+    fn drill_web_alone(&mut self) -> Result<usize> {
+        let node = (self.holder("data").context("data has no holder")? + 1) % NODES;
+        let from_ns = clock::now_ns();
+        self.run(&[node], "xbeat takeover web")?;
+        self.go_back()?;
+        let successes = self.run(&[node], DRILL_WEB)?;
+        ensure!(successes == 1, "the drill of web has failed");
+        self.audit(from_ns)?;
+        self.go_back()?;
+        Ok(successes)
+    }
+
     fn operate(&mut self, rng: &mut Rng) -> Result<()> {
         self.go_back()?;
         let end_ns = clock::now_ns() + clock::ns(DURATION);
         let mut successes = BTreeMap::from(COMMANDS.map(|(command, _)| (command, 0)));
+        successes.insert(DRILL_WEB, self.drill_web_alone()?);
         let mut count = 0;
         while clock::now_ns() < end_ns || successes.values().any(|count| *count == 0) {
             for position in 0..=rng.below(3) {
