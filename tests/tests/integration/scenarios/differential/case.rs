@@ -10,6 +10,7 @@ use serde::Deserialize;
 
 use crate::scenarios::keepalived;
 
+pub(super) const HEARTBEAT: &str = "heartbeat";
 const DIRECTORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/integration/scenarios/differential");
 const HA_CF: &str = "node alpha beta\nbcast eth0\nkeepalive 500ms\ndeadtime 4\ninitdead 8\n";
 
@@ -57,7 +58,8 @@ pub(super) struct Step {
     /// The earliest and the latest time at which the holders are reached, in seconds.
     pub(super) after: u64,
     pub(super) within: Option<u64>,
-    /// Maximum number of HTTP requests to the VIP that may fail, of ten a second. Without it, there is no client.
+    /// Maximum number of HTTP requests to the VIP that may fail with xbeat, of ten a second. Without it, there is
+    /// no client.
     pub(super) lost_max: Option<usize>,
     /// Calls of scripts that both products make, or only one. All others are only compared.
     pub(super) calls: Vec<String>,
@@ -94,7 +96,7 @@ pub(super) fn common_setup() -> Result<String> {
 impl Case {
     /// Returns the unit of the original product.
     pub(super) const fn original(&self) -> &'static str {
-        if self.haresources.is_some() { "heartbeat" } else { "keepalived" }
+        if self.haresources.is_some() { HEARTBEAT } else { "keepalived" }
     }
 
     pub(super) fn nodes(&self) -> usize {

@@ -11,7 +11,7 @@ use anyhow::{Context as _, Result};
 use nix::ifaddrs::getifaddrs;
 use nix::net::if_::InterfaceFlags;
 
-use super::case::{Action, Case, Step, common_setup};
+use super::case::{Action, Case, HEARTBEAT, Step, common_setup};
 use crate::scenarios::setups::CONFIG;
 
 pub(super) const XBEAT: &str = "xbeat";
@@ -112,6 +112,21 @@ impl<'c> Cluster<'c> {
             holders.truncate(1);
         }
         Ok(Observation { holders: holders.join(", "), calls })
+    }
+
+    /// Returns whether Linux-HA heartbeat is still negotiating its resources, which the addresses do not show.
+    /// It postpones a shutdown until that ends, and `systemctl stop` waits for it.
+    pub(super) fn is_in_transition(&self) -> Result<bool> {
+        if self.unit != HEARTBEAT {
+            return Ok(false);
+        }
+        for node in self.running() {
+            if self.machines.get(node)?.run(&["cl_status", "rscstatus"])?.stdout.trim_ascii() == b"transition"
+            {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Returns whether a node holds each address, and the probe.

@@ -47,7 +47,7 @@ fn steps(case: &Case) -> Vec<Step> {
     starts.chain(case.steps.iter().cloned()).collect()
 }
 
-/// Runs a step, and counts each product's failed requests if the step limits them.
+/// Runs a step, and counts each product's failed requests if the step limits those of xbeat.
 fn run_with_clients(clusters: &mut [Cluster<'_>], step: &Step) -> Result<()> {
     let Some(lost_max) = step.lost_max else { return run_step(clusters, step) };
     let server = Server::Http((ADDRESS, 80).into());
@@ -60,7 +60,9 @@ fn run_with_clients(clusters: &mut [Cluster<'_>], step: &Step) -> Result<()> {
         let requests = client.requests();
         let lost = requests.iter().filter(|request| request.answered_ns.is_none()).count();
         println!("{unit} lost {lost} of {} requests", requests.len());
-        ensure!(lost <= lost_max && lost < requests.len(), "{unit} lost too many requests");
+        ensure!(lost < requests.len(), "{unit} answered no request");
+        // keepalived has no bound: if its check runs while a notify script restarts the service, it fails over again.
+        ensure!(unit != XBEAT || lost <= lost_max, "{unit} lost too many requests");
     }
     result
 }
@@ -88,7 +90,16 @@ fn run_step(clusters: &mut [Cluster<'_>], step: &Step) -> Result<()> {
             last = observed;
             changed_at = clock::now_ns();
         }
-        Ok((since(changed_at) >= STABLE_TIME && is_expected(step, &last)).then_some(()))
+        if since(changed_at) < STABLE_TIME || !is_expected(step, &last) {
+            return Ok(None);
+        }
+        for cluster in &*clusters {
+            if cluster.is_in_transition()? {
+                println!("{seconds:4} s {} is in transition", cluster.unit);
+                return Ok(None);
+            }
+        }
+        Ok(Some(()))
     });
     stable.with_context(|| format!("observed {last:?}"))
 }
