@@ -58,8 +58,8 @@ pub(super) struct Step {
     /// The earliest and the latest time at which the holders are reached, in seconds.
     pub(super) after: u64,
     pub(super) within: Option<u64>,
-    /// Maximum number of HTTP requests to the VIP that may fail with xbeat, of ten a second. Without it, there is
-    /// no client.
+    /// Maximum number of HTTP requests to the VIP that may fail, of ten a second. Without it, there is no client.
+    /// Only a limit of 0 also applies to the original product.
     pub(super) lost_max: Option<usize>,
     /// Calls of scripts that both products make, or only one. All others are only compared.
     pub(super) calls: Vec<String>,

@@ -47,7 +47,7 @@ fn steps(case: &Case) -> Vec<Step> {
     starts.chain(case.steps.iter().cloned()).collect()
 }
 
-/// Runs a step, and counts each product's failed requests if the step limits those of xbeat.
+/// Runs a step, and counts each product's failed requests if the step limits them.
 fn run_with_clients(clusters: &mut [Cluster<'_>], step: &Step) -> Result<()> {
     let Some(lost_max) = step.lost_max else { return run_step(clusters, step) };
     let server = Server::Http((ADDRESS, 80).into());
@@ -61,8 +61,9 @@ fn run_with_clients(clusters: &mut [Cluster<'_>], step: &Step) -> Result<()> {
         let lost = requests.iter().filter(|request| request.answered_ns.is_none()).count();
         println!("{unit} lost {lost} of {} requests", requests.len());
         ensure!(lost < requests.len(), "{unit} answered no request");
-        // keepalived has no bound: if its check runs while a notify script restarts the service, it fails over again.
-        ensure!(unit != XBEAT || lost <= lost_max, "{unit} lost too many requests");
+        // keepalived fails over a second time if its check runs while a notify script restarts the service.
+        let is_limited = unit == XBEAT || lost_max == 0;
+        ensure!(!is_limited || lost <= lost_max, "{unit} lost too many requests");
     }
     result
 }
