@@ -4,6 +4,7 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 
+use agent_tests::lab::linux_ha::MAKE_MESSAGES_ATOMIC;
 use agent_tests::lab::network::Port;
 use anyhow::{Context as _, Result};
 
@@ -39,7 +40,7 @@ pub(super) fn prepare(instance: &Instance<'_>) -> Result<String> {
          chown -R hacluster:haclient run/heartbeat\nchmod 1755 run/heartbeat/rsctmp\n\
          mount --bind etc /etc/ha.d\nmount --bind state /var/lib/heartbeat\nhostname n{node}\n\
          mount --bind run /run\ncd /\nexport HA_RSCTMP=/run/heartbeat/rsctmp\n\
-         exec 3<>/run/log\n{PROGRAM}\nexec cat <&3\n",
+         {MAKE_MESSAGES_ATOMIC}exec 3<>/run/log\n{PROGRAM}\nexec cat <&3\n",
         directory.display()
     ))
 }

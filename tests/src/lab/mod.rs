@@ -41,6 +41,7 @@ pub mod frame;
 pub mod http_backend;
 pub mod inject;
 pub mod installation;
+pub mod linux_ha;
 mod logs;
 pub mod loss;
 pub mod machines;

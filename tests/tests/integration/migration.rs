@@ -10,7 +10,7 @@ use agent_tests::lab::echo::Echo;
 use agent_tests::lab::machines::Machines;
 use agent_tests::lab::network::Port;
 use agent_tests::lab::systemd::Systemd;
-use agent_tests::lab::{TIMEOUT, clock, installation};
+use agent_tests::lab::{TIMEOUT, clock, installation, linux_ha};
 use agent_tests::privileged;
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
@@ -148,6 +148,7 @@ impl Old {
                 let main = format!(
                     "logfacility daemon\nkeepalive 1\ndeadtime 3\ninitdead 5\nucast eth0 {peer}\nauto_failback on\nnode alpha beta\n"
                 );
+                machine.exec(&["sh", "-c", linux_ha::MAKE_MESSAGES_ATOMIC])?;
                 machine.write("/etc/ha.d/ha.cf", &main)?;
                 machine.write("/etc/ha.d/haresources", &format!("alpha IPaddr2::{ADDRESS}/24/eth0\n"))?;
                 machine.write("/etc/ha.d/authkeys", "auth 1\n1 sha1 a-key-for-the-test\n")?;

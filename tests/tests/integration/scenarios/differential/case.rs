@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::net::IpAddr;
 
+use agent_tests::lab::linux_ha;
 use agent_tests::lab::postgresql::ADDRESS;
 use anyhow::Result;
 use serde::Deserialize;
@@ -90,7 +91,7 @@ pub(super) fn read_all(file: &str) -> Result<BTreeMap<String, Case>> {
 }
 
 pub(super) fn common_setup() -> Result<String> {
-    Ok(fs::read_to_string(format!("{DIRECTORY}/setup.sh"))?)
+    Ok(fs::read_to_string(format!("{DIRECTORY}/setup.sh"))? + linux_ha::MAKE_MESSAGES_ATOMIC)
 }
 
 impl Case {
