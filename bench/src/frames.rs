@@ -12,7 +12,7 @@ use agent_tests::gate::{GateKernel, GateVerdict, ethernet, ipv4};
 use agent_tests::kernel::{INGRESS, Kernel, Outcome};
 use anyhow::{Result, ensure};
 
-pub const OBJECT: &str = "xbeat-bench.bpf.o";
+const OBJECT: &str = "xbeat-bench.bpf.o";
 const GROUP: u32 = 3;
 const ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 100);
 const OTHER: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 7);
@@ -40,6 +40,7 @@ pub struct Programs {
     classifier: Kernel,
     accepting: Kernel,
     reference: Kernel,
+    empty: Kernel,
 }
 
 impl Programs {
@@ -55,6 +56,7 @@ impl Programs {
             classifier: Kernel::with_program(INGRESS)?,
             accepting,
             reference: Kernel::unconfigured(OBJECT, "bench_reference")?,
+            empty: Kernel::unconfigured(OBJECT, "bench_nothing")?,
         })
     }
 
@@ -93,6 +95,11 @@ impl Programs {
     /// Returns the mean time of a reference program that does the same arithmetic on every machine.
     pub fn reference_ns(&self, repeat: u32) -> Result<u64> {
         Ok(self.reference.run(&[0; 64], repeat)?.1)
+    }
+
+    /// Returns the mean time of an empty program, which is the overhead in every other time.
+    pub fn empty_ns(&self, repeat: u32) -> Result<u64> {
+        Ok(self.empty.run(&[0; 64], repeat)?.1)
     }
 
     fn set_gate(&mut self, verdict: GateVerdict) -> Result<()> {

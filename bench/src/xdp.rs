@@ -1,10 +1,9 @@
 //! `cargo xtask bench xdp`: measures the time per frame in the eBPF programs, by frame type and verdict.
 
-use agent_tests::kernel::Kernel;
 use anyhow::Result;
 use serde_json::Value;
 
-use crate::frames::{OBJECT, Programs, budgeted, worst_case};
+use crate::frames::{Programs, budgeted, worst_case};
 use crate::report::{Report, Summary, rounded};
 
 /// Measure nanoseconds per frame in the XDP program and the gate, by verdict
@@ -21,8 +20,7 @@ pub struct Args {
 pub fn run(args: &Args) -> Result<Report> {
     let mut report = Report::new("xdp");
     let mut programs = Programs::load()?;
-    let empty = Kernel::unconfigured(OBJECT, "bench_nothing")?;
-    let times = (0..args.runs).map(|_| Ok(empty.run(&[0; 64], args.repeat)?.1));
+    let times = (0..args.runs).map(|_| programs.empty_ns(args.repeat));
     let mut rows = vec![row("baseline: an empty program", times)?];
     for frame in budgeted().into_iter().chain(worst_case()) {
         programs.check(&frame)?;

@@ -78,11 +78,13 @@ pub(super) fn compare(budgets: &Budgets, measured: &Measured, platform: &Platfor
         } else {
             (tolerance.above, tolerance.below)
         };
+        // The cost of a call depends on the processor's mitigations, and it is most of a cheap frame's time.
+        let overhead = if class == Class::Ratio { measured.overhead_ratio } else { 0.0 };
         let current = measured.figures.get(&class);
         let budgeted = budgets.budget.get(&class);
         for (item, value) in current.into_iter().flatten() {
             let budget = budgeted.and_then(|budgeted| budgeted.get(item)).copied();
-            let limit = budget.map(|budget| budget * (1.0 + above / 100.0));
+            let limit = budget.map(|budget| budget * (1.0 + above / 100.0) + overhead);
             let verdict = match budget.zip(limit) {
                 None => Verdict::NoBudget,
                 Some((_, limit)) if *value > limit => Verdict::Above,
@@ -150,5 +152,21 @@ mod tests {
         }
         assert!(Verdict::Above.fails() && Verdict::NoBudget.fails() && Verdict::Gone.fails());
         assert!(!Verdict::Within.fails() && !Verdict::FarBelow.fails());
+    }
+
+    #[test]
+    fn the_overhead_of_a_test_run_raises_only_the_limits_of_times() {
+        let budgets = Budgets::parse(BUDGETS).expect("budgets");
+        for (class, value, expected) in [
+            (Class::Ratio, 112.0, Verdict::Within),
+            (Class::Ratio, 114.0, Verdict::Above),
+            (Class::Callgrind, 112.0, Verdict::Above),
+        ] {
+            let mut measured = Measured { overhead_ratio: 10.0, ..Measured::default() };
+            measured.add(class, "item", value);
+            let findings = compare(&budgets, &measured, &budgets.baseline).expect("judged");
+            let finding = findings.iter().find(|finding| finding.class == class).expect("a finding");
+            assert_eq!(finding.verdict, expected, "{class:?} {value}");
+        }
     }
 }

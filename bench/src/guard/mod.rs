@@ -125,6 +125,8 @@ struct Measured {
     figures: Figures,
     /// The reason for each skipped class.
     skipped: BTreeMap<Class, String>,
+    /// The time of an empty program, divided by the reference program's.
+    overhead_ratio: f64,
 }
 
 impl Measured {
@@ -242,21 +244,24 @@ fn load_programs(measured: &mut Measured) -> Result<()> {
     Ok(())
 }
 
-/// Times the frames and the reference program, interleaved. Uses the minimum, since a stall only makes a run
-/// longer.
+/// Times the frames, the reference program and an empty one, interleaved. Uses the minimum, since a stall
+/// only makes a run longer.
 fn time_frames(measured: &mut Measured, budgets: &Budgets, platform: &Platform) -> Result<()> {
     let mut programs = Programs::load()?;
     let frames = budgeted();
     frames.iter().try_for_each(|frame| programs.check(frame))?;
     let mut min = vec![u64::MAX; frames.len()];
     let mut reference = u64::MAX;
+    let mut empty = u64::MAX;
     for attempt in 1..=ATTEMPTS {
         for _ in 0..BATCHES {
             for (frame, min) in frames.iter().zip(&mut min) {
                 *min = programs.time_ns(frame, REPEAT)?.min(*min);
             }
             reference = programs.reference_ns(REPEAT)?.min(reference);
+            empty = programs.empty_ns(REPEAT)?.min(empty);
         }
+        measured.overhead_ratio = empty as f64 / reference.max(1) as f64;
         for (frame, min) in frames.iter().zip(&min) {
             // `BPF_PROG_TEST_RUN` reports whole nanoseconds.
             measured.add(Class::Ratio, frame.name, (*min).max(1) as f64 / reference.max(1) as f64);
