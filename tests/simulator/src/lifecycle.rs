@@ -117,8 +117,7 @@ impl World {
         let mut config = self.plan.config(machine.node_id, machine.list, machine.knows_joined);
         config.quorum.membership = machine.membership;
         config.persistent = machine.stored.clone();
-        config.logged_epoch =
-            self.reporting.as_ref().map_or(0, |reporting| reporting.remains[index].highest_epoch());
+        config.logged_epoch = self.reporting.as_ref().map_or(0, |reporting| reporting.logged_epochs[index]);
         config.wall_ms_at_zero = machine.wall_ms_at_zero;
         config
     }

@@ -81,6 +81,24 @@ fn a_downtime_is_exact_or_an_upper_bound_on_every_node() {
 }
 
 #[test]
+fn epochs_rise_after_repeated_reboots_with_clocks_that_are_behind() {
+    let mut world = cluster(0);
+    (0..3).for_each(|node| world.lose_power(node));
+    for node in [1, 2] {
+        // This agent sees no lease, and must not shorten the event log.
+        world.start(node);
+        world.advance(MS);
+        world.lose_power(node);
+        world.machines[usize::from(node)].wall_ms_at_zero -= 60_000;
+    }
+    (1..3).for_each(|node| world.start(node));
+    world.advance(3 * CONVERGENCE_TIME);
+    let services = &world.reporting.as_ref().unwrap().services[0];
+    let [before, after] = services.as_slice() else { panic!("{services:?}") };
+    assert!(before.epoch < after.epoch, "{services:?}");
+}
+
+#[test]
 fn a_lossy_holder_with_default_timers_hands_over_and_reports_the_whole_loss() {
     for seed in 0..SEEDS {
         let mut world = cluster(seed);

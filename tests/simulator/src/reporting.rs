@@ -16,6 +16,8 @@ pub(super) struct Reporting {
     pub(super) processes: Vec<Option<Process>>,
     /// By node: what its previous agents have left.
     pub(super) remains: Vec<Remains>,
+    /// By node: the highest epoch in its event log, to which each agent appends.
+    pub(super) logged_epochs: [u64; NODES],
     /// By group: the periods in which clients were truly served, in the order of their starts.
     pub(super) services: Vec<Vec<Service>>,
     pub(super) last_datagram_at: u64,
@@ -52,17 +54,12 @@ pub(super) struct Service {
     pub(super) closed_at: Option<WallTime>,
 }
 
-impl Remains {
-    pub(super) fn highest_epoch(&self) -> u64 {
-        self.log.iter().flatten().map(|fact| fact.lease.epoch).max().unwrap_or(0)
-    }
-}
-
 impl Reporting {
     pub(super) fn new() -> Self {
         Self {
             processes: (0..NODES).map(|_| None).collect(),
             remains: vec![Remains::default(); NODES],
+            logged_epochs: [0; NODES],
             services: vec![Vec::new(); GROUPS],
             last_datagram_at: 0,
             longest_transit: Duration::ZERO,

@@ -133,7 +133,9 @@ impl World {
     }
 
     pub(super) fn forget_event_log(&mut self, node: u8) {
-        self.reporting.iter_mut().for_each(|reporting| reporting.remains[usize::from(node)].log.clear());
+        let Some(reporting) = &mut self.reporting else { return };
+        reporting.remains[usize::from(node)].log.clear();
+        reporting.logged_epochs[usize::from(node)] = 0;
     }
 
     /// Gives a node up to three new problems.
@@ -148,6 +150,10 @@ impl World {
     }
 
     pub(super) fn record_change(&mut self, node: u8, transition: &Transition) {
+        if let (Some(reporting), Change::Group { epoch, .. }) = (&mut self.reporting, transition.change) {
+            let logged = &mut reporting.logged_epochs[usize::from(node)];
+            *logged = epoch.max(*logged);
+        }
         let Some(process) = self.reporting.as_mut().and_then(|reporting| reporting.process(node)) else {
             return;
         };
@@ -258,15 +264,16 @@ impl World {
 
     /// Returns the true downtime between the two nodes of an entry. After the nodes have lost their state, epochs
     /// can recur or go backwards. So the entry's time also identifies a move, and the shortest that fits counts.
-    /// They do so too if a node's clock is behind after a reboot. The history then mixes its leases up (docs/internals/thresholds.md).
+    ///
+    /// Returns `None` for the leases up to one whose epoch a later lease does not exceed. That takes a clock that is
+    /// behind, and the history then mixes the leases up (docs/internals/thresholds.md).
     pub(super) fn true_downtime(&self, group: usize, entry: &Entry) -> Option<Duration> {
         let services = &self.reporting.as_ref()?.services[group];
-        let own = services.iter().filter(|service| service.node.to_string() == entry.from);
-        let is_out_of_order = own.clone().any(|later| {
-            let precedes = |earlier: &&Service| earlier.boots < later.boots && earlier.epoch >= later.epoch;
-            own.clone()
-                .filter(precedes)
-                .any(|earlier| entry.epochs.contains(&earlier.epoch) || entry.epochs.contains(&later.epoch))
+        let is_out_of_order = services.iter().enumerate().any(|(index, earlier)| {
+            let goes_back = |later: &Service| {
+                later.epoch <= earlier.epoch && (later.node, later.boots) != (earlier.node, earlier.boots)
+            };
+            *entry.epochs.start() <= earlier.epoch && services[index..].iter().any(goes_back)
         });
         if is_out_of_order {
             return None;
