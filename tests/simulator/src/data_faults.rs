@@ -145,7 +145,9 @@ impl World {
         }
         self.log(|| format!("node {node}: a backup of group {group} is restored"));
         for replica in self.replicas(node).iter().map(NodeId::raw) {
+            // If the restore is interrupted, a failover may discard the writes that were never acknowledged.
             let newest = self.database(replica, group).newest;
+            let newest = self.history.common_ancestor(newest, self.history.acknowledged[group]);
             let is_lost =
                 self.source(replica, group).is_some() && !self.history.contains(backup.newest, newest);
             let database = self.database(replica, group);

@@ -30,6 +30,8 @@ pub(super) struct Link {
     /// Whether the replica is an unfinished clone.
     pub(super) is_clone: bool,
     pub(super) last_seen_at: u64,
+    /// The primary's position at `last_seen_at`. A diverged replica may report more, but confirms no later write.
+    pub(super) seen_position: u32,
 }
 
 /// The setting that lists the synchronous standbys. It takes effect a little after it is written.
@@ -243,8 +245,12 @@ impl Database {
     pub(super) fn newest_durable(&self, history: &History) -> Option<u32> {
         let connections = self.connections(history);
         let flushed = |node: &String| {
-            let matching = connections.iter().filter(|connection| connection.name == *node);
-            matching.filter_map(|connection| connection.flushed).max()
+            let link = (0..).zip(&self.links).find(|(id, _)| name(*id) == *node).and_then(|(_, link)| *link);
+            let confirmed = |connection: &Connection| match link.filter(|_| !connection.is_archive()) {
+                Some(link) => connection.flushed.min(Some(link.seen_position.into())),
+                None => connection.flushed,
+            };
+            connections.iter().filter(|connection| connection.name == *node).filter_map(confirmed).max()
         };
         let min = self.standbys.effective.iter().map(flushed).min().unwrap_or(Some(u64::MAX))?;
         Some(history.ancestor(self.newest, u32::try_from(min).unwrap_or(u32::MAX)))

@@ -29,6 +29,8 @@ pub(super) struct Oracle {
     majority: usize,
     /// Whether the configuration rules out split brain.
     pub(super) one_server: bool,
+    /// Whether a pair has got its third voter.
+    pub(super) has_grown: bool,
     sent: [SentHeartbeats; NODES],
     /// By voter, group, candidate.
     promises: [[[Promise; NODES]; GROUPS]; NODES],
@@ -66,6 +68,7 @@ impl Oracle {
             groups: usize::from(groups),
             majority,
             one_server,
+            has_grown: false,
             sent: std::array::from_fn(|_| SentHeartbeats::default()),
             promises: [[[Promise::default(); NODES]; GROUPS]; NODES],
             candidacies: [[Candidacy::default(); GROUPS]; NODES],

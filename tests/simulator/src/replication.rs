@@ -180,7 +180,7 @@ impl World {
     /// Sends the primary a confirmation of the newest write of `node`.
     pub(super) fn confirm(&mut self, node: u8, primary: u8, group: usize, is_clone: bool) {
         let Database { newest, connects, .. } = *self.database(node, group);
-        let link = Link { id: connects, newest, is_clone, last_seen_at: 0 };
+        let link = Link { id: connects, newest, is_clone, last_seen_at: 0, seen_position: 0 };
         self.schedule_replication(SimEvent::Confirmation { to: primary, from: node, group, link });
     }
 
@@ -193,11 +193,12 @@ impl World {
         if is_outdated || !machine.is_up || machine.databases[group].role != Role::Primary {
             return;
         }
+        let seen_position = self.history.depth(machine.databases[group].newest);
         let known = &mut machine.databases[group].links[usize::from(from)];
         let depth = |link: &Link| (link.id, self.history.depth(link.newest));
         // Confirmations may be reordered, so keep the newer one.
         let newest = known.filter(|known| depth(known) > depth(&link)).unwrap_or(link);
-        *known = Some(Link { last_seen_at: self.now, ..newest });
+        *known = Some(Link { last_seen_at: self.now, seen_position, ..newest });
         let acknowledged = &mut machine.databases[group].acknowledged[usize::from(from)];
         *acknowledged = self.history.depth(link.newest).max(*acknowledged);
         self.acknowledge_writes(to, group);

@@ -35,14 +35,13 @@ impl World {
         if self.plan.kind != ScenarioKind::Growth {
             return;
         }
-        let has_grown = self.oracle.one_server != self.plan.one_server();
         let machine = &mut self.machines[usize::from(node)];
         let list = machine.new_list.take().unwrap_or(machine.list);
         let Membership { version: number, voter_config, pair } = machine.membership;
         let pair_list = self.plan.first_list();
         let knows_third = !(voter_config.voters - pair_list.nodes).is_empty();
         // The operator must not give the old configuration to a node that has lost its state.
-        let has_lost_state = number == 0 && has_grown;
+        let has_lost_state = number == 0 && self.oracle.has_grown;
         if list != pair_list {
             machine.list = list;
         } else if pair != PairMode::Ending && !knows_third && !has_lost_state {
@@ -59,10 +58,11 @@ impl World {
             self.machines[usize::from(node)].membership = membership;
         }
         let has_third = membership.pair == PairMode::No && membership.voter_config.voters.len() == 3;
-        if self.plan.kind != ScenarioKind::Growth || self.oracle.one_server || !has_third {
+        if self.plan.kind != ScenarioKind::Growth || self.oracle.has_grown || !has_third {
             return;
         }
         self.log(|| "both have given up the tie-break".to_owned());
+        self.oracle.has_grown = true;
         self.oracle.one_server = true;
         for group in 0..usize::from(self.plan.groups) {
             for index in 0..self.machines.len() {
