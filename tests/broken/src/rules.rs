@@ -29,8 +29,9 @@ pub const NO_RESTART_GRACE: &str = "no-restart-grace";
 
 const LOST_TIMER: &str = "lost-timer";
 const MOVED_TIMER: &str = "outbid-moves-with-backoff";
+const RESERVATION_UNSEEN: &str = "reservation-unseen-by-commands";
 /// The rules that only the check for missing timers detects.
-pub const TIMER_RULES: [&str; 2] = [LOST_TIMER, MOVED_TIMER];
+pub const TIMER_RULES: [&str; 3] = [LOST_TIMER, MOVED_TIMER, RESERVATION_UNSEEN];
 
 const fn rule(name: &'static str, text: &'static str, patches: &'static [Patch]) -> Rule {
     Rule { name, text, patches }
@@ -915,6 +916,25 @@ pub const REGRESSIONS: &[Rule] = &[
                 ".map(|at| if BROKEN { at.after(cluster.deadtime_in_force()) } else { at })OLD",
             ),
         ],
+    ),
+    rule(
+        RESERVATION_UNSEEN,
+        "a switchover that a new reservation rules out is refused only at the next event",
+        &[(
+            "node/mod.rs",
+            "may win.
+            self.work = Work::Everything;",
+            "may win.\n if !BROKEN { self.work = Work::Everything; }",
+        )],
+    ),
+    rule(
+        "restart-forgets-restarted-peer",
+        "after a restart of the agent, a peer that has just restarted too is declared dead early",
+        &[(
+            "peers/peer/sample.rs",
+            "&& self.known.has_valid_heartbeat {",
+            "&& (BROKEN || self.known.has_valid_heartbeat) {",
+        )],
     ),
     rule(LEAD_ENDS_AT_ONCE, "the check of switchovers counts a break in a lead that no peer can see", &[]),
     rule(NO_RESTART_GRACE, "the check of I3 ignores that a restarted agent counts from its restart", &[]),

@@ -469,6 +469,8 @@ impl Node {
         self.groups.evaluate(&self.cluster, out);
         if self.groups.report_reservations(&self.cluster, out) {
             self.cluster.persistent_version = self.cluster.persistent_version.wrapping_add(1);
+            // The claims were read before this change, which limits the nodes that may win.
+            self.work = Work::Everything;
         }
         self.poller.needs_acks = self.groups.has_candidacy() || self.groups.has_lapse();
         self.request_fencing();

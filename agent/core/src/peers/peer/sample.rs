@@ -82,8 +82,9 @@ impl Peer {
             outcome.restarted = true;
         }
         let class = self.classify(sample, outcome.restarted, acked_sent_at, settings);
-        // A delayed heartbeat proves nothing, since it may be a replay.
-        if is_gapless && class != HeartbeatClass::Delayed {
+        // A delayed heartbeat proves nothing, since it may be a replay. An incarnation without a valid
+        // heartbeat has only the time at which it was first seen, which the handover state lacks.
+        if is_gapless && class != HeartbeatClass::Delayed && self.known.has_valid_heartbeat {
             self.alive_at_start = None;
         }
         match class {
