@@ -97,7 +97,9 @@ impl World {
             );
         }
         let gone = if keeps_copy { twins.original } else { twins.clone };
-        self.remove_twin(twins, gone);
+        // The hosts have then used the same incarnation, and a replay may pass for a sign of the one that is gone.
+        let may_recur = !has_memory && restarts > 0 && keeps_copy && self.plan.replay_every != 0;
+        self.remove_twin(twins, gone, may_recur);
     }
 
     /// Boots a copy of the original's disk. The original has had so many `restarts` since it was made, and
@@ -175,8 +177,9 @@ impl World {
         }
     }
 
-    /// Powers one of the two off, and checks that the other becomes an ordinary node.
-    fn remove_twin(&mut self, twins: Twins, gone: u8) {
+    /// Powers one of the two off, and checks that the other becomes an ordinary node. If the report of the duplicate
+    /// `may_recur`, it only has to end once.
+    fn remove_twin(&mut self, twins: Twins, gone: u8, may_recur: bool) {
         self.log(|| format!("machine {gone} is powered off"));
         self.stop_accounting(usize::from(gone));
         self.kill(gone);
@@ -186,8 +189,14 @@ impl World {
         machine.process += 1;
         machine.services = Default::default();
         self.twins = Some(Twins { diverted: None, ..twins });
-        self.run_for(REPORT_LIFETIME + 3 * self.recovery_time());
-        if let Some(node) = (0..=twins.clone).find(|node| self.reports_duplicate(*node)) {
+        let until = self.now + REPORT_LIFETIME + 3 * self.recovery_time();
+        let reporter = |world: &Self| (0..=twins.clone).find(|node| world.reports_duplicate(*node));
+        let mut has_ended = false;
+        while self.now < until && self.violation.is_none() {
+            self.run_for(nanos(self.plan.timing.deadtime).min(until - self.now));
+            has_ended |= reporter(self).is_none();
+        }
+        if let Some(node) = reporter(self).filter(|_| !(may_recur && has_ended)) {
             return self.violate(Invariant::Duplicate, format!("machine {node} still reports a duplicate"));
         }
         self.check_liveness();

@@ -1,6 +1,7 @@
 //! The state of the simulated control threads, which `reports` runs.
 
-use std::ops::Range;
+use std::collections::BTreeSet;
+use std::ops::{Range, RangeInclusive};
 use std::time::Duration;
 
 use agent_api::history::HISTORY_MAX;
@@ -20,6 +21,10 @@ pub(super) struct Reporting {
     pub(super) logged_epochs: [u64; NODES],
     /// By group: the periods in which clients were truly served, in the order of their starts.
     pub(super) services: Vec<Vec<Service>>,
+    /// By group: the epochs of each lease that an event log has recorded.
+    pub(super) logged_leases: Vec<Vec<RangeInclusive<u64>>>,
+    /// By group: the epochs of the leases that any node has taken for serving.
+    pub(super) announced: Vec<BTreeSet<u64>>,
     pub(super) last_datagram_at: u64,
     /// The longest time from sending a heartbeat until an agent first read it.
     pub(super) longest_transit: Duration,
@@ -61,6 +66,8 @@ impl Reporting {
             remains: vec![Remains::default(); NODES],
             logged_epochs: [0; NODES],
             services: vec![Vec::new(); GROUPS],
+            logged_leases: vec![Vec::new(); GROUPS],
+            announced: vec![BTreeSet::new(); GROUPS],
             last_datagram_at: 0,
             longest_transit: Duration::ZERO,
         }

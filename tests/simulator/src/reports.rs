@@ -77,7 +77,7 @@ impl World {
         }
     }
 
-    fn core_state(&self, node: u8) -> Snapshot {
+    pub(super) fn core_state(&self, node: u8) -> Snapshot {
         let machine = &self.machines[usize::from(node)];
         let mut snapshot = Snapshot::default();
         machine.agent.iter().for_each(|agent| agent.node.snapshot_into(&mut snapshot, Instant::ZERO));
@@ -123,6 +123,9 @@ impl World {
         let now = self.environment(node, false).wall_time(machine.clock.at(self.now));
         let Some(reporting) = &mut self.reporting else { return };
         let Some(process) = reporting.processes[usize::from(node)].take() else { return };
+        for (group, logged) in reporting.logged_leases.iter_mut().enumerate().take(process.recorders.len()) {
+            logged.extend(process.history(group).into_iter().map(|entry| entry.epochs));
+        }
         reporting.remains[usize::from(node)] = Remains {
             log: (0..process.recorders.len()).map(|group| process.log(group, now)).collect(),
             boots: machine.boots,
@@ -153,6 +156,11 @@ impl World {
         if let (Some(reporting), Change::Group { epoch, .. }) = (&mut self.reporting, transition.change) {
             let logged = &mut reporting.logged_epochs[usize::from(node)];
             *logged = epoch.max(*logged);
+        }
+        if let (Some(reporting), Change::Serving { group, epoch, .. }) =
+            (&mut self.reporting, transition.change)
+        {
+            reporting.announced[group.index()].insert(epoch);
         }
         let Some(process) = self.reporting.as_mut().and_then(|reporting| reporting.process(node)) else {
             return;
@@ -266,7 +274,8 @@ impl World {
     /// can recur or go backwards. So the entry's time also identifies a move, and the shortest that fits counts.
     ///
     /// Returns `None` for the leases up to one whose epoch a later lease does not exceed. That takes a clock that is
-    /// behind, and the history then mixes the leases up (docs/internals/thresholds.md).
+    /// behind, and the history then mixes the leases up (docs/internals/thresholds.md). Likewise for a lease that an
+    /// event log has merged with a later one of the same node, because it lacked the lease between them.
     pub(super) fn true_downtime(&self, group: usize, entry: &Entry) -> Option<Duration> {
         let services = &self.reporting.as_ref()?.services[group];
         let is_out_of_order = services.iter().enumerate().any(|(index, earlier)| {
@@ -275,14 +284,23 @@ impl World {
             };
             *entry.epochs.start() <= earlier.epoch && services[index..].iter().any(goes_back)
         });
-        if is_out_of_order {
+        let is_merged = self.reporting.as_ref()?.logged_leases[group].iter().any(|logged| {
+            let is_between =
+                |other: &Service| other.node.to_string() != entry.from && logged.contains(&other.epoch);
+            logged.start() == entry.epochs.start() && services.iter().any(is_between)
+        });
+        if is_out_of_order || is_merged {
             return None;
         }
+        let announced = &self.reporting.as_ref()?.announced[group];
         let fitting = services.iter().zip(services.iter().skip(1)).filter(|(last, next)| {
             let is_same_time = last.closed_at.zip(entry.at).is_some_and(|(end, at)| end.abs_diff(at) < MS);
             let is_from =
                 last.node.to_string() == entry.from && (is_same_time || entry.epochs.contains(&last.epoch));
-            is_from && Some(next.node.to_string()) == entry.to
+            // The peers take a holder for serving once its gate is open, although it may never add its VIP.
+            let is_skipped =
+                |epoch: &u64| (last.epoch + 1..next.epoch).contains(epoch) && *epoch as u8 == next.node;
+            is_from && !announced.iter().any(is_skipped) && Some(next.node.to_string()) == entry.to
         });
         fitting
             .map(|(last, next)| Duration::from_nanos(next.period.start.saturating_sub(last.period.end)))
