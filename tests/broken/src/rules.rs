@@ -936,6 +936,11 @@ pub const REGRESSIONS: &[Rule] = &[
             "&& (BROKEN || self.known.has_valid_heartbeat) {",
         )],
     ),
+    rule(
+        "deposed-primary-restored",
+        "a deposed primary takes the watermark of its successor for a sign that it was restored",
+        &[("replication/watermark.rs", "proposal.era <= self.newest.era", "BROKEN || OLD")],
+    ),
     rule(LEAD_ENDS_AT_ONCE, "the check of switchovers counts a break in a lead that no peer can see", &[]),
     rule(NO_RESTART_GRACE, "the check of I3 ignores that a restarted agent counts from its restart", &[]),
 ];

@@ -30,10 +30,13 @@ impl World {
             return;
         }
         let is_streaming = self.source(node, group).is_some();
+        let is_holder = self.core_state(node).groups[group].holder.map(NodeId::raw) == Some(node);
         let database = self.database(node, group);
+        let watermarks = &mut database.custody.watermarks;
         let proposal =
             database.controller.as_ref().and_then(|controller| controller.report().watermark.as_ref());
-        database.custody.watermarks.record(proposal, is_streaming);
+        let proposal = proposal.filter(|proposal| is_holder || watermarks.accepts_without_lease(proposal));
+        watermarks.record(proposal, is_streaming);
         for peer in (0..self.plan.nodes).filter(|peer| *peer != node) {
             // A replica awaits the watermark of a primary that has returned.
             let is_holder = self.database(node, group).holder() == Some(peer);

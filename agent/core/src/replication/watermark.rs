@@ -127,6 +127,12 @@ impl Watermarks {
         }
     }
 
+    /// Returns whether a proposal of the local executor counts although this node does not hold the group. A deposed
+    /// primary lacks the commits of its successor, and would report that as a restore.
+    pub fn accepts_without_lease(&self, proposal: &Watermark) -> bool {
+        proposal.era <= self.newest.era || proposal.node == self.newest.node
+    }
+
     /// Processes a report of the local executor.
     pub fn record(&mut self, proposal: Option<&Watermark>, is_streaming: bool) {
         if let Some(proposal) = proposal {
@@ -224,6 +230,20 @@ mod tests {
         watermarks.record(Some(&acknowledged(99)), false);
         assert_eq!(watermarks.newest.chosen().map(String::as_str), Some("beta"));
         assert_eq!(watermarks.own, None);
+    }
+
+    #[test]
+    fn only_the_holder_begins_an_era_above_the_watermark_of_another_node() {
+        let by = |node: &str, era| Watermark {
+            era,
+            node: node.to_owned(),
+            ..acknowledged(1)
+        };
+        let mut watermarks = Watermarks::default();
+        watermarks.merge(&by("beta", 0));
+        assert!(!watermarks.accepts_without_lease(&by("alpha", 1)));
+        assert!(watermarks.accepts_without_lease(&by("alpha", 0)));
+        assert!(watermarks.accepts_without_lease(&by("beta", 1)));
     }
 
     #[test]

@@ -285,14 +285,6 @@ impl Controller {
     }
 
     fn yield_to_newer(&mut self, node: String, desired: &DesiredState, now: Instant) -> Decision {
-        let is_retry =
-            self.report.is_outdated && !self.promotion.as_ref().is_some_and(Promotion::is_yielding);
-        if is_retry && self.state.sync_set.version == 0 {
-            // The group has stayed here, so the voters may never have learned that all peers were in sync
-            // again. The agent tells them only of a set with a version.
-            self.state
-                .publish(BTreeSet::from([node.clone()]), desired.committed());
-        }
         self.yield_to(
             BTreeSet::from([node.clone()]),
             Failure::PeerNewer(node),
@@ -314,6 +306,12 @@ impl Controller {
             .as_mut()
             .filter(|promotion| !promotion.is_yielding())
         {
+            let is_retry = self.report.is_outdated;
+            if is_retry && self.state.sync_set.version == 0 {
+                // The group has stayed here, so the voters may never have learned that all peers were in sync
+                // again. The agent tells them only of a set with a version.
+                self.state.publish(nodes.clone(), desired.committed());
+            }
             promotion.yield_to(nodes, failure, desired, &mut self.state, now);
         }
         self.finish_yielding(desired, now)

@@ -182,6 +182,22 @@ fn a_primary_gives_way_to_the_node_that_the_operator_has_chosen() {
 }
 
 #[test]
+fn a_holder_that_keeps_the_group_tells_the_voters_of_the_chosen_node() {
+    let mut node = Node::serving();
+    assert_eq!(node.report().sync_set.version, 0);
+    node.desired
+        .watermarks
+        .choose("beta", ["alpha".to_owned()].into());
+    node.observation.server = Server::Stopped(Hold::None);
+    for attempt in [2, 3] {
+        node.desired.goal = Goal::Primary { attempt };
+        node.step(5000 + attempt);
+    }
+    let sync_set = &node.report().sync_set;
+    assert!(sync_set.version != 0 && sync_set.includes("beta"), "{sync_set:?}");
+}
+
+#[test]
 fn a_resync_clears_the_watermark_of_an_earlier_primary() {
     for (author, is_cleared) in [("alpha", true), ("beta", false)] {
         let mut node = Node::new(ON_DISK, Goal::Replica, Server::Stopped(Hold::None), Data::Absent);
