@@ -148,9 +148,7 @@ impl World {
         }
         self.log(|| format!("node {node}: a backup of group {group} is restored"));
         for replica in self.replicas(node).iter().map(NodeId::raw) {
-            // If the restore is interrupted, a failover may discard the writes that were never acknowledged.
             let newest = self.database(replica, group).newest;
-            let newest = self.history.common_ancestor(newest, self.history.acknowledged[group]);
             let is_lost =
                 self.source(replica, group).is_some() && !self.history.contains(backup.newest, newest);
             let database = self.database(replica, group);
@@ -171,6 +169,18 @@ impl World {
         database.runs += 1;
         database.is_restoring = true;
         database.become_primary();
+    }
+
+    /// Ends the protection of the replicas' data, if a power loss of `node` comes before any agent knows of its
+    /// restore. That is like a reverted volume, where only the watermark's position is certain to survive.
+    pub(super) fn interrupt_restores(&mut self, node: u8) {
+        for group in 0..usize::from(self.plan.groups) {
+            if self.database(node, group).is_restoring {
+                self.machines
+                    .iter_mut()
+                    .for_each(|machine| machine.databases[group].custody.protected = None);
+            }
+        }
     }
 
     /// Checks that a resync from `from` discards nothing that only the operator may.

@@ -237,6 +237,7 @@ impl World {
     /// Cuts the power, which resets the machine's clock and removes its gates.
     pub(super) fn lose_power(&mut self, node: u8) {
         self.log(|| format!("node {node}: the machine loses power"));
+        self.interrupt_restores(node);
         self.kill(node);
         let index = usize::from(node);
         self.stop_accounting(index);
