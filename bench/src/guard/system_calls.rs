@@ -4,7 +4,8 @@
 //! of its intervals: rounds for the realtime thread, and seconds for the others.
 //!
 //! Each agent's rounds have the phase of its start. If both fall together, the heartbeats cross: a node finds no
-//! new one in its slot, and searches its sockets too. Such a pair is not measured.
+//! new one in its slot, and searches its sockets too. So the agents start half a keepalive apart. A pair that a stall
+//! has brought together all the same is not measured.
 
 use std::fs;
 use std::process::{Child, Command};
@@ -123,7 +124,10 @@ pub(super) fn measure(measured: &mut Measured) -> Result<()> {
 fn trace_pair() -> Result<(Trace, Trace)> {
     let mut cluster =
         Cluster::new(Spec { keepalive: KEEPALIVE, deadtime: DEADTIME, monitored: false, ..Spec::default() })?;
-    let holder = cluster.start()?;
+    cluster.start_agent(0)?;
+    clock::pause(KEEPALIVE / 2)?;
+    cluster.start_agent(1)?;
+    let holder = cluster.wait_healthy()?;
     cluster.stop_monitoring();
     let standby = Tracer::attach(cluster.agent(cluster.other(holder))?.pid()?)?;
     let holder = Tracer::attach(cluster.agent(holder)?.pid()?)?;
