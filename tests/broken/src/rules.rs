@@ -939,7 +939,7 @@ pub const REGRESSIONS: &[Rule] = &[
     rule(
         "deposed-primary-restored",
         "a deposed primary takes the watermark of its successor for a sign that it was restored",
-        &[("replication/watermark.rs", "proposal.era <= self.newest.era", "BROKEN || OLD")],
+        &[("replication/watermark.rs", "proposal.era <= newest.era", "BROKEN || OLD")],
     ),
     rule(LEAD_ENDS_AT_ONCE, "the check of switchovers counts a break in a lead that no peer can see", &[]),
     rule(NO_RESTART_GRACE, "the check of I3 ignores that a restarted agent counts from its restart", &[]),

@@ -35,8 +35,7 @@ impl World {
         let watermarks = &mut database.custody.watermarks;
         let proposal =
             database.controller.as_ref().and_then(|controller| controller.report().watermark.as_ref());
-        let proposal = proposal.filter(|proposal| is_holder || watermarks.accepts_without_lease(proposal));
-        watermarks.record(proposal, is_streaming);
+        watermarks.record(proposal, is_holder, is_streaming);
         for peer in (0..self.plan.nodes).filter(|peer| *peer != node) {
             // A replica awaits the watermark of a primary that has returned.
             let is_holder = self.database(node, group).holder() == Some(peer);

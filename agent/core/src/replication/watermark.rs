@@ -127,15 +127,13 @@ impl Watermarks {
         }
     }
 
-    /// Returns whether a proposal of the local executor counts although this node does not hold the group. A deposed
-    /// primary lacks the commits of its successor, and would report that as a restore.
-    pub fn accepts_without_lease(&self, proposal: &Watermark) -> bool {
-        proposal.era <= self.newest.era || proposal.node == self.newest.node
-    }
-
-    /// Processes a report of the local executor.
-    pub fn record(&mut self, proposal: Option<&Watermark>, is_streaming: bool) {
-        if let Some(proposal) = proposal {
+    /// Processes a report of the local executor. Only the holder may begin an era above the watermark of another node:
+    /// a deposed primary lacks the commits of its successor, and would report that as a restore.
+    pub fn record(&mut self, proposal: Option<&Watermark>, is_holder: bool, is_streaming: bool) {
+        let newest = &self.newest;
+        let accepted = proposal
+            .filter(|proposal| is_holder || proposal.era <= newest.era || proposal.node == newest.node);
+        if let Some(proposal) = accepted {
             self.merge(proposal);
             if proposal.kind == WatermarkKind::Acknowledged {
                 self.own = Some(proposal.clone());
@@ -227,7 +225,7 @@ mod tests {
     fn a_late_update_of_the_old_primary_undoes_no_decision() {
         let mut watermarks = Watermarks::default();
         watermarks.choose("beta", ["alpha".to_owned()].into());
-        watermarks.record(Some(&acknowledged(99)), false);
+        watermarks.record(Some(&acknowledged(99)), false, false);
         assert_eq!(watermarks.newest.chosen().map(String::as_str), Some("beta"));
         assert_eq!(watermarks.own, None);
     }
@@ -239,21 +237,28 @@ mod tests {
             node: node.to_owned(),
             ..acknowledged(1)
         };
-        let mut watermarks = Watermarks::default();
-        watermarks.merge(&by("beta", 0));
-        assert!(!watermarks.accepts_without_lease(&by("alpha", 1)));
-        assert!(watermarks.accepts_without_lease(&by("alpha", 0)));
-        assert!(watermarks.accepts_without_lease(&by("beta", 1)));
+        for (proposal, is_holder, is_accepted) in [
+            (by("alpha", 1), false, false),
+            (by("alpha", 1), true, true),
+            (by("alpha", 0), false, true),
+            (by("beta", 1), false, true),
+        ] {
+            let mut watermarks = Watermarks::default();
+            watermarks.merge(&by("beta", 0));
+            watermarks.record(Some(&proposal), is_holder, false);
+            assert_eq!(watermarks.own.is_some(), is_accepted, "{proposal:?}, {is_holder}");
+            assert_eq!(watermarks.newest.era, if is_accepted { proposal.era } else { 0 });
+        }
     }
 
     #[test]
     fn a_former_primary_remembers_its_own_watermark_until_it_replicates() {
         let mut watermarks = Watermarks::default();
-        watermarks.record(Some(&acknowledged(1)), false);
+        watermarks.record(Some(&acknowledged(1)), true, false);
         watermarks.merge(&acknowledged(2));
-        watermarks.record(None, false);
+        watermarks.record(None, false, false);
         assert_eq!(watermarks.own, Some(acknowledged(1)));
-        watermarks.record(None, true);
+        watermarks.record(None, false, true);
         assert_eq!((watermarks.own, watermarks.newest), (None, acknowledged(2)));
     }
 }

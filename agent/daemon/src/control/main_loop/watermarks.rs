@@ -91,10 +91,7 @@ impl MainLoop {
             if let Some(report) = executor.groups.get(name) {
                 let views = &self.context.queues.snapshots.read().groups;
                 let is_holder = views.get(group.index()).is_some_and(|view| view.holder == Some(settings.me));
-                let proposal = report.watermark.as_ref();
-                let proposal =
-                    proposal.filter(|proposal| is_holder || watermarks.accepts_without_lease(proposal));
-                watermarks.record(proposal, is_streaming(report));
+                watermarks.record(report.watermark.as_ref(), is_holder, is_streaming(report));
             }
             let current = Watermarks { is_pending: awaited_until.is_some(), ..watermarks.clone() };
             // Requests would pile up while the executor is unavailable.
