@@ -333,3 +333,36 @@ fn is_impersonated(connections: &[Connection], node: &str) -> bool {
         .iter()
         .any(|connection| connection.is_named(node) && connection.is_archive())
 }
+
+#[cfg(test)]
+mod tests {
+    use alloc::borrow::ToOwned as _;
+
+    use super::*;
+    use crate::replication::desired::ClusterView;
+
+    #[test]
+    fn a_new_executor_drops_a_standby_only_after_a_new_commit() {
+        let beta = BTreeSet::from(["beta".to_owned()]);
+        let stored = PersistentState {
+            standbys: beta.clone(),
+            ..PersistentState::from_sync_set_line("3 3")
+        };
+        let standbys_after = |committed| {
+            let mut state = stored.resumed();
+            let desired = DesiredState {
+                peers: beta.clone(),
+                is_synchronous: true,
+                cluster: Some(ClusterView {
+                    committed,
+                    ..ClusterView::default()
+                }),
+                ..DesiredState::default()
+            };
+            Replicas::new(&state, &desired, false).drop_dead(&desired, &mut state);
+            state.standbys
+        };
+        assert_eq!(standbys_after(3), beta, "version 4 may have added beta");
+        assert_eq!(standbys_after(stored.resumed().sync_set.version), BTreeSet::new());
+    }
+}

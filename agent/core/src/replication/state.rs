@@ -66,12 +66,15 @@ impl PersistentState {
             .fold(versions, |line, node| line + " " + node)
     }
 
-    /// Returns the state with which a new executor continues.
+    /// Returns the state with which a new executor continues. Its sync set gets a new version, since the voters may
+    /// have replaced the stored one by a larger set that the last executor only reported.
     pub(super) fn resumed(&self) -> Self {
-        Self {
-            last_version: self.last_version.saturating_add(UNSTORED_VERSIONS),
-            ..self.clone()
+        let mut state = self.clone();
+        state.last_version = self.last_version.saturating_add(UNSTORED_VERSIONS);
+        if self.sync_set.version != 0 {
+            state.sync_set.version = state.last_version;
         }
+        state
     }
 
     /// Replaces the sync set by a new version. `committed` is the newest one that a majority has stored.
