@@ -941,6 +941,11 @@ pub const REGRESSIONS: &[Rule] = &[
         "a deposed primary takes the watermark of its successor for a sign that it was restored",
         &[("replication/watermark.rs", "proposal.era <= newest.era", "BROKEN || OLD")],
     ),
+    rule(
+        "ack-of-stale-heartbeat",
+        "in a pair, a lease rests on the acknowledgement of a heartbeat that the peer took for a possible replay",
+        &[("node/receiving.rs", "peer.acked_table != 0", "BROKEN || OLD")],
+    ),
     rule(LEAD_ENDS_AT_ONCE, "the check of switchovers counts a break in a lead that no peer can see", &[]),
     rule(NO_RESTART_GRACE, "the check of I3 ignores that a restarted agent counts from its restart", &[]),
 ];

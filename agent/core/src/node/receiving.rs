@@ -51,7 +51,10 @@ impl Node {
                 self.poller.answer(*now);
             }
             if let Some(seq) = peer.acked {
-                if promises.acked(id, seq, peer.table_is_known()) {
+                // In a pair, an ack supports the lease even without a vote. But a peer that has just started also acks
+                // heartbeats that may be replays, and waits no deadtime after those. It takes no table from them.
+                let is_binding = promises.two_node.is_none() || peer.acked_table != 0;
+                if is_binding && promises.acked(id, seq, peer.table_is_known()) {
                     self.work = self.work.max(Work::Leases);
                 }
                 has_changed |= promises.hold_off.acked(id);
