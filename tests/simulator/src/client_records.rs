@@ -15,7 +15,7 @@ pub(super) struct Tenure {
     pub(super) had_clients: bool,
     /// The nodes to which a move would then have been against the evidence.
     pub(super) vetoed: [bool; NODES],
-    /// Whether it has ever failed its clients, or a check.
+    /// Whether it has ever failed its clients or a check, or may have seemed to lose packets.
     pub(super) had_fault: bool,
 }
 

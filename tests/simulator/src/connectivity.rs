@@ -137,7 +137,8 @@ impl World {
         let prefer = self.plan.config(to, self.machines[0].list, false).groups[group].prefer.clone();
         let rank = |node: u8| prefer.iter().position(|other| NodeId::raw(*other) == node);
         let fails_back = self.plan.auto_failback && !self.plan.equal_ranks;
-        fails_back && rank(to) < rank(from) && !self.is_behind(to, from)
+        let has_overtaken = self.ping_scores.score(to) > self.ping_scores.score(from);
+        fails_back && rank(to) < rank(from) && (has_overtaken || !self.is_behind(to, from))
     }
 
     /// Returns whether the other nodes know that `node` has a lower score than `than`.

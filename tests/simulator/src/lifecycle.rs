@@ -106,6 +106,10 @@ impl World {
         self.start_lan(node);
         self.report_health_checks(node, true);
         self.clients.evidence.record_start(node, is_handover, now);
+        // Only the agent's process remembers who held a group last.
+        for database in &mut self.machines[usize::from(node)].databases {
+            database.view.holder = None;
+        }
         self.wake(node);
         self.ping(node);
         self.poll_etcd(node);
@@ -165,6 +169,8 @@ impl World {
         let Some(agent) = self.machines[usize::from(node)].agent.as_mut() else { return };
         agent.is_paused = false;
         self.log(|| format!("node {node} resumes"));
+        // To its peers, that looks like a port that has come up.
+        self.clients.evidence.record_change(true, self.now);
         self.queue.schedule(self.now + 1, SimEvent::Read { node, process });
         self.queue.schedule(self.now + 2, SimEvent::Act { node, process });
         self.queue.schedule(self.now + 3, SimEvent::Wake { node, process, timer: None });

@@ -154,7 +154,7 @@ impl World {
 
     /// Gives all nodes but one the latest node list, and makes all of them know the nodes that joined. The
     /// remaining node gets the list, too, if any node has lost its state, because such a node trusts only
-    /// peers with its own list.
+    /// peers with its own list. Likewise if the outdated lists could block an election.
     fn distribute_node_lists(&mut self) {
         for node in 0..self.plan.total() {
             let machine = &mut self.machines[usize::from(node)];
@@ -173,7 +173,8 @@ impl World {
             .machines
             .iter()
             .any(|machine| newest.contains(machine.id) && machine.membership.version == 0);
-        let gets_list = |node: &u8| (has_lost_state || *node != stale_node) && newest.contains(*node);
+        let is_needed = has_lost_state || self.could_block_election(stale_node);
+        let gets_list = |node: &u8| (is_needed || *node != stale_node) && newest.contains(*node);
         for node in (0..self.plan.total()).filter(gets_list) {
             if self.machines[usize::from(node)].list != newest {
                 self.machines[usize::from(node)].list = newest;

@@ -1,6 +1,7 @@
 //! Simulates the operator who changes the node list, one node's file at a time.
 
-use agent_common::NodeSet;
+use agent_common::{NodeId, NodeSet};
+use agent_core::config::Membership;
 
 use super::machine::Machine;
 use super::plan::NodeList;
@@ -35,8 +36,7 @@ impl World {
     fn next_list(&self, newest: NodeList, proposed: u32) -> Option<NodeList> {
         let all = NodeSet::first(self.plan.nodes);
         let nodes = NodeSet(proposed) & NodeSet::first(self.plan.total());
-        let known =
-            self.machines.iter().map(|machine| machine.membership).max_by_key(|committed| committed.version);
+        let known = self.newest_membership();
         let voters = known.map_or(all, |committed| committed.voter_config.voters);
         // The nodes that still have the last list may yet complete its additions.
         let loses_majority = |voters: NodeSet| (voters & nodes).len() * 2 <= voters.len();
@@ -47,6 +47,22 @@ impl World {
         let drops_all_state = are_established && !self.knows_voters(nodes.iter());
         let is_refused = too_many || drops_all_state || has_only_witnesses || nodes == newest.nodes;
         (!is_refused).then_some(NodeList { version: newest.version + 1, nodes })
+    }
+
+    fn newest_membership(&self) -> Option<Membership> {
+        self.machines.iter().map(|machine| machine.membership).max_by_key(|committed| committed.version)
+    }
+
+    /// Returns whether half of the voters would omit a listed voter, if `stale_node` and the removed nodes kept their
+    /// lists. That node could then campaign in vain, and keep the others' votes (docs/internals/proofs.md).
+    pub(super) fn could_block_election(&self, stale_node: u8) -> bool {
+        let newest = self.newest_list();
+        let voters = self.newest_membership().unwrap_or_default().voter_config.voters;
+        let outdated =
+            voters.iter().filter(|voter| voter.raw() == stale_node || !newest.contains(voter.raw()));
+        let lists: Vec<NodeList> = outdated.map(|voter| self.machines[voter.index()].list).collect();
+        let omissions = |node: NodeId| lists.iter().filter(|list| !list.contains(node.raw())).count();
+        (voters & newest.nodes).iter().any(|node| 2 * omissions(node) >= voters.len())
     }
 
     /// Returns the latest node list that the operator has written.
@@ -62,7 +78,7 @@ impl World {
     }
 
     /// Returns whether one of `nodes` has a membership.
-    fn knows_voters(&self, mut nodes: impl Iterator<Item = agent_common::NodeId>) -> bool {
+    fn knows_voters(&self, mut nodes: impl Iterator<Item = NodeId>) -> bool {
         nodes.any(|node| self.machines[node.index()].membership.version != 0)
     }
 }

@@ -9,7 +9,7 @@ mod rules;
 
 use super::client_records::Tenure;
 use super::event_queue::SimEvent;
-use super::plan::{MS, SECOND};
+use super::plan::{MS, SECOND, nanos};
 use super::world::World;
 
 const SAMPLE_INTERVAL: u64 = 10 * MS;
@@ -17,6 +17,8 @@ const SAMPLE_INTERVAL: u64 = 10 * MS;
 const ALL_REQUESTS: u64 = 1000;
 /// The time that an overloaded service needs to recover, once its clients are gone.
 const OVERLOAD_RECOVERY: u64 = SECOND;
+/// The number of keepalives over which the nodes measure packet loss.
+const LOSS_KEEPALIVES: u64 = 64;
 
 impl World {
     pub(super) fn sample_clients(&mut self) {
@@ -85,7 +87,8 @@ impl World {
             vetoed: self.vetoed_successors(node),
             had_fault: before.is_some_and(|tenure| tenure.had_fault)
                 || answered < ALL_REQUESTS
-                || self.health_checks[usize::from(node)].is_any_failed(),
+                || self.health_checks[usize::from(node)].is_any_failed()
+                || self.remembers_loss(),
         };
         if before.is_some() {
             self.clients.tenures.pop();
@@ -95,6 +98,12 @@ impl World {
             self.check_move(&latest, node);
         }
         self.clients.tenures.push(tenure);
+    }
+
+    /// Returns whether the nodes may still count packets that were lost before the last repair.
+    fn remembers_loss(&self) -> bool {
+        let repaired_at = self.clients.evidence.repaired_at;
+        repaired_at != 0 && self.now < repaired_at + LOSS_KEEPALIVES * nanos(self.plan.timing.keepalive)
     }
 
     /// Records whether a holder whose gate has just closed could have gone on.
