@@ -27,6 +27,9 @@ pub struct GroupTransition {
     pub at: Timestamp,
     /// The epoch of the lease that ended; 0 if unknown.
     pub epoch: u64,
+    /// The epoch that this lease had at its end; omitted if it equals `epoch`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub end_epoch: Option<u64>,
     /// A stable identifier for `why`.
     pub cause: Word<Cause>,
     /// Human-readable cause.
@@ -222,15 +225,19 @@ impl GroupTransition {
         self.why = sanitize(&text);
     }
 
+    /// Returns the lease, as it was at its end.
+    pub fn lease(&self) -> LeaseId {
+        LeaseId { epoch: self.end_epoch.unwrap_or(self.epoch), node: sanitize(&self.from) }
+    }
+
     /// Converts a finished entry, of which this version became known at `learned_at`.
     pub fn to_fact(&self, learned_at: Timestamp) -> Fact {
-        let lease = LeaseId { epoch: self.epoch, node: sanitize(&self.from) };
         let cause = if let Known(cause) = self.cause { cause } else { Cause::Unknown };
         let accuracy = if let Some(Known(accuracy)) = self.accuracy { accuracy } else { Accuracy::Estimated };
         let downtime = self.outage.map(|duration| Downtime { duration, accuracy });
         let why = Why::Sentence(cause, self.why.clone());
         let times = [self.at, learned_at].map(to_wall_time);
-        Fact::from_entry(lease, self.to.as_deref().map(sanitize), times, why, downtime)
+        Fact::from_entry(self.lease(), self.to.as_deref().map(sanitize), times, why, downtime)
     }
 
     /// Returns the downtime with its accuracy, such as "510 ms or less".

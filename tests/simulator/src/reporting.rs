@@ -1,7 +1,7 @@
 //! The state of the simulated control threads, which `reports` runs.
 
 use std::collections::BTreeSet;
-use std::ops::{Range, RangeInclusive};
+use std::ops::Range;
 use std::time::Duration;
 
 use agent_api::history::HISTORY_MAX;
@@ -21,8 +21,6 @@ pub(super) struct Reporting {
     pub(super) logged_epochs: [u64; NODES],
     /// By group: the periods in which clients were truly served, in the order of their starts.
     pub(super) services: Vec<Vec<Service>>,
-    /// By group: the epochs of each lease that an event log has recorded.
-    pub(super) logged_leases: Vec<Vec<RangeInclusive<u64>>>,
     /// By group: the epochs of the leases that any node has taken for serving.
     pub(super) announced: Vec<BTreeSet<u64>>,
     pub(super) last_datagram_at: u64,
@@ -66,7 +64,6 @@ impl Reporting {
             remains: vec![Remains::default(); NODES],
             logged_epochs: [0; NODES],
             services: vec![Vec::new(); GROUPS],
-            logged_leases: vec![Vec::new(); GROUPS],
             announced: vec![BTreeSet::new(); GROUPS],
             last_datagram_at: 0,
             longest_transit: Duration::ZERO,
@@ -108,7 +105,7 @@ impl Process {
         let logged =
             self.history(group).into_iter().filter(|entry| entry.kind != EntryKind::ShortInterruption);
         let finished = logged.filter_map(|entry| {
-            let lease = agent_core::reports::LeaseId { epoch: *entry.epochs.start(), node: entry.from };
+            let lease = agent_core::reports::LeaseId { epoch: entry.end_epoch, node: entry.from };
             let why = Why::Sentence(entry.why.cause(), String::new());
             Some(Fact::from_entry(lease, entry.to, [entry.at?, now], why, entry.downtime))
         });

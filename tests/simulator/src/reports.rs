@@ -123,9 +123,6 @@ impl World {
         let now = self.environment(node, false).wall_time(machine.clock.at(self.now));
         let Some(reporting) = &mut self.reporting else { return };
         let Some(process) = reporting.processes[usize::from(node)].take() else { return };
-        for (group, logged) in reporting.logged_leases.iter_mut().enumerate().take(process.recorders.len()) {
-            logged.extend(process.history(group).into_iter().map(|entry| entry.epochs));
-        }
         reporting.remains[usize::from(node)] = Remains {
             log: (0..process.recorders.len()).map(|group| process.log(group, now)).collect(),
             boots: machine.boots,
@@ -274,8 +271,7 @@ impl World {
     /// can recur or go backwards. So the entry's time also identifies a move, and the shortest that fits counts.
     ///
     /// Returns `None` for the leases up to one whose epoch a later lease does not exceed. That takes a clock that is
-    /// behind, and the history then mixes the leases up (docs/internals/thresholds.md). Likewise for a lease that an
-    /// event log has merged with a later one of the same node, because it lacked the lease between them.
+    /// behind, and the history then mixes the leases up (docs/internals/thresholds.md).
     pub(super) fn true_downtime(&self, group: usize, entry: &Entry) -> Option<Duration> {
         let services = &self.reporting.as_ref()?.services[group];
         let is_out_of_order = services.iter().enumerate().any(|(index, earlier)| {
@@ -284,12 +280,7 @@ impl World {
             };
             *entry.epochs.start() <= earlier.epoch && services[index..].iter().any(goes_back)
         });
-        let is_merged = self.reporting.as_ref()?.logged_leases[group].iter().any(|logged| {
-            let is_between =
-                |other: &Service| other.node.to_string() != entry.from && logged.contains(&other.epoch);
-            logged.start() == entry.epochs.start() && services.iter().any(is_between)
-        });
-        if is_out_of_order || is_merged {
+        if is_out_of_order {
             return None;
         }
         let announced = &self.reporting.as_ref()?.announced[group];

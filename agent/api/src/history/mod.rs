@@ -216,14 +216,14 @@ impl Record {
     }
 
     fn matches(&self, entry: &Entry) -> bool {
-        let GroupTransition { from, to, at, epoch, cause, .. } = &self.transition;
+        let GroupTransition { from, to, at, cause, .. } = &self.transition;
         let is_same = if entry.is_interruption() {
             self.kind.is_interruption() && entry.at.map(from_wall_time) == Some(*at)
         } else {
             // The event log does not tell an interruption from a lease that the same node acquired again.
             let may_be_lease_end =
                 !self.kind.is_interruption() || *to == entry.to && *cause == Known(entry.why.cause());
-            may_be_lease_end && entry.epochs.contains(epoch)
+            may_be_lease_end && entry.epochs.contains(&self.transition.lease().epoch)
         };
         *from == entry.from && is_same
     }
@@ -236,6 +236,7 @@ impl Record {
         }
         self.transition.to.clone_from(&entry.to);
         self.transition.epoch = *entry.epochs.start();
+        self.transition.end_epoch = Some(entry.end_epoch).filter(|end| end != entry.epochs.start());
         self.transition.explain(&entry.why, is_pair);
     }
 
@@ -342,6 +343,7 @@ mod tests {
             from: "al\u{1b}[2Jpha".to_owned(),
             to: Some("be\u{202e}ta".to_owned()),
             epochs: 1..=1,
+            end_epoch: 1,
             at: None,
             why: Why::Sentence(Cause::Unknown, String::new()),
             downtime: None,

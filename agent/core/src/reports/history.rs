@@ -25,6 +25,9 @@ pub struct Entry {
     pub to: Option<String>,
     /// The known epochs of the lease that ended or was interrupted.
     pub epochs: RangeInclusive<u64>,
+    /// The one in which it ended. A node that was absent takes two leases of one holder for one, until it learns of
+    /// the lease between them. So only this epoch is sure to belong to the entry.
+    pub end_epoch: u64,
     /// `None` if no agent saw the lease end, and none has followed.
     pub at: Option<WallTime>,
     pub why: Why,
@@ -112,6 +115,7 @@ fn recorded_entry(lease: &Lease<'_>) -> Option<Entry> {
         from: lease.node.into(),
         to: recorded.to.clone(),
         epochs: lease.epochs.clone(),
+        end_epoch: lease.end_epoch(),
         at: Some(recorded.at),
         why: lease.why(),
         downtime: recorded.downtime,
@@ -166,6 +170,7 @@ fn derived_entry(leases: &[Lease<'_>], next: Option<&Lease<'_>>) -> Option<Entry
         from: lease.node.into(),
         to: next.map(|next| next.node.into()),
         epochs: lease.epochs.clone(),
+        end_epoch: lease.end_epoch(),
         at: lease.ended_at().or(requested_at),
         why,
         downtime,
@@ -235,6 +240,7 @@ fn interruption_entry(id: &LeaseId, interruption: &Interruption) -> Entry {
         from: id.node.clone(),
         to: Some(id.node.clone()),
         epochs: id.epoch..=id.epoch,
+        end_epoch: id.epoch,
         at: Some(interruption.at),
         why: interruption.why.clone(),
         downtime: interruption.downtime,

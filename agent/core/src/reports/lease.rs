@@ -7,8 +7,8 @@ use core::time::Duration;
 use agent_common::Cause;
 
 use super::fact::{
-    Accuracy, Attributed, CauseDetails, FactKind, Facts, LeaseId, Loss, Reached, Recorded, Resumed, Vanished,
-    WallTime, Why,
+    Accuracy, Attributed, CauseDetails, FactKind, Facts, LeaseId, Loss, Reached, Recorded, Released, Resumed,
+    Vanished, WallTime, Why,
 };
 use crate::base::Instant;
 
@@ -20,6 +20,8 @@ const RECORD_SKEW_MAX: Duration = Duration::from_secs(60);
 pub(super) struct Lease<'a> {
     pub(super) node: &'a str,
     pub(super) epochs: RangeInclusive<u64>,
+    /// The fact that says most about its end: the rank and the epoch.
+    end: (u8, u64),
     facts: Vec<&'a FactKind>,
 }
 
@@ -43,22 +45,40 @@ pub(super) fn leases<'a>(facts: &'a Facts, holder: Option<&'a LeaseId>) -> Vec<L
     sorted.sort_by_key(|(id, kind)| (*id, **kind != FactKind::Acquired));
     let mut leases: Vec<Lease<'a>> = Vec::new();
     for (id, kind) in sorted {
+        let end = (end_rank(kind), id.epoch);
         match leases
             .last_mut()
             .filter(|last| last.node == id.node && !last.ends_before(kind))
         {
             Some(last) => {
                 last.epochs = *last.epochs.start()..=id.epoch;
+                last.end = last.end.max(end);
                 last.facts.push(kind);
             }
             None => leases.push(Lease {
                 node: &id.node,
                 epochs: id.epoch..=id.epoch,
+                end,
                 facts: Vec::from([kind]),
             }),
         }
     }
     leases
+}
+
+/// Ranks the facts as [`Lease::ended_at`] does: an observed end counts before a recorded one.
+const fn end_rank(fact: &FactKind) -> u8 {
+    match fact {
+        FactKind::Released(Released { loss: Some(_), .. }) | FactKind::Vanished(_) => 2,
+        FactKind::Recorded(_) => 1,
+        FactKind::Held
+        | FactKind::Acquired
+        | FactKind::Resumed(_)
+        | FactKind::Reached(_)
+        | FactKind::Released(_)
+        | FactKind::Attributed(_)
+        | FactKind::Interrupted(_) => 0,
+    }
 }
 
 impl<'a> Lease<'a> {
@@ -94,6 +114,10 @@ impl<'a> Lease<'a> {
         resumed
             .filter(|resumed| resumed.previous < *self.epochs.start())
             .max()
+    }
+
+    pub(super) const fn end_epoch(&self) -> u64 {
+        self.end.1
     }
 
     pub(super) fn loss(&self) -> Option<&'a Loss> {

@@ -379,6 +379,26 @@ fn epochs_from_a_clock_that_was_ahead_do_not_hide_later_leases() {
     );
 }
 
+#[test]
+fn two_leases_that_are_taken_for_one_keep_the_epoch_of_the_described_end() {
+    let [first, ..] = failover(0);
+    let [third, _, successor, _] = failover(2);
+    let why = Why::Sentence(Cause::Standby, String::new());
+    let recorded = Fact::from_entry(first.lease.clone(), Some("1".to_owned()), [7, 7], why, None);
+    let held = |fact: &Fact| Fact {
+        lease: fact.lease.clone(),
+        kind: FactKind::Held,
+    };
+    for (facts, end) in [
+        ([held(&first), third.clone()], &third),
+        ([recorded, held(&third)], &first),
+    ] {
+        let listed = entries(&set(facts), Some(&successor.lease));
+        assert_eq!(listed[0].epochs, first.lease.epoch..=third.lease.epoch);
+        assert_eq!(listed[0].end_epoch, end.lease.epoch);
+    }
+}
+
 proptest! {
     #[test]
     fn order_and_repetition_of_facts_change_nothing(

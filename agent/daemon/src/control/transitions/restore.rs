@@ -136,9 +136,8 @@ impl Log {
         // Negative if the clock was wrong before the boot.
         let precedes_boot = boot.booted_at.duration_since(last.at).as_secs() < SHUTDOWN_MAX_S;
         let was_stopped = last.from == me && last.cause == Known(Cause::Stopped);
-        let lease = LeaseId { epoch: last.epoch, node: me.to_owned() };
         (cause.cause == Cause::Rebooted && was_stopped && precedes_boot)
-            .then(|| reports::attribution(&lease, cause))
+            .then(|| reports::attribution(&last.lease(), cause))
     }
 }
 

@@ -246,3 +246,38 @@ fn the_event_logs_of_all_releases_are_listed_whole() {
     }
     assert!(listed_count > 10, "{listed_count}");
 }
+
+#[test]
+fn a_node_that_missed_a_move_and_its_return_does_not_merge_the_next_move_with_them() {
+    let others = &[ALPHA, BETA];
+    let mut cluster = Cluster::new();
+    for (from, to, reason, delay_ms) in
+        [(ALPHA, BETA, LeaseReason::Failed, 14_000), (BETA, ALPHA, LeaseReason::Standby, 5)]
+    {
+        cluster.lose_lease(from, reason);
+        cluster.stop_serving(&[to], 0, false);
+        cluster.take_over(others, to, delay_ms);
+        cluster.wait(others, 60_000);
+    }
+    cluster.restart(GAMMA, None);
+    cluster.set_holder(&[GAMMA], Some(ALPHA));
+    cluster.serve(&[GAMMA], ALPHA);
+    cluster.lose_lease(ALPHA, LeaseReason::Standby);
+    cluster.stop_serving(PEERS, 0, false);
+    cluster.acquire(ALL, BETA);
+    cluster.wait(others, 3);
+    cluster.serve(ALL, BETA);
+    cluster.wait(others, 0);
+    // It logs that move before any fact of its peers arrives.
+    cluster.wait(&[GAMMA], SETTLED_MS);
+    for is_restarted in [false, true] {
+        if is_restarted {
+            cluster.restart(GAMMA, None);
+            cluster.set_holder(&[GAMMA], Some(BETA));
+        }
+        assert_eq!(
+            cluster.history(ALL),
+            ["alpha > beta, standby, 3 ms", "beta > alpha, standby, 5 ms", "alpha > beta, failed, 14 s"]
+        );
+    }
+}
