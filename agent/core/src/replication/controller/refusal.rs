@@ -74,11 +74,17 @@ impl Controller {
             return Some(Decision::new(Action::Kill, POLL_URGENT));
         }
         let leader = self.leader.as_mut()?;
-        // A former holder lacks the commits of its successor, and is about to be demoted.
-        if leader.is_checked || observation.primary().is_none() || !desired.is_holder() {
+        if leader.is_checked || observation.primary().is_none() {
             return None;
         }
-        match self.revert.verdict(observation, desired, now) {
+        let verdict = self.revert.verdict(observation, desired, now);
+        if !desired.is_holder() {
+            // A former holder lacks the commits of its successor, and is about to be demoted. But a new one may be
+            // told to serve before it learns that it holds the group.
+            let must_wait = attempt.is_some() && verdict != Verdict::Complete;
+            return must_wait.then(|| Decision::wait(POLL_CHANGING));
+        }
+        match verdict {
             Verdict::Complete => {
                 leader.is_checked = true;
                 None

@@ -127,6 +127,18 @@ fn a_primary_that_lacks_the_watermark_was_restored_only_in_maintenance_mode() {
 }
 
 #[test]
+fn a_reverted_primary_is_not_admitted_before_it_learns_that_it_holds_the_group() {
+    let mut node = Node::new(ON_DISK, SERVE, Server::Stopped(Hold::None), Data::Primary);
+    node.desired.watermarks.newest = watermark(WatermarkKind::Acknowledged, "beta", 50);
+    let holder = node.cluster().holder.replace(beta());
+    node.publish(9, None, 1);
+    assert_ne!(node.report().service, Service::Primary);
+    assert_eq!(node.step(2), Action::Wait);
+    node.cluster().holder = holder;
+    assert_eq!(node.step(3), Action::Kill);
+}
+
+#[test]
 fn data_are_overwritten_only_without_evidence_or_once_they_are_given_up() {
     type Change = fn(&mut Node);
     let evidence: [(&str, Change); 4] = [
