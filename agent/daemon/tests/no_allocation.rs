@@ -38,13 +38,17 @@ fn heartbeats_and_a_failover_allocate_nothing() {
     let reload = allocations() - before;
     assert_eq!(Arc::strong_count(&keys), 1, "the loop has not taken the keys");
 
-    // Alpha sends no more heartbeats.
+    // After a stall of a few keepalives, both nodes campaign, and beta may win.
+    run_until(&mut [&mut alpha, &mut beta], |agents| agents.iter().any(|agent| agent.jobs.peek().is_some()));
+    let standby = if alpha.jobs.peek().is_some() { &mut beta } else { &mut alpha };
+
+    // The holder sends no more heartbeats.
     let before = allocations();
-    run_until(&mut [&mut beta], |agents| agents.iter().all(|agent| agent.jobs.peek().is_some()));
+    run_until(&mut [standby], |agents| agents.iter().all(|agent| agent.jobs.peek().is_some()));
     let takeover = allocations() - before;
-    assert!(peer_states(&mut beta).contains(&PeerState::Dead));
-    assert!(matches!(beta.jobs.take().map(|job| job.task), Some(Task::Acquire { .. })));
-    assert_eq!(beta.stats.overshoot.read().0.iter().sum::<u64>(), 1);
+    assert!(peer_states(standby).contains(&PeerState::Dead));
+    assert!(matches!(standby.jobs.take().map(|job| job.task), Some(Task::Acquire { .. })));
+    assert_eq!(standby.stats.overshoot.read().0.iter().sum::<u64>(), 1);
 
     let before = allocations();
     drop(std::hint::black_box(vec![1u8; 16]));
