@@ -127,6 +127,19 @@ fn an_agent_that_restarts_at_once_is_down_until_the_promises_have_expired() {
     assert_eq!(cluster.events(GAMMA), [""; 0]);
 }
 
+/// Its peers only see a new agent.
+#[test]
+fn a_host_that_boots_within_the_deadtime_reports_its_reset() {
+    let mut cluster = Cluster::new();
+    cluster.wait(ALL, 40);
+    cluster.restart(ALPHA, Some("another boot"));
+    cluster.change(PEERS, Change::Restarted { peer: id(ALPHA), incarnation: 2 });
+    cluster.stop_serving(PEERS, 40, false);
+    cluster.set_holder(PEERS, None);
+    cluster.take_over(ALL, ALPHA, 360);
+    assert_eq!(cluster.history(ALL), ["alpha > alpha, reset, 400 ms (estimate)"]);
+}
+
 #[test]
 fn a_new_agent_ends_the_service_before_the_lease_has_run_out() {
     let mut cluster = Cluster::new();
