@@ -280,11 +280,7 @@ impl ActiveDrill<'_> {
                 }
                 park_timeout(POLL_INTERVAL);
             };
-            if new_holder.is_none_or(|new_holder| new_holder == self.node) {
-                let text =
-                    format!("no other node has taken {name} over: run `xbeat why {name}` on each node");
-                return Err(Failure::new(Exit::Failed, text));
-            }
+            check_failover(name, self.node, new_holder.as_deref())?;
         }
         Ok(())
     }
@@ -404,6 +400,18 @@ impl ActiveDrill<'_> {
     }
 }
 
+/// Checks that the first holder of a group after the failure is not the `failed` node.
+fn check_failover(group: &str, failed: &str, new_holder: Option<&str>) -> Result<(), Failure> {
+    let text = match new_holder {
+        Some(holder) if holder != failed => return Ok(()),
+        Some(_) => format!(
+            "{failed} was back before another node took {group} over, and holds it again. A machine that boots within the deadtime causes no failover. If {failed} was away for longer, run `xbeat why {group}` on each node"
+        ),
+        None => format!("no other node has taken {group} over: run `xbeat why {group}` on each node"),
+    };
+    Err(Failure::new(Exit::Failed, text))
+}
+
 /// Returns whether a downtime is still unknown, or a peer may still be waiting for a route.
 fn may_grow(transition: &GroupTransition) -> bool {
     let is_lower_bound = matches!(transition.accuracy, Some(Known(Accuracy::AtLeast | Accuracy::Estimated)));
@@ -490,6 +498,14 @@ mod tests {
                 "beta stops its heartbeats for a few seconds, as if it had crashed:\n  mail goes"
             )
         );
+    }
+
+    #[test]
+    fn a_holder_that_is_back_first_fails_the_drill() {
+        let error = |holder| String::from(check_failover("web", "alpha", holder).unwrap_err().text);
+        assert!(check_failover("web", "alpha", Some("beta")).is_ok());
+        assert!(error(Some("alpha")).starts_with("alpha was back before another node took web over"));
+        assert!(error(None).starts_with("no other node has taken web over"));
     }
 
     #[test]

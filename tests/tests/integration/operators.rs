@@ -26,6 +26,8 @@ const NODES: usize = 5;
 const DURATION: Duration = Duration::from_secs(15 * 60);
 /// Five reboots in turn, or a drill with two power cycles.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(300);
+/// The time from power-on to the start of systemd. Without it, a machine can be back within the deadtime.
+const FIRMWARE_TIME: Duration = Duration::from_secs(1);
 /// A group moves at most a few times for each node. In a split brain, nearly every probe begins a tenure.
 const TENURES_MAX: usize = 3 * NODES;
 const VIPS: [[u8; 4]; 2] = [[10, 77, 0, 100], [10, 77, 0, 101]];
@@ -140,7 +142,10 @@ impl Site {
                     self.power_cycles += 1;
                     fs::remove_file(off)?;
                 } else if on.exists() {
-                    (!has_power).then(|| self.boot(node)).transpose()?;
+                    if !has_power {
+                        clock::pause(FIRMWARE_TIME)?;
+                        self.boot(node)?;
+                    }
                     fs::remove_file(on)?;
                 } else if has_power && !self.machines.is_on(node) {
                     self.boot(node)?;
