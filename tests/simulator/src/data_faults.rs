@@ -39,9 +39,9 @@ impl World {
         for peer in (0..self.plan.nodes).filter(|peer| *peer != node) {
             // A replica awaits the watermark of a primary that has returned.
             let is_holder = self.database(node, group).holder() == Some(peer);
-            if is_holder && self.is_linked(node, peer)
-                || self.has_agent(peer) && !self.net.is_cut(peer, node) && self.noise.databases.chance(300)
-            {
+            // Watermarks travel in heartbeats, on every link.
+            let is_heard = self.has_agent(peer) && self.net.has_path(peer, node, self.plan.links);
+            if is_holder && self.is_linked(node, peer) || is_heard && self.noise.databases.chance(300) {
                 let theirs = self.database(peer, group).custody.watermarks.newest.clone();
                 self.database(node, group).custody.watermarks.merge(&theirs);
             }

@@ -111,6 +111,11 @@ impl Network {
         self.paths[usize::from(from)][usize::from(to)][0].cut
     }
 
+    /// Returns whether any of the first `links` links from one node to another is not cut.
+    pub(super) fn has_path(&self, from: u8, to: u8, links: u8) -> bool {
+        self.paths[usize::from(from)][usize::from(to)].iter().take(usize::from(links)).any(|path| !path.cut)
+    }
+
     pub(super) fn paths(&mut self) -> impl Iterator<Item = &mut Path> {
         self.paths.iter_mut().flatten().flatten()
     }
