@@ -405,7 +405,7 @@ fn check_failover(group: &str, failed: &str, new_holder: Option<&str>) -> Result
     let text = match new_holder {
         Some(holder) if holder != failed => return Ok(()),
         Some(_) => format!(
-            "{failed} was back before another node took {group} over, and holds it again. A machine that boots within the deadtime causes no failover. If {failed} was away for longer, run `xbeat why {group}` on each node"
+            "{failed} was back before another node took {group} over, and holds it again. A failover waits for the deadtime, and for an exclusive group also for the `after` of [[fence]]. If {failed} was away for longer, run `xbeat why {group}` on each node"
         ),
         None => format!("no other node has taken {group} over: run `xbeat why {group}` on each node"),
     };

@@ -26,8 +26,9 @@ const NODES: usize = 5;
 const DURATION: Duration = Duration::from_secs(15 * 60);
 /// Five reboots in turn, or a drill with two power cycles.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(300);
-/// The time from power-on to the start of systemd. Without it, a machine can be back within the deadtime.
-const FIRMWARE_TIME: Duration = Duration::from_secs(1);
+/// The time from power-on to the start of systemd. A holder that is back within its grace period of 6 s may keep
+/// its groups.
+const FIRMWARE_TIME: Duration = Duration::from_secs(12);
 /// A group moves at most a few times for each node. In a split brain, nearly every probe begins a tenure.
 const TENURES_MAX: usize = 3 * NODES;
 const VIPS: [[u8; 4]; 2] = [[10, 77, 0, 100], [10, 77, 0, 101]];
@@ -85,6 +86,8 @@ struct Site {
     machines: Machines,
     shared: SharedDirectory,
     power_cycles: usize,
+    /// The machines that have been powered on, and when they boot.
+    boots_at_ns: BTreeMap<usize, u64>,
 }
 
 fn config() -> Result<String> {
@@ -121,7 +124,7 @@ impl Site {
             let observer = machines.network().observe_every(SLOW / 2, NODES, NODES, address)?;
             clients.push((Client::start(machines.client()?, address, SLOW)?, observer));
         }
-        Ok(Self { clients, _echoes: echoes, machines, shared, power_cycles: 0 })
+        Ok(Self { clients, _echoes: echoes, machines, shared, power_cycles: 0, boots_at_ns: BTreeMap::new() })
     }
 
     /// These machines boot only to `basic.target`.
@@ -139,14 +142,17 @@ impl Site {
                 let has_power = self.machines.get(node).is_ok();
                 if off.exists() {
                     has_power.then(|| self.machines.cut_power(node)).transpose()?;
+                    self.boots_at_ns.remove(&node);
                     self.power_cycles += 1;
                     fs::remove_file(off)?;
                 } else if on.exists() {
                     if !has_power {
-                        clock::pause(FIRMWARE_TIME)?;
-                        self.boot(node)?;
+                        self.boots_at_ns.insert(node, clock::now_ns() + clock::ns(FIRMWARE_TIME));
                     }
                     fs::remove_file(on)?;
+                } else if self.boots_at_ns.get(&node).is_some_and(|at_ns| *at_ns <= clock::now_ns()) {
+                    self.boots_at_ns.remove(&node);
+                    self.boot(node)?;
                 } else if has_power && !self.machines.is_on(node) {
                     self.boot(node)?;
                 }
