@@ -17,6 +17,7 @@ use common::{Agent, agent_with_line, allocations, peer_states, run_until};
 use nix::fcntl::OFlag;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::pty::{PtyMaster, grantpt, posix_openpt, ptsname_r, unlockpt};
+use nix::sys::termios::{SetArg, cfmakeraw, tcgetattr, tcsetattr};
 
 const PORT: u16 = 46_952;
 
@@ -32,6 +33,7 @@ impl Cable {
         let flags = OFlag::O_RDWR | OFlag::O_NOCTTY | OFlag::O_NONBLOCK;
         let masters = [(); 2].map(|()| posix_openpt(flags).unwrap());
         masters.iter().for_each(|master| grantpt(master).and_then(|()| unlockpt(master)).unwrap());
+        masters.iter().for_each(make_raw);
         let devices = [0, 1].map(|end: usize| PathBuf::from(ptsname_r(&masters[end]).unwrap()));
         let ended = Arc::new(AtomicBool::new(false));
         let stop = Arc::clone(&ended);
@@ -45,6 +47,13 @@ impl Drop for Cable {
         self.ended.store(true, Ordering::Relaxed);
         self.pump.take().unwrap().join().unwrap();
     }
+}
+
+/// A new terminal echoes and edits its input, which garbles frames that arrive before its agent opens it.
+fn make_raw(master: &PtyMaster) {
+    let mut termios = tcgetattr(master).unwrap();
+    cfmakeraw(&mut termios);
+    tcsetattr(master, SetArg::TCSANOW, &termios).unwrap();
 }
 
 fn relay(masters: &[PtyMaster; 2], ended: &AtomicBool) {
