@@ -5,36 +5,43 @@
 
 mod common;
 
-use std::time::Duration;
-
 use agent_core::{Change, LeaseReason};
+use agent_daemon::addresses::jobs::{AddressReport, AddressResult, Job, Task};
 use agent_daemon::channels::thread_events::ThreadEvent;
 use agent_daemon::heartbeat::links::LinkChange;
-use agent_kernel::clock;
-use common::{Agent, agent};
+use common::{Agent, holder_and_standby, run_until};
 
 #[test]
 fn one_of_two_nodes_that_can_send_nothing_loses_its_lease() {
-    let (mut alpha, mut beta) = (agent(0, 5, 46_971), agent(1, 5, 46_971));
-    assert_eq!(next_lease(&mut alpha, &mut beta), (true, LeaseReason::Majority));
-    assert!(alpha.monitor.changes.send(LinkChange::Sockets { position: 0, sockets: None }).is_ok());
-    assert_eq!(next_lease(&mut alpha, &mut beta), (false, LeaseReason::SendFailed));
-    assert_eq!(next_lease(&mut beta, &mut alpha), (true, LeaseReason::TieBreak));
+    let (mut holder, mut standby) = holder_and_standby(46_971);
+    assert_eq!(next_lease(&mut holder, &mut standby), (true, LeaseReason::Majority));
+    confirm_address(&mut holder);
+    assert!(holder.monitor.changes.send(LinkChange::Sockets { position: 0, sockets: None }).is_ok());
+    assert_eq!(next_lease(&mut holder, &mut standby), (false, LeaseReason::SendFailed));
+    assert_eq!(next_lease(&mut standby, &mut holder), (true, LeaseReason::TieBreak));
+}
+
+/// Answers in place of the address thread. Otherwise the job times out, which also ends the lease.
+fn confirm_address(holder: &mut Agent) {
+    let Job { address, task, .. } = holder.jobs.take().unwrap();
+    let Task::Acquire { attempt } = task else { panic!("unexpected job: {task:?}") };
+    let outcome = AddressResult::Acquired { attempt, result: Ok(()) };
+    assert!(holder.outcomes.send(AddressReport { address, outcome }).is_ok());
 }
 
 /// Runs both until `one` gains or loses its lease.
 fn next_lease(one: &mut Agent, other: &mut Agent) -> (bool, LeaseReason) {
-    let limit = clock::now().after(Duration::from_secs(30));
-    loop {
-        assert!(clock::now() < limit, "no lease is gained or lost");
-        one.rt.run_once();
-        other.rt.run_once();
-        while let Some(message) = one.notes.take() {
+    let mut lease = None;
+    run_until(&mut [one, other], |agents| {
+        while let Some(message) = agents[0].notes.take() {
             if let ThreadEvent::Transition(transition) = message
                 && let Change::Lease { held, reason, .. } = transition.change
             {
-                return (held, reason);
+                lease = Some((held, reason));
+                return true;
             }
         }
-    }
+        false
+    });
+    lease.unwrap()
 }

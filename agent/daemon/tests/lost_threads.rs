@@ -10,24 +10,23 @@ use agent_core::{CommandReply, PeerState};
 use agent_daemon::channels::commands::{Command, PauseReason};
 use agent_daemon::channels::thread_events::ThreadEvent;
 use agent_daemon::heartbeat::rt::ExitReason;
-use common::{agent, peer_states, run_until};
+use common::{agent, holder_and_standby, peer_states, run_until};
 
 /// Number of heartbeats that announce a shutdown.
 const LEAVING_SENDS: u8 = 3;
 
 #[test]
 fn node_leaves_gracefully_if_the_control_thread_exits() {
-    let (mut alpha, mut beta) = (agent(0, 5, 46_961), agent(1, 5, 46_961));
-    run_until(&mut [&mut alpha, &mut beta], |agents| agents.iter().all(|agent| agent.received() >= 20));
-    peer_states(&mut alpha);
+    let (mut holder, standby) = holder_and_standby(46_961);
+    peer_states(&mut holder);
 
-    let common::Agent { mut rt, commands, jobs, .. } = beta;
-    assert_eq!(jobs.peek(), None, "alpha is preferred, so no failback is pending");
+    let common::Agent { mut rt, commands, jobs, .. } = standby;
+    assert_eq!(jobs.peek(), None, "the standby has no address to release");
     drop(commands);
     assert_eq!(rt.run(), ExitReason::Finished);
-    let received = alpha.received();
-    run_until(&mut [&mut alpha], |agents| agents[0].received() >= received + u64::from(LEAVING_SENDS));
-    assert!(peer_states(&mut alpha).contains(&PeerState::Leaving));
+    let received = holder.received();
+    run_until(&mut [&mut holder], |agents| agents[0].received() >= received + u64::from(LEAVING_SENDS));
+    assert!(peer_states(&mut holder).contains(&PeerState::Leaving));
 }
 
 #[test]

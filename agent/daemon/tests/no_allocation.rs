@@ -6,14 +6,13 @@
 mod common;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use agent_common::GroupId;
 use agent_core::{PeerState, ServicesReport, ServicesState};
 use agent_daemon::addresses::jobs::Task;
 use agent_daemon::channels::commands::Command;
 use agent_daemon::heartbeat::links::LinkChange;
-use common::{Agent, agent, allocations, peer_states, run_until};
+use common::{Agent, DEADTIME, agent, allocations, peer_states, run_until};
 
 const PORT: u16 = 46_950;
 const OTHER_PORT: u16 = 46_953;
@@ -99,7 +98,7 @@ fn a_node_in_a_drill_keeps_receiving_and_resumes_by_itself() {
     peer_states(&mut beta);
 
     let before = allocations();
-    assert!(alpha.commands.send(Command::Mute(Duration::from_secs(1))).is_ok());
+    assert!(alpha.commands.send(Command::Mute(2 * DEADTIME)).is_ok());
     alpha.rt.run_once();
     let (sent, received) = (alpha.sent(), alpha.received());
     let has_died = |agents: &mut [&mut Agent]| agents[1].stats.overshoot.read().0.iter().sum::<u64>() > 0;

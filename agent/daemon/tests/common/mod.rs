@@ -55,6 +55,11 @@ fn address(id: u8) -> IpAddr {
     format!("127.0.46.{}", id + 1).parse().unwrap()
 }
 
+/// The loops read the real clock, so this has to outlast a stall of the machine.
+pub(crate) const DEADTIME: Duration = Duration::from_secs(3);
+/// Time between two iterations of the loops, well below the keepalive.
+const PAUSE: Duration = Duration::from_micros(100);
+
 const QUORUM: Quorum = Quorum {
     policy: Policy::TwoNode(TieBreak::Always),
     until_third: None,
@@ -91,8 +96,8 @@ fn settings(me: u8, port: u16) -> Settings {
         timing: Timing {
             max_deadtime: None,
             keepalive: Duration::from_millis(2),
-            deadtime: Duration::from_millis(200),
-            warntime: Duration::from_millis(100),
+            deadtime: DEADTIME,
+            warntime: DEADTIME * 3 / 4,
             initdead: Duration::from_secs(10),
         },
         quorum: QUORUM,
@@ -199,16 +204,28 @@ pub(crate) struct Agent {
     _line: Option<Helper>,
     pub(crate) stats: Arc<Stats>,
     pub(crate) jobs: Receiver<Job>,
+    pub(crate) outcomes: Sender<AddressReport>,
     pub(crate) notes: Receiver<ThreadEvent>,
     pub(crate) commands: Sender<Command>,
     pub(crate) monitor: MonitorEnd,
     pub(crate) services: ServicesEnd,
-    _others: (Sender<AddressReport>, triple_buffer::Output<Snapshot>, StoreEnd),
+    _others: (triple_buffer::Output<Snapshot>, StoreEnd),
 }
 
 /// Builds node `me` of two that communicate over loopback sockets on `port`.
 pub(crate) fn agent(me: u8, incarnation: u64, port: u16) -> Agent {
     build(&settings(me, port), incarnation, ServicesKind::None)
+}
+
+/// Builds both nodes, and runs them until one acquires the group's address. Returns the holder and the standby.
+/// Either node can win: after a stall of a few keepalives, both campaign.
+pub(crate) fn holder_and_standby(port: u16) -> (Agent, Agent) {
+    let (mut alpha, mut beta) = (agent(0, 5, port), agent(1, 5, port));
+    run_until(&mut [&mut alpha, &mut beta], |agents| {
+        agents.iter().all(|agent| agent.received() >= 20)
+            && agents.iter().any(|agent| agent.jobs.peek().is_some())
+    });
+    if alpha.jobs.peek().is_some() { (alpha, beta) } else { (beta, alpha) }
 }
 
 /// Like [`agent`], with a group that has services.
@@ -300,11 +317,12 @@ fn build(settings: &Settings, incarnation: u64, services_kind: ServicesKind) -> 
         _line: line,
         stats,
         jobs,
+        outcomes: outcomes_in,
         notes,
         commands: commands_in,
         monitor,
         services,
-        _others: (outcomes_in, shown, unwritten),
+        _others: (shown, unwritten),
     }
 }
 
@@ -319,7 +337,8 @@ impl Agent {
     }
 }
 
-/// Iterates the agents' loops, without sleeping, until `done` returns true.
+/// Iterates the agents' loops until `done` returns true.
+#[expect(clippy::disallowed_methods, reason = "one thread runs several loops, so none can block")]
 pub(crate) fn run_until(agents: &mut [&mut Agent], mut done: impl FnMut(&mut [&mut Agent]) -> bool) {
     let limit = clock::now().after(Duration::from_secs(30));
     while !done(agents) {
@@ -327,6 +346,7 @@ pub(crate) fn run_until(agents: &mut [&mut Agent], mut done: impl FnMut(&mut [&m
         for agent in &mut *agents {
             agent.rt.run_once();
         }
+        std::thread::sleep(PAUSE);
     }
 }
 
