@@ -230,16 +230,26 @@ impl ActiveDrill<'_> {
         self.groups().try_for_each(|group| self.fail_back(group))?;
         let now = self.wait_until_unpinned(|| self.wait_until_healthy())?;
         self.report(|transition| transition.to.as_deref() == Some(self.node))?;
-        let commands: Vec<String> = self.groups().filter_map(|group| restore_command(group, &now)).collect();
+        self.check_restored(&now)?;
+        print::out("The cluster is healthy, and all groups are back\n")?;
+        Ok(Exit::Done)
+    }
+
+    /// Checks that each group has the same holder and pin as before the drill.
+    fn check_restored(&self, now: &Status) -> Result<(), Failure> {
+        let commands: Vec<String> = self.groups().filter_map(|group| restore_command(group, now)).collect();
         if commands.is_empty() {
-            print::out("The cluster is healthy, and all groups are back\n")?;
-            return Ok(Exit::Done);
+            return Ok(());
         }
-        let text = format!(
-            "the cluster is healthy, but not all groups are back: run {} on {}",
-            commands.join(" and "),
-            self.node
-        );
+        let is_back = |group: &GroupStatus| {
+            now.find_group(&group.name).is_some_and(|found| found.holder == group.holder)
+        };
+        let difference = if self.groups().all(is_back) {
+            "all groups are back, but not all are pinned as before"
+        } else {
+            "the cluster is healthy, but not all groups are back"
+        };
+        let text = format!("{difference}: run {} on {}", commands.join(" and "), self.node);
         Err(Failure::new(Exit::Failed, text))
     }
 
@@ -312,15 +322,16 @@ impl ActiveDrill<'_> {
         }
     }
 
-    /// Returns a group to the failed node, unless `auto_failback` has already done so, or an operator has
-    /// moved it in the meantime.
+    /// Returns a group to the failed node with its pin, unless an operator has moved it in the meantime. If
+    /// `auto_failback` has already returned it, only that node can pin it again.
     fn fail_back(&self, group: &GroupStatus) -> Result<(), Failure> {
         let status = self.agent.status()?;
         let Some(now) = status.groups.iter().find(|now| now.name == group.name) else { return Ok(()) };
         let holder = now.holder.as_deref();
         let name = Some(group.name.clone());
         let origin = Origin::Drill.for_agent(&status.version);
-        if holder == Some(self.node) || now.is_pinned {
+        let renews_pin = group.is_pinned && self.is_local();
+        if now.is_pinned || (holder == Some(self.node) && !renews_pin) {
             return Ok(());
         } else if self.is_local() {
             self.agent.execute(&Request::Takeover { group: name, origin })?;
@@ -527,6 +538,20 @@ mod tests {
             });
             assert_eq!((result.is_ok(), polls), (true, expected_polls), "{was_pinned} {holder}");
         }
+    }
+
+    #[test]
+    fn the_result_tells_a_lost_pin_from_another_holder() {
+        let mut before = status();
+        before.groups[0].is_pinned = true;
+        let agent = Connection { config: Path::new(""), socket: None };
+        let drill = ActiveDrill { agent, node: "alpha", before: &before, start: Instant::ZERO };
+        let error = |now: &Status| String::from(drill.check_restored(now).unwrap_err().text);
+        assert!(drill.check_restored(&before).is_ok());
+        let mut now = status();
+        assert!(error(&now).ends_with("not all are pinned as before: run `xbeat takeover web` on alpha"));
+        now.groups[0].holder = Some("beta".to_owned());
+        assert!(error(&now).ends_with("not all groups are back: run `xbeat takeover web` on alpha"));
     }
 
     #[test]

@@ -17,6 +17,8 @@ use agent_tests::lab::{
 };
 use agent_tests::privileged;
 use anyhow::{Context as _, Result, ensure};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use serde_json::Value;
 
 const WITNESS: usize = 2;
@@ -165,6 +167,10 @@ impl Running {
         Ok(Self(child))
     }
 
+    fn signal(&self, signal: Signal) -> Result<()> {
+        Ok(kill(Pid::from_raw(self.0.id().try_into()?), signal)?)
+    }
+
     /// Waits until the command has succeeded. Returns its output.
     fn finish(mut self) -> Result<String> {
         let ended = clock::wait_for("the end of the drill", TIMEOUT, || Ok(self.0.try_wait()?))?;
@@ -206,6 +212,30 @@ fn drill_recovers_if_the_command_or_the_agent_is_killed() -> Result<()> {
             back.with_context(|| format!("{:?}", group(cluster, other)))?;
             cluster.wait_service_from(holder, TIMEOUT)?;
         }
+        Ok(())
+    })
+}
+
+#[test]
+fn drill_pins_a_group_again_that_has_failed_back_by_itself() -> Result<()> {
+    scenario(Spec { reachtime: Duration::from_secs(1), ..Spec::with_witness() }, |cluster| {
+        for node in 0..cluster.spec().nodes {
+            cluster
+                .edit_config(node, |text| text.replace("auto_failback = false", "auto_failback = true"))?;
+        }
+        cluster.start()?;
+        let (preferred, other) = (0, 1);
+        cluster.agent(preferred)?.cli(&["takeover", GROUP])?;
+        wait_healthy(cluster)?;
+
+        let command = Running::start(cluster, preferred, &[])?;
+        cluster.wait_service_from(other, TIMEOUT)?;
+        command.signal(Signal::SIGSTOP)?;
+        cluster.wait_service_from(preferred, TIMEOUT)?;
+        command.signal(Signal::SIGCONT)?;
+        let report = command.finish()?;
+        let now = group(cluster, preferred)?;
+        ensure!(now["owner"] == cluster.name(preferred) && now["taken_over"] == true, "{report}{now}");
         Ok(())
     })
 }

@@ -236,6 +236,13 @@ impl Site {
         NODE_NAMES.iter().position(|name| *name == holder)
     }
 
+    /// Returns `None` unless alpha holds `data`.
+    fn is_data_pinned_on_preferred_node(&self) -> Option<bool> {
+        let status = self.machines.status(0).ok()?;
+        let group = status.find_group("data")?;
+        (group.holder.as_deref() == Some(NODE_NAMES[0])).then_some(group.is_pinned)
+    }
+
     /// Runs a drill without `--power`. It is refused unless `web` is alone on its node, which chance rarely brings
     /// about.
     fn drill_web_alone(&mut self) -> Result<usize> {
@@ -267,11 +274,14 @@ impl Site {
                     _ => vec![any],
                 };
                 let from_ns = clock::now_ns();
+                let was_pinned = self.is_data_pinned_on_preferred_node() == Some(true);
                 let successful = self.run(&nodes, command)?;
+                // A drill with `--power` cannot restore the pin after `auto_failback`, and reports that.
                 ensure!(
                     successful > 0
                         || !command.ends_with("--power")
-                        || nodes == Vec::from_iter(self.holder("data")),
+                        || nodes == Vec::from_iter(self.holder("data"))
+                        || (was_pinned && self.is_data_pinned_on_preferred_node() == Some(false)),
                     "the drill has failed"
                 );
                 successes.entry(command).and_modify(|count| *count += successful);
