@@ -88,6 +88,8 @@ struct Site {
     power_cycles: usize,
     /// The machines that have been powered on, and when they boot.
     boots_at_ns: BTreeMap<usize, u64>,
+    /// Standard error of the last command.
+    errors: String,
 }
 
 fn config() -> Result<String> {
@@ -124,7 +126,15 @@ impl Site {
             let observer = machines.network().observe_every(SLOW / 2, NODES, NODES, address)?;
             clients.push((Client::start(machines.client()?, address, SLOW)?, observer));
         }
-        Ok(Self { clients, _echoes: echoes, machines, shared, power_cycles: 0, boots_at_ns: BTreeMap::new() })
+        Ok(Self {
+            clients,
+            _echoes: echoes,
+            machines,
+            shared,
+            power_cycles: 0,
+            boots_at_ns: BTreeMap::new(),
+            errors: String::new(),
+        })
     }
 
     /// These machines boot only to `basic.target`.
@@ -164,20 +174,25 @@ impl Site {
     /// Runs a command on these nodes at once. Returns the number of successes. Any of them may be refused.
     fn run(&mut self, nodes: &[usize], command: &str) -> Result<usize> {
         println!("{nodes:?}: {command}");
+        let path = self.shared.path().join("errors");
+        let errors = fs::File::create(&path)?;
         let spawn = |node: &usize| {
-            self.machines.get(*node).ok()?.command(&["sh", "-c", command]).stdin(Stdio::null()).spawn().ok()
+            let mut shell = self.machines.get(*node).ok()?.command(&["sh", "-c", command]);
+            shell.stdin(Stdio::null()).stderr(errors.try_clone().ok()?).spawn().ok()
         };
         let mut children: Vec<Child> = nodes.iter().filter_map(spawn).collect();
         let mut successes = 0;
-        self.wait(command, |_| {
+        let ended = self.wait(command, |_| {
             children.retain_mut(|child| {
                 let status = child.try_wait().ok().flatten();
                 successes += usize::from(status.is_some_and(|status| status.success()));
                 status.is_none()
             });
             Ok(children.is_empty())
-        })?;
-        Ok(successes)
+        });
+        self.errors = fs::read_to_string(path)?;
+        print!("{}", self.errors);
+        ended.map(|()| successes)
     }
 
     fn statuses(&self) -> Vec<Status> {
@@ -236,11 +251,10 @@ impl Site {
         NODE_NAMES.iter().position(|name| *name == holder)
     }
 
-    /// Returns `None` unless alpha holds `data`.
-    fn is_data_pinned_on_preferred_node(&self) -> Option<bool> {
-        let status = self.machines.status(0).ok()?;
-        let group = status.find_group("data")?;
-        (group.holder.as_deref() == Some(NODE_NAMES[0])).then_some(group.is_pinned)
+    fn is_data_pinned_on_preferred_node(&self) -> bool {
+        let statuses = self.statuses();
+        let mut groups = statuses.iter().filter_map(|status| status.find_group("data"));
+        groups.any(|group| group.is_pinned && group.holder.as_deref() == Some(NODE_NAMES[0]))
     }
 
     /// Runs a drill without `--power`. It is refused unless `web` is alone on its node, which chance rarely brings
@@ -274,14 +288,14 @@ impl Site {
                     _ => vec![any],
                 };
                 let from_ns = clock::now_ns();
-                let was_pinned = self.is_data_pinned_on_preferred_node() == Some(true);
+                let was_pinned = self.is_data_pinned_on_preferred_node();
                 let successful = self.run(&nodes, command)?;
                 // A drill with `--power` cannot restore the pin after `auto_failback`, and reports that.
                 ensure!(
                     successful > 0
                         || !command.ends_with("--power")
                         || nodes == Vec::from_iter(self.holder("data"))
-                        || (was_pinned && self.is_data_pinned_on_preferred_node() == Some(false)),
+                        || (was_pinned && self.errors.contains("not all are pinned as before")),
                     "the drill has failed"
                 );
                 successes.entry(command).and_modify(|count| *count += successful);
