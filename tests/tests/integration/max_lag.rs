@@ -61,6 +61,8 @@ fn throttle(pair: &Pair) -> Result<usize> {
         "tc qdisc add dev eth0 root handle 1: htb; tc class add dev eth0 parent 1: classid 1:1 htb rate 4mbit
         tc filter add dev eth0 parent 1: protocol ip u32 match ip sport {port} 0xffff match ip dst 10.77.0.{replica} flowid 1:1"
     );
+    // Keep the queue short: the replica's reports stall while their acknowledgements wait in it.
+    pair.machines.host(holder)?.sysctl("ipv4/tcp_limit_output_bytes", "16384")?;
     pair.sh(holder, &shape)?;
     Ok(holder)
 }
