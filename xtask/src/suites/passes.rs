@@ -4,7 +4,11 @@ use std::{collections::BTreeMap, fmt::Write as _, fs, io::ErrorKind};
 
 use anyhow::{Context as _, Result, bail, ensure};
 
-use super::{PASSES, Suite, Tier, inputs::Tree, names};
+use super::{
+    PASSES, Suite, Tier,
+    inputs::{Inputs, Tree},
+    names,
+};
 use crate::{shell, workspace::Workspace};
 
 const HEADER: &str = "\
@@ -18,15 +22,15 @@ pub(crate) struct Passes(pub(super) BTreeMap<String, Pass>);
 pub(crate) struct Pass {
     /// In UTC and in the format of RFC 3339.
     pub(super) time: String,
-    pub(super) tree: Tree,
+    pub(super) inputs: Inputs,
     pub(super) seed: String,
 }
 
 impl Pass {
     /// Returns a pass that has just ended.
-    pub(crate) fn new(tree: Tree, seed: u64) -> Result<Self> {
+    pub(crate) fn new(inputs: Inputs, seed: u64) -> Result<Self> {
         let time = shell::output(shell::command("date").args(["-u", "+%FT%TZ"]))?;
-        Ok(Self { time, tree, seed: seed.to_string() })
+        Ok(Self { time, inputs, seed: seed.to_string() })
     }
 }
 
@@ -45,7 +49,7 @@ impl Passes {
             let Ok([suite, time, code, manual, seed]) = <[String; 5]>::try_from(words) else {
                 bail!("{PASSES}:{number} is not the record of a pass: delete that line");
             };
-            passes.insert(suite, Pass { time, tree: Tree { code, manual }, seed });
+            passes.insert(suite, Pass { time, inputs: Inputs { code, manual }, seed });
         }
         Ok(Self(passes))
     }
@@ -58,7 +62,7 @@ impl Passes {
         passes.remove(suite.name);
         passes.extend(pass.map(|pass| (suite.name.to_owned(), pass)));
         let mut text = HEADER.to_owned();
-        for (name, Pass { time, tree: Tree { code, manual }, seed }) in passes {
+        for (name, Pass { time, inputs: Inputs { code, manual }, seed }) in passes {
             writeln!(text, "{name:<22} {time} {code} {manual} {seed}")?;
         }
         let file = workspace.root().join(PASSES);
@@ -74,7 +78,7 @@ impl Passes {
 
     /// Returns whether the suite has passed with the inputs that it has in `tree`.
     pub(crate) fn is_current(&self, suite: &Suite, tree: &Tree) -> bool {
-        self.last(suite).is_some_and(|pass| pass.tree.is_same_for(suite, tree))
+        self.last(suite).is_some_and(|pass| pass.inputs.is_same_for(suite, &tree.inputs(suite)))
     }
 }
 
@@ -107,7 +111,7 @@ mod tests {
         let error = require_passes(workspace, &SUITES).unwrap_err().to_string();
         assert!(error.contains(&format!(": {expected}. ")), "{error}");
         for suite in SUITES.iter().filter(|suite| expected.contains(suite.name)) {
-            let pass = Pass::new(Tree::read(workspace).unwrap(), 1).unwrap();
+            let pass = Pass::new(Tree::read(workspace).unwrap().inputs(suite), 1).unwrap();
             Passes::store(workspace, suite, Some(pass)).unwrap();
         }
         require_passes(workspace, &SUITES).unwrap();

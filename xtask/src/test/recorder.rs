@@ -63,11 +63,12 @@ impl Recorder {
         if self.pending.values().any(|other| *other == suite) {
             return Ok(());
         }
+        let inputs = self.tree.inputs(suite);
         anyhow::ensure!(
-            Tree::read(workspace)?.is_same_for(suite, &self.tree),
+            Tree::read(workspace)?.inputs(suite).is_same_for(suite, &inputs),
             "its files have changed during the run"
         );
-        Passes::store(workspace, suite, Some(Pass::new(self.tree.clone(), self.seed)?))?;
+        Passes::store(workspace, suite, Some(Pass::new(inputs, self.seed)?))?;
         progress::found("recorded", suite.name);
         Ok(())
     }
