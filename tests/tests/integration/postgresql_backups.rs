@@ -56,6 +56,8 @@ fn a_subscriber_that_is_a_gigabyte_behind_loses_nothing_in_a_switchover() -> Res
     subscriber.set_paused(false);
     let (writes, _) = clients.since(0);
     pair.wait("every row", || Ok(subscriber.missing(writes.keys()) == 0))?;
+    // The former primary cannot be queried until it has restarted as a replica.
+    pair.wait_healthy(TIMEOUT)?;
     pair.wait("the slot on alpha", || Subscriber::has_slot(&pair, ALPHA))?;
     pair.wait("the report to end", || {
         Ok(!pair.status(WITNESS)["problem_details"].to_string().contains("postgresql_slot"))
