@@ -409,10 +409,15 @@ fn show(cluster: &mut Cluster, fault: &Fault, hook: &Hook) -> Result<()> {
         "none".to_owned()
     } else {
         let notifications = hook.wait(notified + 1)?;
-        // The old holder's own report replaces the others' estimates, before or after the notification.
+        // The old holder's own report replaces the others' estimates, before or after the notification. It
+        // reaches them with later heartbeats, so the old holder can send a figure that they do not show yet.
         let notification = &notifications[notified];
-        expect_notified(notification, &seen)
-            .or_else(|_| expect_notified(notification, &agreed(cluster, alive, fault.seen)?))?
+        expect_notified(notification, &seen).or_else(|mismatch| {
+            clock::wait_every(POLL_INTERVAL, "the nodes to show the notified outage", TIMEOUT, || {
+                Ok(expect_notified(notification, &agreed(cluster, alive, fault.seen)?).ok())
+            })
+            .context(mismatch)
+        })?
     };
     let status = in_status(cluster, alive)?;
     (fault.repair)(cluster)?;
