@@ -46,6 +46,8 @@ impl Scratch {
         // Executors name their cgroups by the path of their socket, and all tests see the same cgroups.
         let number = CREATED.fetch_add(1, Ordering::Relaxed);
         let root = Path::new(MOUNT_POINT).join(format!("xbeat-lab-{}-{number}", std::process::id()));
+        // A killed test leaves its executors behind, and this process may have its PID.
+        cgroups::kill_executors(&root);
         fs::create_dir(&root).context("cannot create the scratch directory")?;
         let bpffs = root.join("bpf");
         fs::create_dir(&bpffs).context("cannot create the bpffs directory")?;

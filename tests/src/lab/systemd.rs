@@ -99,7 +99,9 @@ impl Systemd {
         }
         let number = BOOTED.fetch_add(1, Ordering::Relaxed);
         let cgroup = cgroups::cgroup2()?.join(format!("xbeat-test-{}-{number}", std::process::id()));
-        fs::create_dir(&cgroup).context("cannot create a cgroup")?;
+        // A killed test leaves its cgroups behind, and this process may have its PID.
+        cgroups::remove(&cgroup);
+        fs::create_dir(&cgroup).with_context(|| format!("cannot create {}", cgroup.display()))?;
         // The shell joins the cgroup before it becomes `unshare`, so that the new cgroup namespace begins at that cgroup.
         let network = if host.is_some() { "" } else { "--net" };
         let enter =
