@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use agent_tests::lab::TIMEOUT;
 use agent_tests::lab::clock;
-use agent_tests::lab::machines::{Machines, SERVERS};
+use agent_tests::lab::machines::{Machines, NODES, SERVERS};
 use agent_tests::lab::redis::{Cluster, PORT, Writer, expect_keys};
 use agent_tests::privileged;
 use anyhow::{Context as _, Result, ensure};
@@ -17,6 +17,9 @@ const SEALED: &str = "\
 echo 'repl-diskless-sync no' >>/etc/redis/redis.conf
 mount --bind /etc/redis/redis.conf /etc/redis/redis.conf
 mount -o remount,bind,ro /etc/redis/redis.conf";
+/// Makes the server start empty, like a cache without persistence.
+const NO_SNAPSHOT: &str = "printf '[Service]\\nExecStartPre=+rm -f /var/lib/redis/dump.rdb\\n' \
+     >/etc/systemd/system/redis-server.service.d/cache.conf; systemctl daemon-reload";
 const KILL: &str = "systemctl kill -s KILL redis-server";
 const START: &str = "systemctl start redis-server xbeat";
 const RUN: &str = "redis-cli info server | grep run_id";
@@ -172,7 +175,7 @@ fn restart_without_the_replica(prepare: &str, cut: impl FnOnce(&Machines) -> Res
 
     let old_run = cluster.sh(0, RUN)?;
     cluster.sh(0, KILL)?;
-    wait_for_the_decision(&cluster, &old_run).with_context(|| cluster.describe())?;
+    wait_for_the_decision(&cluster, 0, &old_run).with_context(|| cluster.describe())?;
     cluster.machines.rejoin()?;
     writer.wait_written().with_context(|| cluster.describe())?;
     let holder = cluster.wait_healthy(None)?;
@@ -186,9 +189,30 @@ fn a_restarted_primary_with_an_old_snapshot_yields_to_a_disconnected_replica() -
 
 #[test]
 fn a_restarted_empty_primary_yields_to_a_partitioned_node() -> Result<()> {
-    let no_snapshot = "printf '[Service]\\nExecStartPre=+rm -f /var/lib/redis/dump.rdb\\n' \
-         >/etc/systemd/system/redis-server.service.d/cache.conf; systemctl daemon-reload";
-    restart_without_the_replica(no_snapshot, |machines| machines.isolate(1).map(drop))
+    restart_without_the_replica(NO_SNAPSHOT, |machines| machines.isolate(1).map(drop))
+}
+
+#[test]
+fn a_new_primary_that_restarts_empty_yields_to_the_one_that_it_replaced() -> Result<()> {
+    if privileged::skip() {
+        return Ok(());
+    }
+    let cluster = Cluster::start_after(&format!("{AT_ONCE}; {NO_SNAPSHOT}"))?;
+    let writer = Writer::start(&cluster.machines)?;
+    let replicated_ns = cluster.wait_replicated(0)?;
+    cluster.sh(0, "systemctl kill -s STOP xbeat")?;
+    clock::wait_until("beta to serve", || Ok(cluster.group(1)?["state"] == "serving"))?;
+
+    let old_run = cluster.sh(1, RUN)?;
+    cluster.sh(1, KILL)?;
+    wait_for_the_decision(&cluster, 1, &old_run).with_context(|| cluster.describe())?;
+    // For a second, alpha is alive, and its server is still a primary.
+    cluster.sh(0, "systemctl kill -s STOP xbeat-executor; systemctl kill -s CONT xbeat")?;
+    clock::pause(Duration::from_secs(1))?;
+    cluster.sh(0, "systemctl kill -s CONT xbeat-executor")?;
+    writer.wait_written().with_context(|| cluster.describe())?;
+    let holder = cluster.wait_healthy(None)?;
+    expect_keys(&cluster, &writer, holder, replicated_ns).with_context(|| cluster.describe())
 }
 
 #[test]
@@ -220,13 +244,13 @@ fn restart_both(fault: impl FnOnce(&mut Cluster) -> Result<()>) -> Result<()> {
     Ok(())
 }
 
-/// Waits until alpha's restarted server either becomes the primary or waits.
-fn wait_for_the_decision(cluster: &Cluster, old_run: &str) -> Result<()> {
-    clock::wait_until("alpha's new server to become primary or to wait", || {
-        let info = cluster.sh(0, "redis-cli info || true")?;
-        let status = cluster.sh(0, "xbeat status || true")?;
-        Ok(info.contains("role:master") && !info.contains(old_run)
-            || status.contains("waits for that of beta"))
+/// Waits until the restarted server of `node` either becomes the primary or waits.
+fn wait_for_the_decision(cluster: &Cluster, node: usize, old_run: &str) -> Result<()> {
+    let waits = format!("waits for that of {}", NODES[1 - node]);
+    clock::wait_until("the new server to become primary or to wait", || {
+        let info = cluster.sh(node, "redis-cli info || true")?;
+        let status = cluster.sh(node, "xbeat status || true")?;
+        Ok(info.contains("role:master") && !info.contains(old_run) || status.contains(&waits))
     })
 }
 
@@ -237,7 +261,7 @@ fn a_restarted_primary_waits_for_the_snapshot_of_a_stopped_replica() -> Result<(
         cluster.sh(1, "systemctl stop redis-server")?;
         clock::wait_until("beta to leave the sync set", || Ok(cluster.group(0)?["reserved"] == "alpha"))?;
         cluster.sh(0, KILL)?;
-        wait_for_the_decision(cluster, &old_run)?;
+        wait_for_the_decision(cluster, 0, &old_run)?;
         cluster.sh(1, "systemctl start redis-server").map(drop)
     })
 }
@@ -250,7 +274,7 @@ fn a_restarted_primary_waits_for_a_node_that_boots_later() -> Result<()> {
         cluster.machines.cut_power(0)?;
         cluster.machines.boot(0)?;
         cluster.sh(0, START)?;
-        wait_for_the_decision(cluster, &old_run)?;
+        wait_for_the_decision(cluster, 0, &old_run)?;
         cluster.machines.boot(1)?;
         cluster.sh(1, START).map(drop)
     })
@@ -265,7 +289,7 @@ fn a_rebooted_primary_gives_up_its_reservation_for_a_newer_snapshot() -> Result<
         cluster.machines.cut_power(0)?;
         cluster.machines.boot(0)?;
         cluster.sh(0, START)?;
-        wait_for_the_decision(cluster, &old_run)?;
+        wait_for_the_decision(cluster, 0, &old_run)?;
         cluster.machines.boot(1)?;
         cluster.sh(1, START).map(drop)
     })

@@ -10,7 +10,8 @@ use super::observation::{Dataset, Peer};
 use super::state::PersistentState;
 use crate::base::Instant;
 
-/// Grace period for a dead node after a replica was last connected: it may only be partitioned.
+/// Grace period for a dead node after the server last replicated, in either direction: that node may only be
+/// partitioned or paused.
 const PARTITION_GRACE: Duration = Duration::from_secs(15);
 /// Grace period for a dead node after the executor's start: it may be booting after the same power failure.
 const BOOT_GRACE: Duration = Duration::from_secs(60);
@@ -21,25 +22,26 @@ pub(super) enum Comparison {
     /// The named node has newer data. Of several, it is one from the sync set, or else the one with the
     /// highest offset.
     Outdated(String),
-    /// The named node may have newer data, but does not answer.
+    /// The named node may have newer data, but cannot be compared yet.
     Pending(String),
 }
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Restart {
-    /// The time until which the server of a dead node is waited for.
-    awaits_dead_until: Instant,
+    /// The time until which a server is waited for whose node is dead, or that is not yet demoted.
+    grace_until: Instant,
 }
 
 impl Restart {
     pub(super) const fn new(now: Instant) -> Self {
         Self {
-            awaits_dead_until: now.after(BOOT_GRACE),
+            grace_until: now.after(BOOT_GRACE),
         }
     }
 
-    pub(super) const fn replica_connected(&mut self, now: Instant) {
-        self.awaits_dead_until = now.after(PARTITION_GRACE);
+    /// Records that another server has the same data, as this one's primary or as its replica.
+    pub(super) const fn replicated(&mut self, now: Instant) {
+        self.grace_until = now.after(PARTITION_GRACE);
     }
 
     /// Compares the server with those of all other nodes. `own` is `None` while it is stopped.
@@ -53,12 +55,13 @@ impl Restart {
     ) -> Comparison {
         let is_latest = own.is_some_and(|own| is_latest_snapshot(own, state));
         let may_be_behind = !is_latest && own.is_some_and(|own| !own.is_from_log);
+        let is_in_grace = now < self.grace_until;
         let mut pending = None;
         let mut newer = None;
         for node in &desired.peers {
             let is_in_sync = state.sync_set.includes(node);
-            let is_unreachable = match peers.get(node) {
-                _ if desired.is_dead(node) => now < self.awaits_dead_until,
+            let is_undecided = match peers.get(node) {
+                _ if desired.is_dead(node) => is_in_grace,
                 Some(Peer::Refusing) if is_in_sync && !is_latest => {
                     return Comparison::Outdated(node.clone());
                 }
@@ -72,11 +75,13 @@ impl Restart {
                     };
                     if peer_server.is_newer(own, is_latest) {
                         newer = newer.max(Some((is_in_sync, dataset.offset, node)));
+                        continue;
                     }
-                    false
+                    // Until it is demoted, a former primary looks like a server with foreign data.
+                    is_in_grace && !is_member && dataset.has_keys
                 }
             };
-            if is_unreachable && may_be_behind {
+            if is_undecided && may_be_behind {
                 pending = Some(node);
             }
         }

@@ -187,6 +187,7 @@ impl Controller {
         if self.capabilities.is_volatile {
             if let Some(replica) = observation.replica().filter(|replica| replica.is_streaming) {
                 self.state.run.clone_from(&replica.run);
+                self.restart.replicated(now);
             }
             // Another node has been primary since.
             self.state.alone_since.take_if(|_| upstream.is_some());
@@ -401,7 +402,7 @@ impl Controller {
                 .iter()
                 .all(|connection| leader.replicas.is_stale(connection));
             if !is_alone {
-                self.restart.replica_connected(now);
+                self.restart.replicated(now);
             }
             self.state.run.clone_from(&primary.run);
             self.state.alone_since =

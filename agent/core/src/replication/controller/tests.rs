@@ -748,6 +748,59 @@ fn a_restarted_in_memory_server_is_compared_with_every_living_node() {
     }
 }
 
+/// Returns a node whose empty in-memory server has restarted. It replicated from beta until second 100, when
+/// beta failed.
+fn restarted_after_replicating() -> Node {
+    let mut node = Node::new(IN_MEMORY, Goal::Replica, replica(true), Data::Replica);
+    assert_eq!(node.step(100_000), follow(Some(beta())));
+    node.desired.goal = SERVE;
+    node.cluster().holder = Some("alpha".to_owned());
+    node.cluster().dead.insert(beta());
+    node.observation.server = Server::Primary(primary(9, None));
+    assert_eq!(node.step(101_000), lead());
+    node.observation.server = Server::Replica(ReplicaState {
+        run: "2".to_owned(),
+        is_promotable: true,
+        ..ReplicaState::default()
+    });
+    node.observation.peers = Some(BTreeMap::new());
+    node
+}
+
+#[test]
+fn a_restarted_in_memory_server_waits_for_the_dead_primary_that_it_replaced() {
+    let mut node = restarted_after_replicating();
+    assert_eq!(node.step(114_999), Action::Wait);
+    assert_eq!(node.report().notice, Some(Notice::PeerUnreachable(beta())));
+    assert_eq!(node.step(115_000), Action::PreparePromotion);
+}
+
+#[test]
+fn a_restarted_in_memory_server_waits_until_a_returning_primary_is_demoted() {
+    // Columns: the peer has keys, it is a replica of the group, the time, the action, the peer is to serve.
+    for (has_keys, is_member, millis, action, is_outdated) in [
+        (true, false, 114_999, Action::Wait, false),
+        (true, true, 114_999, Action::Wait, true),
+        (true, false, 115_000, Action::PreparePromotion, false),
+        (false, false, 102_000, Action::PreparePromotion, false),
+    ] {
+        let mut node = restarted_after_replicating();
+        node.cluster().dead.clear();
+        let dataset = Dataset {
+            id: "a".to_owned(),
+            offset: 9,
+            has_keys,
+            ..Dataset::default()
+        };
+        node.observation.peers = Some(BTreeMap::from([(beta(), Peer::Answers { dataset, is_member })]));
+        assert_eq!(
+            (node.step(millis), node.report().is_outdated),
+            (action, is_outdated),
+            "{has_keys} {is_member} {millis}"
+        );
+    }
+}
+
 #[test]
 fn data_that_was_seen_ahead_is_never_resynced_until_the_primary_has_it() {
     let mut node = Node::new(ON_DISK, Goal::Replica, replica(false), Data::Replica);
