@@ -10,6 +10,7 @@
 
 use agent_common::maps::{Address, Direction, Gate, GateAddress};
 use aya_ebpf::{
+    EbpfContext as _,
     bindings::{
         BPF_FIB_LKUP_RET_FRAG_NEEDED, BPF_FIB_LKUP_RET_NO_NEIGH, BPF_FIB_LKUP_RET_SUCCESS,
         BPF_FIB_LKUP_RET_UNSUPP_LWT, bpf_fib_lookup,
@@ -132,7 +133,7 @@ pub(crate) fn is_forwarded(ctx: &TcContext, address: &Address) -> bool {
             lookup.__bindgen_anon_4.ipv6_dst = address.0;
         }
     }
-    let skb = ctx.skb.skb.cast();
+    let skb = ctx.as_ptr();
     // SAFETY: the kernel's own context, and a structure of the size that is named.
     let route =
         unsafe { generated::bpf_fib_lookup(skb, &raw mut lookup, size_of::<bpf_fib_lookup>() as i32, 0) };

@@ -50,7 +50,7 @@ pub(crate) fn raise<F: Frame>(frame: F, sender: NodeId, closable_from: &u64) {
 #[inline(always)]
 fn raise_one(held: Held, closable_from: &u64) {
     // SAFETY: entries are written before the program is attached, and stay.
-    let Some(group) = (unsafe { GROUPS.get(held.group) }) else { return };
+    let Some(group) = (unsafe { GROUPS.get(&held.group) }) else { return };
     let Some(min_epoch) = MIN_EPOCHS.get_ptr_mut(get(group)) else { return };
     let Some(gate) = GATES.get(get(group)) else { return };
     let Some(lock) = LOCK.get_ptr_mut(0) else { return };

@@ -2,7 +2,11 @@
 //! but a complete, unfragmented UDP datagram yields `None`, and passes.
 
 use agent_common::maps::Address;
-use aya_ebpf::programs::{TcContext, XdpContext};
+use aya_ebpf::{
+    EbpfContext as _,
+    bindings::__sk_buff,
+    programs::{TcContext, XdpContext},
+};
 
 pub(crate) const ETHERNET_LEN: usize = 14;
 const VLAN_LEN: usize = 4;
@@ -84,13 +88,13 @@ impl Context for TcContext {
     #[inline(always)]
     fn ifindex(&self) -> u32 {
         // SAFETY: the kernel's own structure, for as long as the program runs.
-        unsafe { (*self.skb.skb).ifindex }
+        unsafe { (*self.as_ptr().cast::<__sk_buff>()).ifindex }
     }
 
     #[inline(always)]
     fn was_tagged(&self) -> bool {
         // SAFETY: as above.
-        unsafe { (*self.skb.skb).vlan_present != 0 }
+        unsafe { (*self.as_ptr().cast::<__sk_buff>()).vlan_present != 0 }
     }
 }
 

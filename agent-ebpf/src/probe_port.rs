@@ -20,6 +20,6 @@ static PROBE_PORTS: HashMap<u32, u32> = HashMap::with_max_entries(MAX_GROUPS as 
 pub(crate) fn passes(ctx: &SkBuffContext) -> bool {
     let Ok(port) = ctx.load::<u16>(DESTINATION_PORT) else { return false };
     // SAFETY: entries are written before the program is attached, and stay.
-    let group = unsafe { PROBE_PORTS.get(u32::from(u16::from_be(port))) };
+    let group = unsafe { PROBE_PORTS.get(&u32::from(u16::from_be(port))) };
     group.is_some_and(|group| gate::is_open(get(group)))
 }

@@ -5,6 +5,7 @@ use core::mem::MaybeUninit;
 
 use agent_common::maps::{Address, volatile::get};
 use aya_ebpf::{
+    EbpfContext as _,
     bindings::{__sk_buff, bpf_hdr_start_off::BPF_HDR_START_NET},
     helpers::generated,
     programs::TcContext,
@@ -59,7 +60,7 @@ pub(crate) fn read<T: Copy>(ctx: &TcContext, offset: u32) -> Option<T> {
 #[inline(always)]
 fn load<T: Copy>(ctx: &TcContext, offset: u32) -> Option<T> {
     let mut value = MaybeUninit::<T>::uninit();
-    let (skb, to) = (ctx.skb.skb.cast(), value.as_mut_ptr().cast());
+    let (skb, to) = (ctx.as_ptr(), value.as_mut_ptr().cast());
     // SAFETY: the context is the kernel's, and the buffer has the requested size.
     let result = unsafe {
         generated::bpf_skb_load_bytes_relative(skb, offset, to, size_of::<T>() as u32, BPF_HDR_START_NET)
@@ -72,7 +73,7 @@ fn load<T: Copy>(ctx: &TcContext, offset: u32) -> Option<T> {
 #[inline(always)]
 pub(crate) fn read_frame<T: Copy>(ctx: &TcContext, offset: u32) -> Option<T> {
     let mut value = MaybeUninit::<T>::uninit();
-    let (skb, to) = (ctx.skb.skb.cast(), value.as_mut_ptr().cast());
+    let (skb, to) = (ctx.as_ptr(), value.as_mut_ptr().cast());
     // SAFETY: the context is the kernel's, and the buffer has the requested size.
     let result = unsafe { generated::bpf_skb_load_bytes(skb, offset, to, size_of::<T>() as u32) };
     // SAFETY: the helper has written all of it, and callers read integers.
@@ -84,8 +85,9 @@ pub(crate) fn read_frame<T: Copy>(ctx: &TcContext, offset: u32) -> Option<T> {
 pub(crate) fn write_frame<T: Copy>(ctx: &TcContext, offset: u32, value: &T) -> Option<()> {
     let from = core::ptr::from_ref(value).cast();
     // SAFETY: the context is the kernel's, and the value has the given size.
-    let result =
-        unsafe { generated::bpf_skb_store_bytes(ctx.skb.skb, offset, from, size_of::<T>() as u32, 0) };
+    let result = unsafe {
+        generated::bpf_skb_store_bytes(ctx.as_ptr().cast(), offset, from, size_of::<T>() as u32, 0)
+    };
     (result == 0).then_some(())
 }
 
@@ -136,5 +138,5 @@ pub(crate) fn has_other_source(ctx: &TcContext, source: &Address) -> bool {
 #[inline(always)]
 fn buffer(ctx: &TcContext) -> &__sk_buff {
     // SAFETY: the kernel's own structure, for as long as the program runs.
-    unsafe { &*ctx.skb.skb }
+    unsafe { &*ctx.as_ptr().cast() }
 }

@@ -91,7 +91,6 @@ pub fn key(id: u8) -> KeyState {
 ///
 /// # Panics
 /// On a node id that is out of range.
-#[expect(clippy::expect_used, reason = "a test's own constants")]
 pub fn beat(node: u8, incarnation: u64, seq: u64) -> Beat {
     let mut beat = Beat::empty(NodeId::new(node).expect("a node id"));
     beat.state = NodeState::Up;
@@ -117,7 +116,6 @@ pub fn names() -> Names {
 ///
 /// # Panics
 /// On a link id that is out of range.
-#[expect(clippy::expect_used, reason = "a test's own constants")]
 pub fn frame(beat: &Beat, link: u8) -> Vec<u8> {
     let mut out = [0; FRAME_MAX];
     let id = KeyId::new(KEY).expect("a key id");
@@ -138,7 +136,6 @@ pub fn resigned(mut frame: Vec<u8>, change: impl FnOnce(&mut [u8])) -> Vec<u8> {
 ///
 /// # Panics
 /// When the frame has no heartbeat's length.
-#[expect(clippy::expect_used, reason = "a test's own frames")]
 pub fn screened(mut frame: Vec<u8>, change: impl FnOnce(&mut [u8])) -> Vec<u8> {
     change(&mut frame);
     let screen = agent_common::screen::screen(key(KEY).screen, agent_common::frame::SliceFrame(&frame));

@@ -11,6 +11,7 @@ use aya::{
     maps::{HashMap, PerCpuArray},
     programs::{SchedClassifier, TcAttachType, TestRunOptions},
 };
+use nix::net::if_::if_nametoindex;
 
 use crate::kernel::{Kernel, NEXT, SHOT, XDP, has_network_header, run_repeatedly};
 
@@ -63,7 +64,7 @@ impl GateKernel {
             [(Direction::Ingress, TcAttachType::Ingress), (Direction::Egress, TcAttachType::Egress)]
         {
             let program = self.kernel.ebpf().program_mut(program(direction)).context("no gate")?;
-            <&mut SchedClassifier>::try_from(program)?.attach(interface, kind)?;
+            <&mut SchedClassifier>::try_from(program)?.attach(if_nametoindex(interface)?, kind)?;
         }
         Ok(())
     }
@@ -72,20 +73,20 @@ impl GateKernel {
     pub fn guard(&mut self, address: IpAddr, group: u32, index: u32) -> Result<()> {
         let map = self.kernel.ebpf().map_mut(name::GATE_ADDRESSES).context("no addresses")?;
         let mut addresses: HashMap<_, Address, GateAddress> = HashMap::try_from(map)?;
-        addresses.insert(Address::from(address), GateAddress { group, index }, 0)?;
+        addresses.insert(&Address::from(address), &GateAddress { group, index }, 0)?;
         self.guarded.push(address.into());
         let filter = GateFilter::new(self.guarded.iter().copied());
-        Ok(self.kernel.array::<GateFilter>(name::GATE_FILTER)?.set(0, filter, 0)?)
+        Ok(self.kernel.array::<GateFilter>(name::GATE_FILTER)?.set(0, &filter, 0)?)
     }
 
     /// Writes a gate, as the agent does.
     pub fn set(&mut self, group: u32, gate: Gate) -> Result<()> {
-        Ok(self.kernel.array::<Gate>(name::GATES)?.set(group, gate, 0)?)
+        Ok(self.kernel.array::<Gate>(name::GATES)?.set(group, &gate, 0)?)
     }
 
     /// Writes a minimum epoch, which otherwise only the kernel does.
     pub fn set_min_epoch(&mut self, group: u32, epoch: u64) -> Result<()> {
-        Ok(self.kernel.array::<MinEpoch>(name::MIN_EPOCHS)?.set(group, MinEpoch { epoch }, 0)?)
+        Ok(self.kernel.array::<MinEpoch>(name::MIN_EPOCHS)?.set(group, &MinEpoch { epoch }, 0)?)
     }
 
     pub fn min_epoch(&mut self, group: u32) -> Result<u64> {

@@ -122,16 +122,16 @@ impl Kernel {
 
     /// Writes the test cluster into the maps.
     pub fn configure(&mut self) -> Result<()> {
-        self.array(name::CONFIG)?.set(0, cluster_config(), 0)?;
-        self.array(name::LINKS)?.set(0, link_table(), 0)?;
+        self.array(name::CONFIG)?.set(0, &cluster_config(), 0)?;
+        self.array(name::LINKS)?.set(0, &link_table(), 0)?;
         let mut keys: Array<_, KeyState> = self.array(name::KEYS)?;
         for id in 0..=u8::MAX {
-            keys.set(u32::from(id), key(id), 0)?;
+            keys.set(u32::from(id), &key(id), 0)?;
         }
         let map = self.object.map_mut(name::GROUPS).context("no groups")?;
         let mut groups: HashMap<_, u32, u32> = HashMap::try_from(map)?;
         for (group, hash) in (0..).zip(names().groups) {
-            groups.insert(hash, group, 0)?;
+            groups.insert(&hash, &group, 0)?;
         }
         Ok(())
     }

@@ -16,7 +16,7 @@ use crate::{
     binaries,
     privilege::Privilege,
     progress,
-    setup::{self, Linker, Need, TARGET, Toolchain},
+    setup::{self, Need, TARGET, Toolchain},
     shell, skips,
     workspace::Workspace,
 };
@@ -158,13 +158,13 @@ fn rebuild(workspace: &Workspace, programs: &[Program]) -> Result<()> {
 
 fn build_objects(workspace: &Workspace, programs: &[Program]) -> Result<Vec<Built>> {
     setup::announce(workspace, &[Need::EbpfRust, Need::BpfLinker]);
-    let (toolchain, linker) = setup::ebpf(workspace)?;
-    let directory = compile(workspace, (&toolchain, &linker), programs)?;
-    let tools = format!("{}, {}", toolchain.version(workspace)?, linker.version(workspace)?);
+    let toolchain = Toolchain::ensure(workspace)?;
+    let directory = compile(workspace, &toolchain, programs)?;
+    let tools = toolchain.version(workspace)?;
     let mut built = Vec::new();
     for program in programs {
         let file = directory.join(program.binary);
-        let object = stripped(&linker, &file)?;
+        let object = stripped(&toolchain, &file)?;
         let provenance =
             Provenance::from_build(workspace, &object, tools.clone(), FLAGS, &file.with_extension("d"))?;
         built.push(Built { object, provenance });
@@ -174,52 +174,38 @@ fn build_objects(workspace: &Workspace, programs: &[Program]) -> Result<Vec<Buil
 
 /// Builds the eBPF object of an old release that does not have it checked in.
 pub(crate) fn build_for_release(workspace: &Workspace, release: &Workspace) -> Result<PathBuf> {
-    let (toolchain, linker) = setup::ebpf(workspace)?;
-    let built = compile(release, (&toolchain, &linker), &[PRODUCT])?.join(PRODUCT.binary);
+    let toolchain = Toolchain::ensure(workspace)?;
+    let built = compile(release, &toolchain, &[PRODUCT])?.join(PRODUCT.binary);
     let object = built.with_extension("o");
-    write(&object, &stripped(&linker, &built)?)?;
+    write(&object, &stripped(&toolchain, &built)?)?;
     Ok(object)
 }
 
 /// Compiles the programs and returns the output directory.
-fn compile(
-    workspace: &Workspace,
-    (toolchain, linker): (&Toolchain, &Linker),
-    programs: &[Program],
-) -> Result<PathBuf> {
+fn compile(workspace: &Workspace, toolchain: &Toolchain, programs: &[Program]) -> Result<PathBuf> {
     let mut command = ebpf_cargo(workspace, toolchain, "build");
     command.args(programs.iter().flat_map(|program| ["--bin", program.binary]));
-    let flags = FLAGS.split(' ').map(str::to_owned).chain(remapped(workspace)?);
+    let flags = FLAGS.split(' ').map(str::to_owned).chain(remapped(workspace, toolchain)?);
     // This variable separates flags with a character that no path contains.
     command.env("CARGO_ENCODED_RUSTFLAGS", flags.collect::<Vec<_>>().join("\u{1f}"));
-    linker.apply(&mut command);
     progress::step("building for the kernel", &mut command)?;
     Ok(workspace.target().join("bpf").join(TARGET).join("release"))
 }
 
 /// Returns flags that keep local paths out of the object; BTF records the source file of each line.
-fn remapped(workspace: &Workspace) -> Result<Vec<String>> {
+fn remapped(workspace: &Workspace, toolchain: &Toolchain) -> Result<Vec<String>> {
     let home = env::var_os("CARGO_HOME").map(PathBuf::from).or_else(|| Some(env::home_dir()?.join(".cargo")));
     let crates = home.context("there is no home directory")?.join("registry/src");
     let registries = fs::read_dir(&crates).into_iter().flatten().flatten();
     let prefixes = registries.map(|registry| (registry.path(), "crates"));
-    let prefixes = prefixes.chain([(workspace.root().to_owned(), "xbeat")]);
+    let prefixes = prefixes.chain([(toolchain.sources(), "rust"), (workspace.root().to_owned(), "xbeat")]);
     Ok(prefixes.map(|(path, name)| format!("--remap-path-prefix={}={name}", path.display())).collect())
 }
 
-/// Lints the crate for the BPF target; other targets do not compile it. Skipped, with a message, if the
-/// sources of `core` are unavailable; the crate is still built and tested.
+/// Lints the crate for the BPF target; other targets do not compile it.
 fn lint(workspace: &Workspace) -> Result<()> {
-    match setup::ebpf_lints(workspace) {
-        Ok(toolchain) => {
-            let mut command = ebpf_cargo(workspace, &toolchain, "clippy");
-            progress::step("lints of the eBPF crate", command.args(["--locked", "--", "-D", "warnings"]))
-        }
-        Err(error) => {
-            skips::skip("lints of the eBPF crate", &format!("no rust-src: {error:#}"));
-            Ok(())
-        }
-    }
+    let mut command = ebpf_cargo(workspace, &Toolchain::ensure(workspace)?, "clippy");
+    progress::step("lints of the eBPF crate", command.args(["--locked", "--", "-D", "warnings"]))
 }
 
 /// Returns a cargo command with a separate target directory, so that it does not contend with the host's
@@ -233,9 +219,9 @@ fn ebpf_cargo(workspace: &Workspace, toolchain: &Toolchain, subcommand: &str) ->
 
 /// Returns the object without DWARF, which is four fifths of the file. The linker has converted it to BTF,
 /// and nothing else reads it.
-fn stripped(linker: &Linker, built: &Path) -> Result<Vec<u8>> {
+fn stripped(toolchain: &Toolchain, built: &Path) -> Result<Vec<u8>> {
     let stripped = built.with_extension("stripped");
-    shell::output(linker.objcopy().arg("--strip-debug").args([built, &stripped]))?;
+    shell::output(toolchain.objcopy().arg("--strip-debug").args([built, &stripped]))?;
     fs::read(&stripped).with_context(|| format!("cannot read {}", stripped.display()))
 }
 

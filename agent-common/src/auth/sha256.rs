@@ -33,8 +33,8 @@ impl Hasher for Work {
 
     fn compress(&mut self) {
         let mut block = [0; BLOCK_LEN];
-        for (bytes, word) in block.chunks_exact_mut(4).zip(self.words) {
-            bytes.copy_from_slice(&(word as u32).to_be_bytes());
+        for (bytes, word) in block.as_chunks_mut().0.iter_mut().zip(self.words) {
+            *bytes = (word as u32).to_be_bytes();
         }
         sha2::block_api::compress256(&mut self.state, &[block]);
     }

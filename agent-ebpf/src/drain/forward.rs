@@ -5,7 +5,7 @@
 //! Packets cannot loop: only an open gate forwards, and never a frame from the draining node.
 
 use agent_common::maps::Address;
-use aya_ebpf::{helpers::generated, programs::TcContext};
+use aya_ebpf::{EbpfContext as _, helpers::generated, programs::TcContext};
 
 use super::{
     Verdict,
@@ -65,7 +65,7 @@ pub(super) fn judge(
         Transport::Shared if is_open => {
             skb::write_frame(ctx, 0, &[target, own])?;
             // SAFETY: the context is the kernel's.
-            unsafe { generated::bpf_clone_redirect(ctx.skb.skb, path.ifindex, 0) };
+            unsafe { generated::bpf_clone_redirect(ctx.as_ptr().cast(), path.ifindex, 0) };
             skb::write_frame(ctx, 0, &[own, sender])?;
             None
         }
@@ -116,7 +116,7 @@ fn is_local(ctx: &TcContext, service: &Address, segment: Segment, drain: u64) ->
 /// have reused its port on the other node.
 #[inline(always)]
 fn has_socket<T>(ctx: &TcContext, tuple: &mut T) -> bool {
-    let (skb, tuple) = (ctx.skb.skb.cast(), core::ptr::from_mut(tuple).cast());
+    let (skb, tuple) = (ctx.as_ptr(), core::ptr::from_mut(tuple).cast());
     // SAFETY: the context is the kernel's, and the tuple has the given size.
     let socket =
         unsafe { generated::bpf_skc_lookup_tcp(skb, tuple, size_of::<T>() as u32, BPF_F_CURRENT_NETNS, 0) };

@@ -59,7 +59,7 @@ pub(super) fn forward_path(address: &Address) -> Option<&'static ForwardPath> {
 #[inline(always)]
 pub(super) fn record_flow(flow: &Flow, drain: u64) {
     // A full map evicts an entry. After any other failure, the connection's socket decides.
-    let _ = DRAIN_FLOWS.insert(flow, drain, 0);
+    let _ = DRAIN_FLOWS.insert(flow, &drain, 0);
 }
 
 /// Returns whether the flow began here during this drain. Clients reuse the ports of older entries.

@@ -4,7 +4,7 @@
 //! would point the neighbour's cache back at this node, and without it the connections would hang.
 
 use agent_common::maps::Address;
-use aya_ebpf::{bindings::BPF_F_PSEUDO_HDR, helpers::generated, programs::TcContext};
+use aya_ebpf::{EbpfContext as _, bindings::BPF_F_PSEUDO_HDR, helpers::generated, programs::TcContext};
 
 use super::maps;
 use crate::{
@@ -74,7 +74,13 @@ fn rewrite_solicitation(ctx: &TcContext, mut virtual_ip: Address, mut own: Addre
         unsafe { generated::bpf_csum_diff(virtual_ip.0.as_mut_ptr(), LEN, own.0.as_mut_ptr(), LEN, 0) };
     // SAFETY: the context is the kernel's.
     let result = unsafe {
-        generated::bpf_l4_csum_replace(ctx.skb.skb, CHECKSUM, 0, change as u64, BPF_F_PSEUDO_HDR.into())
+        generated::bpf_l4_csum_replace(
+            ctx.as_ptr().cast(),
+            CHECKSUM,
+            0,
+            change as u64,
+            BPF_F_PSEUDO_HDR.into(),
+        )
     };
     (result == 0).then_some(())
 }

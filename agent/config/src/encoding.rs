@@ -27,7 +27,7 @@ pub fn decode(bytes: &[u8], replacement: char) -> String {
 }
 
 fn utf16(bytes: &[u8], to_unit: fn([u8; 2]) -> u16, replacement: char) -> impl Iterator<Item = char> {
-    let units = bytes.chunks_exact(2).filter_map(|pair| pair.try_into().ok()).map(to_unit);
+    let units = bytes.as_chunks().0.iter().copied().map(to_unit);
     char::decode_utf16(units).map(move |c| c.unwrap_or(replacement))
 }
 

@@ -9,10 +9,11 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::future::join_all;
-use netlink_packet_core::{NLM_F_REQUEST, NetlinkMessage, NetlinkPayload};
+use netlink_packet_core::{NLM_F_MULTIPART, NLM_F_REQUEST, NetlinkMessage, NetlinkPayload};
 use netlink_packet_route::RouteNetlinkMessage;
 use nix::errno::Errno;
 use rtnetlink::Handle;
+use rtnetlink::proto::NetlinkProtoError;
 use tokio::runtime::{Builder, Runtime};
 
 /// The kernel normally replies within the system call, unless another task holds the RTNL lock for long.
@@ -96,20 +97,32 @@ fn connect(runtime: &Runtime) -> io::Result<Handle> {
     Ok(handle)
 }
 
-async fn round_trip(mut handle: Handle, request: Request) -> Result<Vec<RouteNetlinkMessage>, RequestError> {
+async fn round_trip(handle: Handle, request: Request) -> Result<Vec<RouteNetlinkMessage>, RequestError> {
     let mut replies = handle.request(request).map_err(|_| RequestError::Broken)?;
     let mut found = Vec::new();
     let last = async {
         while let Some(reply) = replies.next().await {
+            let reply = match reply {
+                Ok(reply) => reply,
+                // One entry that the library cannot parse must not hide the others.
+                Err(rtnetlink::Error::NetlinkProtoError(NetlinkProtoError::MalformedMessage {
+                    header,
+                    ..
+                })) if header.flags & NLM_F_MULTIPART != 0 => continue,
+                Err(_) => break,
+            };
             if let NetlinkPayload::InnerMessage(message) = reply.payload {
-                let is_multipart = reply.header.flags & netlink_packet_core::NLM_F_MULTIPART != 0;
+                let is_multipart = reply.header.flags & NLM_F_MULTIPART != 0;
                 found.push(message);
                 if !is_multipart {
                     return Ok(());
                 }
             } else if let NetlinkPayload::Error(error) = reply.payload {
-                let errno = error.code.map(|code| Errno::from_raw(-code.get()));
-                return errno.map_or(Ok(()), |errno| Err(RequestError::Refused(errno)));
+                return if error.is_ack() {
+                    Ok(())
+                } else {
+                    Err(RequestError::Refused(Errno::from_raw(-error.code)))
+                };
             } else if let NetlinkPayload::Done(_) = reply.payload {
                 return Ok(());
             }

@@ -201,17 +201,17 @@ impl Drop for Agent {
     }
 }
 
-/// Returns the path of the daemon: `XBEAT_BINARY`, or `xbeat` in the directory of this executable or the one
-/// above.
+/// Returns the path of the daemon: `XBEAT_BINARY`, or `xbeat` in the nearest directory above this executable.
 pub fn xbeat_binary() -> Result<PathBuf> {
     if let Some(path) = std::env::var_os("XBEAT_BINARY") {
         return Ok(path.into());
     }
     let me = std::env::current_exe().context("cannot find this executable")?;
-    let candidates = me.ancestors().skip(1).take(2).map(|directory| directory.join("xbeat"));
-    candidates.into_iter().find(|path| path.is_file()).ok_or_else(|| {
-        anyhow!("there is no xbeat beside {}: build it with `cargo xtask build`", me.display())
-    })
+    let candidates = me.ancestors().skip(1).map(|directory| directory.join("xbeat"));
+    candidates
+        .into_iter()
+        .find(|path| path.is_file())
+        .ok_or_else(|| anyhow!("there is no xbeat above {}: build it with `cargo xtask build`", me.display()))
 }
 
 /// Returns the contents of a new key file from `xbeat keygen`.

@@ -10,6 +10,7 @@ use std::path::Path;
 use anyhow::{Context as _, Result};
 use aya::programs::{SchedClassifier, TcAttachType};
 use aya::sys::{Stats, enable_stats};
+use nix::net::if_::if_nametoindex;
 
 use super::bpf::{LINK_CREATE, bpf, fdinfo_field, owned};
 use super::netns::Netns;
@@ -117,7 +118,8 @@ impl ForeignProgram {
 
 /// Returns the ids of the ingress classifiers on an interface of `netns`, in the order in which they run.
 pub fn classifiers(netns: &Netns, interface: &str) -> Result<Vec<u32>> {
-    let (_, programs) = netns.run(|| Ok(SchedClassifier::query_tcx(interface, TcAttachType::Ingress)?))?;
+    let (_, programs) =
+        netns.run(|| Ok(SchedClassifier::query_tcx(if_nametoindex(interface)?, TcAttachType::Ingress)?))?;
     Ok(programs.iter().map(aya::programs::ProgramInfo::id).collect())
 }
 
@@ -139,7 +141,7 @@ fn link(netns: &Netns, interface: &str, program: &OwnedFd, kind: u32, flags: u32
     netns.run(|| {
         let mut create = LinkCreate {
             prog_fd: u32::try_from(program.as_raw_fd())?,
-            target_ifindex: nix::net::if_::if_nametoindex(interface)?,
+            target_ifindex: if_nametoindex(interface)?,
             attach_type: kind,
             flags,
         };

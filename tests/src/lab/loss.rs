@@ -7,9 +7,10 @@ use std::thread;
 use agent_common::loss::{Loss, LossCount};
 use anyhow::{Context as _, Result, anyhow};
 use aya::maps::{Array, MapData, PerCpuArray};
-use aya::programs::tc::{NlOptions, SchedClassifierLink, TcAttachOptions, qdisc_add_clsact};
+use aya::programs::tc::{NlOptions, SchedClassifierLink, TcAttach, qdisc_add_clsact};
 use aya::programs::{SchedClassifier, TcAttachType};
 use aya::{Ebpf, EbpfLoader};
+use nix::net::if_::if_nametoindex;
 use nix::sched::{CloneFlags, setns};
 
 use super::network::{Network, Port};
@@ -80,18 +81,19 @@ impl Lossy {
             .with_context(|| format!("cannot read {} (cargo xtask build-ebpf)", path.display()))?;
         let mut ebpf = EbpfLoader::new().load(&bytes).context("cannot load the loss injector")?;
         let map = ebpf.map_mut("LOSS").context("the object has no map LOSS")?;
-        Array::<&mut MapData, Loss>::try_from(map)?.set(0, model.parameters(exempt), 0)?;
+        Array::<&mut MapData, Loss>::try_from(map)?.set(0, &model.parameters(exempt), 0)?;
         let switch = File::open(network.switch().path()).context("cannot keep the switch's namespace")?;
         let program: &mut SchedClassifier =
             ebpf.program_mut(PROGRAM).ok_or_else(|| anyhow!("the object has no {PROGRAM}"))?.try_into()?;
         program.load().context("the kernel rejected the loss injector")?;
         let name = port.name();
         let link = network.switch().run(|| {
+            let index = if_nametoindex(name.as_str())?;
             // This fails if the qdisc exists already, which is fine.
-            let _ = qdisc_add_clsact(&name);
-            let options = TcAttachOptions::Netlink(NlOptions::default());
-            let id =
-                program.attach_with_options(&name, TcAttachType::Egress, options).context("cannot attach")?;
+            let _ = qdisc_add_clsact(index);
+            let egress =
+                TcAttach::Netlink { parent: TcAttachType::Egress.into(), options: NlOptions::default() };
+            let id = program.attach(index, egress).context("cannot attach")?;
             Ok(program.take_link(id)?)
         })?;
         Ok(Self { ebpf, exempt, link: Some(link), switch })
@@ -100,9 +102,9 @@ impl Lossy {
     /// Changes the loss model from the next frame on. The new one begins in the good state.
     pub fn set(&mut self, model: LossModel) -> Result<()> {
         let map = self.ebpf.map_mut("LOSS").context("the object has no map LOSS")?;
-        Array::<&mut MapData, Loss>::try_from(map)?.set(0, model.parameters(self.exempt), 0)?;
+        Array::<&mut MapData, Loss>::try_from(map)?.set(0, &model.parameters(self.exempt), 0)?;
         let map = self.ebpf.map_mut("IS_BAD").context("the object has no map IS_BAD")?;
-        Ok(Array::<&mut MapData, u64>::try_from(map)?.set(0, 0, 0)?)
+        Ok(Array::<&mut MapData, u64>::try_from(map)?.set(0, &0, 0)?)
     }
 
     pub fn counts(&self) -> Result<Counts> {

@@ -109,13 +109,12 @@ fn parse(bytes: &[u8], at: usize) -> Option<ElfFile64<'_>> {
 fn swappable(bytes: &[u8], object: usize) -> Option<usize> {
     let (at, length) = parse(bytes, object)?.section_by_name("xdp.frags")?.file_range()?;
     let at = object + usize::try_from(at).ok()?;
-    let code: Vec<&[u8]> =
-        bytes.get(at..at + usize::try_from(length).ok()?)?.chunks_exact(INSTRUCTION).collect();
+    let (code, _) = bytes.get(at..at + usize::try_from(length).ok()?)?.as_chunks::<INSTRUCTION>();
     let targets: Vec<i64> = code.iter().zip(1..).filter_map(|(insn, next)| jump(insn, next)).collect();
     let index = code.windows(2).enumerate().position(|(index, pair)| {
         // The second half of a wide constant is not an instruction.
         let is_half = index.checked_sub(1).is_some_and(|before| code[before][0] == WIDE);
-        !is_half && !targets.contains(&(index as i64 + 1)) && are_independent(pair[0], pair[1])
+        !is_half && !targets.contains(&(index as i64 + 1)) && are_independent(&pair[0], &pair[1])
     })?;
     Some(at + index * INSTRUCTION)
 }

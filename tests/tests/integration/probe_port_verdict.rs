@@ -33,7 +33,7 @@ fn expect_connect(port: u16, expected: Result<(), ErrorKind>) -> Result<()> {
 
 fn write<T: Pod>(ebpf: &mut Ebpf, map: &str, value: T) -> Result<()> {
     let mut array = Array::<_, T>::try_from(ebpf.map_mut(map).context("no such map")?)?;
-    Ok(array.set(GROUP.into(), value, 0)?)
+    Ok(array.set(GROUP.into(), &value, 0)?)
 }
 
 fn listen(port: u16, filter: &ProbeFilter) -> Result<ProbeSocket> {

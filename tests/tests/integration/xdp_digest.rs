@@ -23,7 +23,7 @@ impl SelfTest {
     }
 
     fn run(&mut self, kind: u8, key: &KeyState, before: usize, message: &[u8]) -> String {
-        self.0.array("KEY").unwrap().set(0, *key, 0).unwrap();
+        self.0.array("KEY").unwrap().set(0, key, 0).unwrap();
         let mut blocks = message.to_vec();
         blocks.push(0x80);
         while blocks.len() % 64 != 56 {

@@ -17,7 +17,7 @@ use clap::ValueEnum;
 use self::{apt::Programs, images::Image, tools::Tool};
 pub(crate) use self::{
     apt::is_available as has_apt,
-    ebpf::{Linker, TARGET, Toolchain},
+    ebpf::{TARGET, Toolchain},
     static_target::StaticTarget,
 };
 use crate::{arch::Arch, progress, workspace::Workspace};
@@ -61,7 +61,7 @@ pub(crate) enum Need {
     Musl,
     /// The same for arm64, for cross-compiling
     Arm64,
-    /// A Rust compiler with `core` for the BPF target
+    /// Rust's sources, to build `core` for the BPF target
     EbpfRust,
     /// The linker for BPF objects
     BpfLinker,
@@ -179,7 +179,7 @@ impl Need {
             Source::Peers => competitors::ensure(workspace).map(PathBuf::from),
             Source::Routers => routers::ensure(workspace).map(PathBuf::from),
             Source::Musl(processor) => Ok(StaticTarget::ensure(workspace, processor)?.name.into()),
-            Source::EbpfRust => Ok(ebpf::ensure_compiler(workspace)?.to_string().into()),
+            Source::EbpfRust => ebpf::ensure_rust_src(workspace),
         }
     }
 
@@ -201,7 +201,7 @@ impl Need {
             Source::Musl(_) => {
                 on_machine(apt::missing(apt::MUSL)).map(|text| text + "; with rustup: its musl target")
             }
-            Source::EbpfRust => on_machine(ebpf::missing_packages(workspace)),
+            Source::EbpfRust => (!ebpf::has_rust_src(workspace)).then(|| "with rustup: rust-src".to_owned()),
         }
     }
 }
@@ -227,14 +227,4 @@ pub(crate) fn announce(workspace: &Workspace, needs: &[Need]) {
 pub(crate) fn ensure(workspace: &Workspace, needs: &[Need]) -> Result<()> {
     announce(workspace, needs);
     needs.iter().try_for_each(|need| need.ensure(workspace).map(drop))
-}
-
-/// Finds or installs the eBPF compiler and linker.
-pub(crate) fn ebpf(workspace: &Workspace) -> Result<(Toolchain, Linker)> {
-    Ok((ebpf::ensure_compiler(workspace)?, ebpf::ensure_linker(workspace)?))
-}
-
-/// Finds or installs the toolchain that lints the eBPF crate.
-pub(crate) fn ebpf_lints(workspace: &Workspace) -> Result<Toolchain> {
-    ebpf::ensure_rust_src(workspace)
 }

@@ -3,12 +3,13 @@
 
 use std::{
     fs,
+    os::unix::fs::symlink,
     path::{Path, PathBuf},
 };
 
 use anyhow::{Context as _, Result, bail};
 
-use super::apt;
+use super::{apt, ebpf};
 use crate::{progress, shell, workspace::Workspace};
 
 pub(super) struct Tool {
@@ -22,14 +23,14 @@ pub(super) struct Tool {
     conda_package: Option<&'static str>,
     /// Options of `cargo install`, if it is a crate of the same name.
     crate_options: Option<&'static [&'static str]>,
+    /// Whether it links with the LLVM library of the workspace's toolchain.
+    links_llvm: bool,
 }
 
 #[derive(Clone, Copy)]
 enum OnPath {
     /// This one or a later one.
     Later,
-    /// Another patch version.
-    SameSeries,
     Never,
 }
 
@@ -42,6 +43,7 @@ impl Tool {
             on_path: OnPath::Later,
             conda_package: Some(name),
             crate_options: Some(&[]),
+            links_llvm: false,
         }
     }
 }
@@ -67,9 +69,13 @@ pub(super) const MDBOOK: Tool = Tool {
     crate_options: Some(&["--no-default-features", "--features", "search"]),
     ..Tool::rust("mdbook", "0.5.2")
 };
-/// Its series decides which LLVM it loads.
-pub(super) const BPF_LINKER: Tool =
-    Tool { on_path: OnPath::SameSeries, conda_package: None, ..Tool::rust("bpf-linker", "0.10.3") };
+/// Its LLVM generates the code of the objects, so every build needs the same one.
+pub(super) const BPF_LINKER: Tool = Tool {
+    on_path: OnPath::Never,
+    conda_package: None,
+    links_llvm: true,
+    ..Tool::rust("bpf-linker", "0.13.0")
+};
 pub(super) const ACTIONLINT: Tool = Tool { crate_options: None, ..Tool::rust("actionlint", "1.7") };
 /// The newest Ansible needs it.
 pub(super) const PYTHON: Tool =
@@ -81,6 +87,7 @@ pub(super) const POSTGRESQL_17: Tool = Tool {
     on_path: OnPath::Never,
     conda_package: Some("postgresql"),
     crate_options: None,
+    links_llvm: false,
 };
 pub(super) const VALKEY: Tool = Tool {
     name: "valkey",
@@ -89,6 +96,7 @@ pub(super) const VALKEY: Tool = Tool {
     on_path: OnPath::Never,
     conda_package: Some("valkey-server"),
     crate_options: None,
+    links_llvm: false,
 };
 
 impl Tool {
@@ -101,7 +109,7 @@ impl Tool {
         if let Some(found) = self.find(workspace) {
             return Ok(found);
         }
-        let prefix = workspace.tools().join(self.name);
+        let prefix = self.prefix(workspace)?;
         let prebuilt = self.conda_package.zip(shell::find_program("micromamba"));
         let prebuilt = prebuilt.map(|(package, micromamba)| self.download(&micromamba, package, &prefix));
         match (prebuilt, self.crate_options) {
@@ -113,8 +121,17 @@ impl Tool {
         self.find(workspace).with_context(|| format!("the installed {} does not run", self.name))
     }
 
+    /// Returns where it is installed. A program that links with LLVM runs only with that toolchain.
+    fn prefix(&self, workspace: &Workspace) -> Result<PathBuf> {
+        let mut prefix = workspace.tools().join(self.name);
+        if self.links_llvm {
+            prefix.extend(ebpf::llvm_library(workspace)?.file_name());
+        }
+        Ok(prefix)
+    }
+
     fn find(&self, workspace: &Workspace) -> Option<PathBuf> {
-        let own = workspace.tools().join(self.name).join("bin").join(self.program);
+        let own = self.prefix(workspace).ok()?.join("bin").join(self.program);
         if shell::is_executable(&own) {
             return Some(own);
         }
@@ -137,7 +154,6 @@ impl Tool {
         };
         match self.on_path {
             OnPath::Later => found >= wanted,
-            OnPath::SameSeries => found.get(..2) == wanted.get(..2),
             OnPath::Never => false,
         }
     }
@@ -164,6 +180,15 @@ impl Tool {
             ("CARGO_PROFILE_RELEASE_OPT_LEVEL", "0"),
             ("CARGO_PROFILE_RELEASE_CODEGEN_UNITS", "16"),
         ]);
+        if self.links_llvm {
+            // Its build script looks for this name, which the toolchain lacks.
+            let link = build.join("lib/libLLVM.so");
+            fs::create_dir_all(build.join("lib"))?;
+            // An interrupted build may have left one.
+            let _ = fs::remove_file(&link);
+            symlink(ebpf::llvm_library(workspace)?, link)?;
+            command.env("LLVM_PREFIX", &build);
+        }
         progress::step(&format!("compiling {} {}", self.name, self.version), &mut command)?;
         // It is not there if another run has installed the program meanwhile.
         let _ = fs::remove_dir_all(build);
@@ -210,8 +235,7 @@ mod tests {
             (&NEXTEST, "cargo-nextest 0.9.143 (60fa45f63 2026-08-04)", true),
             (&NEXTEST, "cargo-nextest 0.9.99", false),
             (&MDBOOK, "mdbook v0.5.2", true),
-            (&BPF_LINKER, "bpf-linker 0.10.1", true),
-            (&BPF_LINKER, "bpf-linker 0.11.0", false),
+            (&BPF_LINKER, "bpf-linker 0.13.0", false),
             (&POSTGRESQL_17, "postgres (PostgreSQL) 17.2", false),
             (&DENY, "no version", false),
         ] {

@@ -12,6 +12,7 @@ use agent_config::settings::{AddressSettings, Cast, ReceiveMode, Settings, XdpSe
 use agent_kernel::net::link::{self, Link};
 use agent_kernel::net::{configured_interface, foreign_xdp, interface};
 use aya::programs::{SchedClassifier, TcAttachType};
+use nix::net::if_::if_nametoindex;
 
 use crate::doctor::agent::Agent;
 use crate::doctor::kernel::{FIX_PROGRAMS, Programs};
@@ -161,9 +162,10 @@ fn also_answers_arp(interface: &machine::Interface, vip: &AddressSettings) -> bo
 }
 
 fn foreign_tcx(name: &str) -> Vec<String> {
+    let Ok(index) = if_nametoindex(name) else { return Vec::new() };
     // TCX does not exist before Linux 6.6.
     let query =
-        |side| SchedClassifier::query_tcx(name, side).map_or_else(|_| Vec::new(), |(_, programs)| programs);
+        |side| SchedClassifier::query_tcx(index, side).map_or_else(|_| Vec::new(), |(_, programs)| programs);
     let programs = [TcAttachType::Ingress, TcAttachType::Egress].into_iter().flat_map(query);
     let names = programs
         .map(|program| program.name_as_str().map_or_else(|| format!("id {}", program.id()), str::to_owned));

@@ -2,7 +2,6 @@
 //! read-only, and its headers keep other sites from reading the data.
 
 use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::io;
 use std::net::{IpAddr, TcpListener};
 use std::sync::Arc;
@@ -97,7 +96,7 @@ async fn serve(listener: tokio::net::TcpListener, exposure: Exposure, poller: Po
         let poller = Arc::clone(&poller);
         let service = service_fn(move |request| {
             let poller = Arc::clone(&poller);
-            async move { Ok::<_, Infallible>(respond(&request, exposure, &poller).await) }
+            async move { Ok::<_, !>(respond(&request, exposure, &poller).await) }
         });
         let mut http = http1::Builder::new();
         http.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT).max_buf_size(HEAD_MAX);

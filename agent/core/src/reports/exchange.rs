@@ -245,7 +245,7 @@ impl Exchange {
             acks,
             chunk,
         };
-        let datagram = postcard::to_allocvec(&packet)
+        let datagram = postcard::to_vec(&packet)
             .ok()
             .and_then(|bytes| Datagram::new(&bytes));
         self.datagrams_sent += 1;

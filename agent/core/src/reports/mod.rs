@@ -318,7 +318,7 @@ fn encode_watermarks(sender: u8, watermarks: &GroupWatermarks) -> Option<Vec<u8>
 }
 
 fn encode(item: &impl Serialize) -> Option<Vec<u8>> {
-    postcard::to_allocvec(item)
+    postcard::to_vec(item)
         .ok()
         .filter(|bytes| bytes.len() <= REPORT_MAX)
 }

@@ -192,7 +192,7 @@ impl VirtualIp {
     /// another address could become a secondary of this VIP.
     pub fn promote_secondaries_request(&self) -> Option<Request> {
         let may_be_primary = self.placement == Placement::OnlyInSubnet && self.settings.address.is_ipv4();
-        Some(address::promote_secondaries(self.index()?)).filter(|_| may_be_primary)
+        self.index().filter(|_| may_be_primary).map(address::promote_secondaries)
     }
 
     /// Returns whether `present` is this held VIP with an outdated prefix length.

@@ -61,7 +61,7 @@ pub struct ControlContext {
 }
 
 /// A channel that is closed once the control thread accepts commands and signals.
-pub type StartupGuard = std::sync::mpsc::Sender<std::convert::Infallible>;
+pub type StartupGuard = std::sync::mpsc::Sender<!>;
 
 /// The control thread's ends of its queues.
 pub struct ControlQueues {

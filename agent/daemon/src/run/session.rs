@@ -4,7 +4,6 @@
 //! disk first checks that it can read the session's state. It then replaces this process, or systemd starts
 //! it. If the handover fails, this process starts a new session from that state.
 
-use std::convert::Infallible;
 use std::ffi::{CString, OsString};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::ffi::OsStringExt as _;
@@ -248,7 +247,7 @@ fn store_and_execute(
     handover: &Handover,
     process: &Process,
     sockets: &[BorrowedFd<'_>],
-) -> Result<Infallible, HandoverError> {
+) -> Result<!, HandoverError> {
     store_and_verify(settings, handover, process)?;
     let path = program(&process.invocation);
     execute(&path, sockets).map_err(|error| HandoverError::Exec { path, error })
@@ -284,11 +283,11 @@ fn hand_over_to_systemd(
 
 /// Calls `execv` directly. The standard library would first reset SIGPIPE to its fatal default, but this
 /// process continues if the call fails.
-fn execute(path: &Path, sockets: &[BorrowedFd<'_>]) -> io::Result<Infallible> {
+fn execute(path: &Path, sockets: &[BorrowedFd<'_>]) -> io::Result<!> {
     let _inherited = inherit::across_exec(sockets)?;
     let text = |text: OsString| CString::new(text.into_vec());
     let arguments = std::env::args_os().map(text).collect::<Result<Vec<_>, _>>()?;
-    Ok(nix::unistd::execv(&text(path.into())?, &arguments)?)
+    nix::unistd::execv(&text(path.into())?, &arguments).map_err(Into::into)
 }
 
 /// Removes the programs that a previous agent pinned in another directory, and records the current directory.

@@ -105,7 +105,7 @@ fn program(ebpf: &mut Ebpf) -> anyhow::Result<&mut SockOps> {
 fn watch(ebpf: &mut Ebpf, addresses: &Addresses, namespace: u64) -> anyhow::Result<()> {
     let map = ebpf.map_mut(name::WATCHED).context("no map of addresses")?;
     let mut watched: HashMap<_, Address, u64> = HashMap::try_from(map)?;
-    addresses.iter().try_for_each(|address| watched.insert(address, namespace, 0))?;
+    addresses.iter().try_for_each(|address| watched.insert(address, &namespace, 0))?;
     Ok(())
 }
 

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use netlink_packet_core::{NLM_F_ACK, NLM_F_APPEND, NLM_F_CREATE, NLM_F_DUMP, NLM_F_REPLACE};
 use netlink_packet_route::address::{
-    AddressAttribute, AddressFlags, AddressHeaderFlags, AddressMessage, CacheInfo,
+    AddressAttribute, AddressCacheInfo, AddressFlags, AddressHeaderFlags, AddressMessage,
 };
-use netlink_packet_route::link::{AfSpecInet, AfSpecUnspec, InetDevConf, LinkAttribute, LinkMessage};
+use netlink_packet_route::link::{AfSpecInet, AfSpecUnspec, InetDevConfRequest, LinkAttribute, LinkMessage};
 use netlink_packet_route::route::{RouteAttribute, RouteMessage, RouteProtocol, RouteScope, RouteType};
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 use nix::errno::Errno;
@@ -54,13 +54,13 @@ pub fn add_or_renew(
     let mut flags = AddressFlags::empty();
     match placement {
         Placement::OnlyInSubnet => message.attributes.push(AddressAttribute::RoutePriority(ROUTE_METRIC)),
-        Placement::Additional => flags |= AddressFlags::Noprefixroute,
+        Placement::Additional => flags |= AddressFlags::NoPrefixRoute,
     }
     if address.is_ipv6() {
-        flags |= AddressFlags::Nodad;
-        message.header.flags = AddressHeaderFlags::Nodad;
+        flags |= AddressFlags::NoDad;
+        message.header.flags = AddressHeaderFlags::NoDad;
     }
-    let mut lifetimes = CacheInfo::default();
+    let mut lifetimes = AddressCacheInfo::default();
     lifetimes.ifa_valid = seconds(lifetime);
     // Deprecate an IPv6 address. Otherwise it would become the source of the node's own connections, which
     // would break when it moves.
@@ -72,8 +72,7 @@ pub fn add_or_renew(
 /// Builds a request that sets `promote_secondaries` on an interface. Without it, deleting a primary IPv4
 /// address also deletes all secondaries in its subnet.
 pub fn promote_secondaries(index: u32) -> Request {
-    let mut conf = InetDevConf::default();
-    conf.promote_secondaries = 1;
+    let conf = vec![InetDevConfRequest::PromoteSecondaries(1)];
     let mut message = LinkMessage::default();
     message.header.index = index;
     let inet = AfSpecUnspec::Inet(vec![AfSpecInet::DevConfRequest(conf)]);

@@ -9,8 +9,8 @@ use std::os::fd::{AsFd, BorrowedFd};
 use netlink_packet_core::{NetlinkMessage, NetlinkPayload};
 use netlink_packet_route::RouteNetlinkMessage;
 use netlink_packet_route::link::{LinkAttribute, LinkFlags};
+use netlink_sys::{Socket, SocketAddr};
 use nix::errno::Errno;
-use rtnetlink::sys::{Socket, SocketAddr, protocols::NETLINK_ROUTE};
 
 use crate::net::address::AssignedAddress;
 
@@ -47,9 +47,9 @@ impl Changes {
     }
 
     fn open(groups: i32) -> io::Result<Self> {
-        let mut socket = Socket::new(NETLINK_ROUTE)?;
+        let socket = Socket::new(libc::NETLINK_ROUTE)?;
         socket.bind(&SocketAddr::new(0, groups as u32))?;
-        socket.set_non_blocking(true)?;
+        socket.set_nonblocking(true)?;
         Ok(Self { socket, buffer: vec![0; BUFFER_LEN].into_boxed_slice() })
     }
 
@@ -57,13 +57,12 @@ impl Changes {
     pub fn drain(&mut self, is_relevant: impl Fn(Change<'_>) -> bool) -> bool {
         let mut relevant = false;
         for _ in 0..DATAGRAMS_MAX {
-            let length = match self.socket.recv(&mut &mut *self.buffer, 0) {
+            let length = match self.socket.recv(&mut self.buffer, 0) {
                 Ok(length) => length,
                 Err(error) if error.raw_os_error() == Some(Errno::ENOBUFS as i32) => {
                     relevant = true;
                     continue;
                 }
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
                 Err(_) => break,
             };
             relevant |= any_relevant(self.buffer.get(..length).unwrap_or(&[0]), &is_relevant);

@@ -114,8 +114,8 @@ impl Batch {
 
 fn bytes<const N: usize>(words: &[u64]) -> [u8; N] {
     let mut bytes = [0; N];
-    for (bytes, word) in bytes.chunks_exact_mut(8).zip(words) {
-        bytes.copy_from_slice(&word.to_ne_bytes());
+    for (bytes, word) in bytes.as_chunks_mut().0.iter_mut().zip(words) {
+        *bytes = word.to_ne_bytes();
     }
     bytes
 }

@@ -67,7 +67,7 @@ impl Link {
             } else if let LinkAttribute::Link(index) = attribute {
                 let is_in_other_namespace =
                     found.attributes.iter().any(|other| matches!(other, LinkAttribute::LinkNetNsId(_)));
-                link.parent = Some(*index).filter(|_| !is_in_other_namespace);
+                link.parent = (!is_in_other_namespace).then_some(*index);
             } else if let LinkAttribute::LinkInfo(details) = attribute {
                 link.miimon = details.iter().find_map(miimon);
                 link.is_in_vrf = details.contains(&LinkInfo::PortKind(InfoPortKind::Vrf));

@@ -55,7 +55,7 @@ fn rank(assigned: AssignedAddress, message: &RouteNetlinkMessage, gateways: &[Ip
         IpAddr::V4(v4) => (v4.is_link_local() && message.header.scope == AddressScope::Link, Ipv4Addr::BITS),
         IpAddr::V6(v6) => (v6.is_unicast_link_local(), Ipv6Addr::BITS),
     };
-    if is_link_local || message.header.flags.contains(AddressHeaderFlags::Dadfailed) {
+    if is_link_local || message.header.flags.contains(AddressHeaderFlags::DadFailed) {
         return None;
     }
     let created = message.attributes.iter().find_map(|attribute| {

@@ -11,9 +11,9 @@ pub fn ingress_kind(index: u32) -> std::io::Result<String> {
     let mut query = TcMessage::with_index(index.cast_signed());
     query.header.parent = TcHandle::INGRESS;
     // The kernel answers only to the multicast group without `NLM_F_ECHO` (`tc_get_qdisc`).
-    let query = request(RouteNetlinkMessage::GetQueueDiscipline(query), NLM_F_ECHO | NLM_F_ACK);
+    let query = request(RouteNetlinkMessage::GetQdisc(query), NLM_F_ECHO | NLM_F_ACK);
     for reply in Netlink::open()?.execute(query)? {
-        let RouteNetlinkMessage::NewQueueDiscipline(qdisc) = reply else { continue };
+        let RouteNetlinkMessage::NewQdisc(qdisc) = reply else { continue };
         for attribute in qdisc.attributes {
             if let TcAttribute::Kind(kind) = attribute {
                 return Ok(kind);
@@ -40,14 +40,13 @@ pub fn filters(index: u32, is_egress: bool) -> std::io::Result<Vec<Filter>> {
     }
     let mut query = TcMessage::with_index(index.cast_signed());
     let minor = if is_egress { TcHandle::MIN_EGRESS } else { TcHandle::MIN_INGRESS };
-    query.header.parent = TcHandle { minor, ..TcHandle::CLSACT };
-    let replies =
-        Netlink::open()?.execute(request(RouteNetlinkMessage::GetTrafficFilter(query), NLM_F_DUMP))?;
+    query.header.parent = TcHandle::new(TcHandle::CLSACT.major, minor);
+    let replies = Netlink::open()?.execute(request(RouteNetlinkMessage::GetFilter(query), NLM_F_DUMP))?;
     Ok(replies.into_iter().filter_map(read_filter).collect())
 }
 
 fn read_filter(reply: RouteNetlinkMessage) -> Option<Filter> {
-    let RouteNetlinkMessage::NewTrafficFilter(message) = reply else { return None };
+    let RouteNetlinkMessage::NewFilter(message) = reply else { return None };
     let mut filter = Filter { handle: message.header.handle.into(), ..Filter::default() };
     for attribute in message.attributes {
         if matches!(attribute, TcAttribute::Chain(1..)) {

@@ -10,8 +10,8 @@ use std::time::Duration;
 use netlink_packet_core::{NLM_F_ACK, NLM_F_CREATE, NLM_F_REPLACE};
 use netlink_packet_route::RouteNetlinkMessage;
 use netlink_packet_route::route::{
-    RouteAddress, RouteAttribute, RouteFlags, RouteHeader, RouteMessage, RouteNextHopFlags, RouteProtocol,
-    RouteScope, RouteType,
+    RouteAddress, RouteAttribute, RouteFlags, RouteHeader, RouteMessage, RouteNextHopAttribute,
+    RouteNextHopFlags, RouteProtocol, RouteScope, RouteType,
 };
 
 use crate::net::address::{LOOPBACK, ROUTE_METRIC, family, network, seconds};
@@ -84,7 +84,7 @@ impl DefaultRoute {
             return None;
         }
         let attributes = attributes.into_iter().filter(is_next_hop_attribute).collect();
-        Some(Self { flags: header.flags & RouteFlags::Onlink, attributes })
+        Some(Self { flags: header.flags & RouteFlags::OnLink, attributes })
     }
 
     /// Returns the addresses of its routers.
@@ -92,7 +92,7 @@ impl DefaultRoute {
         let mut gateways = Vec::new();
         for attribute in &self.attributes {
             if let RouteAttribute::MultiPath(hops) = attribute {
-                gateways.extend(hops.iter().flat_map(|hop| &hop.attributes).filter_map(gateway));
+                gateways.extend(hops.iter().flat_map(|hop| &hop.attributes).filter_map(hop_gateway));
             }
             gateways.extend(gateway(attribute));
         }
@@ -110,7 +110,7 @@ impl DefaultRoute {
             } else if let RouteAttribute::MultiPath(hops) = attribute {
                 hops.retain(|hop| index == LOOPBACK || hop.interface_index == index);
                 // The kernel reports flags such as `RTNH_F_DEAD`, but rejects them in a request.
-                hops.iter_mut().for_each(|hop| hop.flags &= RouteNextHopFlags::Onlink);
+                hops.iter_mut().for_each(|hop| hop.flags &= RouteNextHopFlags::OnLink);
                 leaves |= !hops.is_empty();
             }
         }
@@ -119,9 +119,17 @@ impl DefaultRoute {
 }
 
 pub(super) fn gateway(attribute: &RouteAttribute) -> Option<IpAddr> {
-    if let RouteAttribute::Gateway(RouteAddress::Inet(address)) = attribute {
+    if let RouteAttribute::Gateway(address) = attribute { ip_address(address) } else { None }
+}
+
+fn hop_gateway(attribute: &RouteNextHopAttribute) -> Option<IpAddr> {
+    if let RouteNextHopAttribute::Gateway(address) = attribute { ip_address(address) } else { None }
+}
+
+fn ip_address(address: &RouteAddress) -> Option<IpAddr> {
+    if let RouteAddress::Inet(address) = address {
         Some((*address).into())
-    } else if let RouteAttribute::Gateway(RouteAddress::Inet6(address)) = attribute {
+    } else if let RouteAddress::Inet6(address) = address {
         Some((*address).into())
     } else {
         None
@@ -248,7 +256,7 @@ fn without_source(reply: RouteNetlinkMessage, addresses: &[Ipv4Addr]) -> Option<
         return None;
     }
     route.header.kind = RouteType::Unicast;
-    route.header.flags &= RouteFlags::Onlink;
+    route.header.flags &= RouteFlags::OnLink;
     route.attributes.retain(|attribute| is_next_hop_attribute(attribute) || is_key_attribute(attribute));
     Some(route)
 }
@@ -281,7 +289,7 @@ fn key(source: IpAddr, (to, prefix): Network) -> RouteMessage {
     route.header.destination_prefix_length = prefix;
     route.header.table = RouteHeader::RT_TABLE_MAIN;
     route.header.protocol = PROTOCOL;
-    route.header.scope = RouteScope::NoWhere;
+    route.header.scope = RouteScope::Nowhere;
     route.attributes = vec![RouteAttribute::Destination(to.into()), RouteAttribute::Priority(metric(source))];
     route
 }

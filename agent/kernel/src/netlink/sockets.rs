@@ -3,14 +3,13 @@
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 
-use netlink_packet_core::{
+use netlink_packet_core_09::{
     NLM_F_ACK, NLM_F_DUMP, NLM_F_REQUEST, NetlinkBuffer, NetlinkHeader, NetlinkMessage, NetlinkPayload,
     NetlinkSerializable,
 };
 use netlink_packet_sock_diag::constants::IPPROTO_TCP;
 use netlink_packet_sock_diag::inet::{ExtensionFlags, InetRequest, SocketId, StateFlags};
 use netlink_packet_sock_diag::{SockDiagDestroy, SockDiagMessage};
-use netlink_sys::protocols::NETLINK_SOCK_DIAG;
 use netlink_sys::{Socket, SocketAddr};
 use nix::errno::Errno;
 
@@ -40,11 +39,9 @@ fn inet_request(family: u8, states: StateFlags, socket_id: SocketId) -> SockDiag
 pub fn list(request: SockDiagMessage, mut visit: impl FnMut(SockDiagMessage)) -> io::Result<()> {
     let socket = open()?;
     send(&socket, request, NLM_F_DUMP)?;
-    let mut datagram = Vec::with_capacity(DATAGRAM_MAX);
+    let mut datagram = vec![0; DATAGRAM_MAX];
     loop {
-        datagram.clear();
-        socket.recv(&mut datagram, 0)?;
-        let mut rest = datagram.as_slice();
+        let mut rest = receive(&socket, &mut datagram)?;
         while !rest.is_empty() {
             let length = NetlinkBuffer::new_checked(rest).map_err(io::Error::other)?.length() as usize;
             let (message, after) = rest.split_at_checked(length.next_multiple_of(4)).unwrap_or((rest, &[]));
@@ -73,13 +70,11 @@ pub struct SocketKey {
 pub fn destroy(connections: &[SocketKey]) -> io::Result<usize> {
     let socket = open()?;
     let mut destroyed = 0;
-    let mut reply = Vec::with_capacity(DATAGRAM_MAX);
+    let mut reply = vec![0; DATAGRAM_MAX];
     for SocketKey { family, id } in connections {
         let request = inet_request(*family, StateFlags::ESTABLISHED, id.clone());
         send(&socket, SockDiagDestroy::new(request), NLM_F_ACK)?;
-        reply.clear();
-        socket.recv(&mut reply, 0)?;
-        match parse_ack(&reply)? {
+        match parse_ack(receive(&socket, &mut reply)?)? {
             None => destroyed += 1,
             // ENOENT: the connection has closed meanwhile.
             Some(Errno::ENOENT) => {}
@@ -101,11 +96,16 @@ fn parse_ack(reply: &[u8]) -> io::Result<Option<Errno>> {
 
 /// Opens a non-blocking socket. The kernel always has the reply, or its next part, ready when a call returns.
 fn open() -> io::Result<Socket> {
-    let mut socket = Socket::new(NETLINK_SOCK_DIAG)?;
+    let socket = Socket::new(libc::NETLINK_SOCK_DIAG)?;
     socket.bind_auto()?;
     socket.connect(&SocketAddr::new(0, 0))?;
-    socket.set_non_blocking(true)?;
+    socket.set_nonblocking(true)?;
     Ok(socket)
+}
+
+fn receive<'a>(socket: &Socket, buffer: &'a mut [u8]) -> io::Result<&'a [u8]> {
+    let length = socket.recv(buffer, 0)?;
+    buffer.get(..length).ok_or_else(|| io::ErrorKind::InvalidData.into())
 }
 
 fn send<T: NetlinkSerializable>(socket: &Socket, message: T, flags: u16) -> io::Result<()> {

@@ -8,9 +8,7 @@ use std::path::Path;
 use agent_config::reader::BPFFS;
 use anyhow::Context as _;
 use aya::programs::links::FdLink;
-use aya::programs::tc::{
-    NlOptions, SchedClassifierLink, TcAttachOptions, TcError, TcHandle, qdisc_add_clsact,
-};
+use aya::programs::tc::{NlOptions, SchedClassifierLink, TcAttach, TcError, TcHandle, qdisc_add_clsact};
 use aya::programs::{LinkOrder, SchedClassifier, TcAttachType};
 use aya::{Ebpf, EbpfLoader};
 use sha2::{Digest as _, Sha256};
@@ -109,8 +107,7 @@ impl Attachments {
         };
         let old_link = pins.link(hook, device)?.context("the pin of the link was removed")?;
         let _old_link = replace(object::classifier(stand_ins, hook)?, old_link)?;
-        let options = TcAttachOptions::TcxOrder(LinkOrder::first());
-        let id = program.attach_with_options(&device.name, attach_type(hook), options)?;
+        let id = program.attach(device.index, first_in_tcx(hook))?;
         pins.replace(hook, device, program.take_link(id)?.try_into()?)
     }
 
@@ -169,8 +166,7 @@ impl Attachments {
             // The link was on an earlier interface with this name and index.
             pins.unpin(hook, device);
         }
-        let options = TcAttachOptions::TcxOrder(LinkOrder::first());
-        let id = program.attach_with_options(&device.name, attach_type(hook), options)?;
+        let id = program.attach(device.index, first_in_tcx(hook))?;
         if let Some(pins) = &mut self.pins {
             pins.pin(hook, device, program.take_link(id)?.try_into()?)?;
         }
@@ -216,6 +212,10 @@ const fn attach_type(hook: Hook) -> TcAttachType {
     }
 }
 
+fn first_in_tcx(hook: Hook) -> TcAttach {
+    TcAttach::Tcx { attach_type: attach_type(hook), order: LinkOrder::first() }
+}
+
 const fn handle(instance: u16, hook: Hook) -> TcHandle {
     match hook {
         Hook::HeartbeatsXdp | Hook::HeartbeatsTc => TcHandle::new(instance, 0x694),
@@ -238,7 +238,7 @@ fn replace(program: &mut SchedClassifier, link: FdLink) -> anyhow::Result<FdLink
 
 /// Returns a handle to the existing filter of a hook. Dropping it detaches the filter.
 fn filter(handle: TcHandle, hook: Hook, device: &Device) -> std::io::Result<SchedClassifierLink> {
-    SchedClassifierLink::attached(&device.name, attach_type(hook), PRIORITY, handle, None)
+    SchedClassifierLink::attached(device.index, attach_type(hook).into(), PRIORITY, handle, None)
 }
 
 fn attach_filter(
@@ -248,7 +248,7 @@ fn attach_filter(
     device: &Device,
 ) -> anyhow::Result<()> {
     // Fails where the interface has such a qdisc already, or an `ingress` qdisc.
-    let is_new = qdisc_add_clsact(&device.name).is_ok();
+    let is_new = qdisc_add_clsact(device.index).is_ok();
     let is_ingress_only =
         !is_new && qdisc::ingress_kind(device.index).context("no clsact qdisc")? != "clsact";
     // An `ingress` qdisc would accept an egress filter, and run it on arriving packets.
@@ -257,7 +257,7 @@ fn attach_filter(
     }
     let options = NlOptions { priority: PRIORITY, handle, classid: None };
     let attached = program
-        .attach_with_options(&device.name, attach_type(hook), TcAttachOptions::Netlink(options))
+        .attach(device.index, TcAttach::Netlink { parent: attach_type(hook).into(), options })
         .or_else(|_| program.attach_to_link(filter(handle, hook, device).map_err(TcError::IoError)?));
     let id = match attached {
         // One of its filters has our priority.

@@ -27,7 +27,7 @@ pub(super) fn is_in_effect(program: u32, device: &Device, side: TcAttachType) ->
 /// Returns the TCX programs; there are none before Linux 6.6. Without CAP_SYS_ADMIN, only an empty chain can
 /// be read.
 fn tcx(device: &Device, side: TcAttachType) -> io::Result<Vec<Filter>> {
-    let programs = match SchedClassifier::query_tcx(&device.name, side) {
+    let programs = match SchedClassifier::query_tcx(device.index, side) {
         Ok((_, programs)) => programs,
         Err(ProgramError::SyscallError(SyscallError { call: "bpf_prog_query", .. })) => Vec::new(),
         Err(error) => return Err(io::Error::other(error)),

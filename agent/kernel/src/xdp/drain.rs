@@ -89,7 +89,7 @@ impl DrainPaths {
     pub fn set_local(&mut self, vip: IpAddr, ifindex: u32, own: Option<IpAddr>) -> Result<(), MapError> {
         let path =
             LocalPath { ifindex, own: own.map(Address::from).unwrap_or_default(), probes: [0; MAX_NODES] };
-        self.local.insert(Address::from(vip), path, 0)
+        self.local.insert(&Address::from(vip), &path, 0)
     }
 
     /// Returns the wrapping count of path probes from each node.
@@ -111,7 +111,7 @@ impl DrainPaths {
     }
 
     pub fn set_target(&mut self, vip: IpAddr, ifindex: u32, mac: [u8; 6]) -> Result<(), MapError> {
-        self.forward.insert(Address::from(vip), ForwardPath { ifindex, mac, reserved: [0; 2] }, 0)
+        self.forward.insert(&Address::from(vip), &ForwardPath { ifindex, mac, reserved: [0; 2] }, 0)
     }
 
     /// Begins, extends or ends the forwarding to the targets of the group's virtual IPs.

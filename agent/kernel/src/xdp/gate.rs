@@ -415,7 +415,7 @@ fn write_addresses(ebpf: &mut Ebpf, settings: &Settings, guarded: bool) -> anyho
     let failed = || format!("map {} of the eBPF object", name::GATE_FILTER);
     let filter = ebpf.map_mut(name::GATE_FILTER).with_context(failed)?;
     let mut filter: Array<_, GateFilter> = Array::try_from(filter).with_context(failed)?;
-    filter.set(0, GateFilter::new(wanted.iter().map(|(address, _)| *address)), 0).with_context(failed)?;
+    filter.set(0, &GateFilter::new(wanted.iter().map(|(address, _)| *address)), 0).with_context(failed)?;
     write_map(ebpf, name::GATE_ADDRESSES, &wanted)
 }
 

@@ -53,13 +53,13 @@ impl Kernel {
     /// Stores the longest deadtime that a peer may advertise.
     pub fn set_deadtime_max(&mut self, deadtime: Duration) -> io::Result<()> {
         self.cluster.set_deadtime_max(deadtime);
-        self.config.set(0, self.cluster, 0).map_err(io::Error::other)
+        self.config.set(0, &self.cluster, 0).map_err(io::Error::other)
     }
 
     /// Stores a new incarnation of this node.
     pub fn set_incarnation(&mut self, incarnation: u64) -> io::Result<()> {
         self.cluster.incarnation = incarnation;
-        self.config.set(0, self.cluster, 0).map_err(io::Error::other)
+        self.config.set(0, &self.cluster, 0).map_err(io::Error::other)
     }
 }
 
@@ -85,7 +85,7 @@ impl Programs {
                 *link = link_config(endpoint);
             }
         }
-        self.links.set(0, table, 0)
+        self.links.set(0, &table, 0)
     }
 
     /// Returns whether the program that receives heartbeats in `mode` is still in effect.

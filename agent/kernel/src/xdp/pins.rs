@@ -357,7 +357,7 @@ fn clear<T: Pod + Default>(path: &Path) -> anyhow::Result<()> {
     }
     let cleared = MapData::from_pin(path).and_then(|map| {
         let mut values: Array<MapData, T> = Array::try_from(Map::Array(map))?;
-        (0..MAX_GROUPS as u32).try_for_each(|group| values.set(group, T::default(), 0))
+        (0..MAX_GROUPS as u32).try_for_each(|group| values.set(group, &T::default(), 0))
     });
     cleared.with_context(|| format!("the gates found in {} cannot be closed", path.display()))
 }
@@ -610,7 +610,7 @@ mod tests {
         let mut loader = EbpfLoader::new();
         pins.pin_maps(&mut loader).expect("a directory for maps");
         let first = loader.load(OBJECT).expect("loaded onto new maps");
-        gates(&pins).set(3, open, 0).expect("written");
+        gates(&pins).set(3, &open, 0).expect("written");
         drop((pins, first));
         let other_layout = path.join("maps-00000000");
         let other = path.join("unrelated");
@@ -623,7 +623,7 @@ mod tests {
         let names = Names::new("web", ["shop", "mail"]);
         let numbers = MapData::from_pin(map_path(&path, name::GROUPS)).expect("pinned");
         let mut numbers: HashMap<_, u32, u32> = Map::HashMap(numbers).try_into().expect("of this layout");
-        numbers.insert(names.groups[1], 3, 0).expect("written");
+        numbers.insert(&names.groups[1], &3, 0).expect("written");
         let open_groups: Vec<u8> = open_without_expiry(&path, &names).iter().map(GroupId::raw).collect();
         assert_eq!(open_groups, [1], "by its name, whatever its number was");
         // This is `Some` only while the heartbeat maps have the layout of the first release.
@@ -635,7 +635,7 @@ mod tests {
         let mut loader = EbpfLoader::new();
         pins.pin_maps(&mut loader).expect("the directory is there");
         let second = loader.load(OBJECT).expect("loaded onto the same maps");
-        gates(&pins).set(3, open, 0).expect("written");
+        gates(&pins).set(3, &open, 0).expect("written");
         let adopted: Array<&MapData, Gate> =
             Array::try_from(second.map(name::GATES).expect("gates")).expect("ours");
         assert_eq!(adopted.get(&3, 0).expect("read"), open, "they are one map");
@@ -667,7 +667,7 @@ mod tests {
         let mut ebpf = loader.load(OBJECT).expect("loaded onto new maps");
         assert!(!is_attached(), "precondition");
         let program = object::xdp(&mut ebpf).expect("the kernel takes it");
-        let id = program.attach_to_if_index(device.index, XdpMode::Skb).expect("attached");
+        let id = program.attach(device.index, XdpMode::Skb).expect("attached");
         let link = FdLink::try_from(program.take_link(id).expect("just attached")).expect("a link");
         pins.pin(Hook::HeartbeatsXdp, &device, link).expect("pinned");
         assert!(!pins.restore().expect("all is there"));

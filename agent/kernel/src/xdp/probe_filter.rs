@@ -36,7 +36,7 @@ impl ProbeFilter {
         }
         let mut groups = HashMap::<_, u32, u32>::try_from(map.context("no map of probe ports")?)?;
         for (group, port) in ports {
-            groups.insert(u32::from(port), u32::from(group.raw()), 0)?;
+            groups.insert(&u32::from(port), &u32::from(group.raw()), 0)?;
         }
         let program = ebpf.program_mut(PROGRAM).with_context(|| format!("no program {PROGRAM}"))?;
         let program: &mut SocketFilter = program.try_into()?;

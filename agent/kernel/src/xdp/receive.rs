@@ -141,7 +141,7 @@ fn attach_new(
     pins: &mut Option<Pins>,
     diagnostics: &mut Vec<String>,
 ) -> Result<(), ProgramError> {
-    let id = program.attach_to_if_index(device.index, mode)?;
+    let id = program.attach(device.index, mode)?;
     let Some(pins) = pins else { return Ok(()) };
     let link = program.take_link(id)?;
     let pinned = FdLink::try_from(link)
@@ -149,7 +149,7 @@ fn attach_new(
         .and_then(|link| Ok(pins.pin(Hook::HeartbeatsXdp, device, link)?));
     if let Err(error) = pinned {
         diagnostics.push(format!("{}: the program cannot be pinned: {error:#}", device.name));
-        program.attach_to_if_index(device.index, mode)?;
+        program.attach(device.index, mode)?;
     }
     Ok(())
 }

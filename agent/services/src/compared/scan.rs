@@ -1,10 +1,9 @@
 //! Hashes the regular files at and below a path, within limits. Symbolic links are followed.
 
 use std::collections::BTreeMap;
-use std::fs::{Metadata, OpenOptions};
+use std::fs::OpenOptions;
 use std::io::{self, ErrorKind, Read as _};
 use std::os::unix::ffi::OsStrExt as _;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 use std::thread;
@@ -17,10 +16,13 @@ use agent_kernel::clock;
 use nix::libc::ELOOP;
 use sha2::{Digest as _, Sha256};
 use thiserror::Error;
-use walkdir::WalkDir;
+use walkdir::os::unix::MetadataExt as _;
+use walkdir::{Metadata, WalkDir};
 
 const ENTRIES_MAX: usize = 10_000;
 const MEBIBYTES_MAX: u64 = 64;
+/// Keeps a deep tree from using up the file descriptors. It does not limit the depth.
+const OPEN_DIRECTORIES_MAX: usize = 10;
 pub(super) const TIMEOUT: Duration = Duration::from_secs(10);
 /// The coarsest resolution of timestamps. A file that is younger may change again without a trace in them.
 const TIMESTAMP_RESOLUTION: Duration = Duration::from_secs(2);
@@ -94,7 +96,7 @@ fn scan(ComparedPath { path, excluded }: &ComparedPath, known: &Files) -> Result
     }
     let mut files = Files::new();
     let mut bytes_left = MEBIBYTES_MAX << 20;
-    let entries = WalkDir::new(path).follow_links(true).into_iter();
+    let entries = WalkDir::new(path).follow_links(true).max_open(OPEN_DIRECTORIES_MAX).into_iter();
     for (index, entry) in
         entries.filter_entry(|entry| !excluded.iter().any(|it| it == entry.path())).enumerate()
     {

@@ -433,7 +433,7 @@ fn group_yields_when_clients_wait_too_long() {
         world.services.yield_group(since, Some("refused".to_owned()), world.now);
         assert!(world.services.is_last_resort(world.now));
         let reason = world.services.services()[0].failure.as_ref().map(|(reason, _)| reason.as_str());
-        assert_eq!(reason, Some("refused").filter(|_| !is_stopped_externally));
+        assert_eq!(reason, (!is_stopped_externally).then_some("refused"));
         assert_eq!(world.ordered(ServicesCommand::Stop), Summary::Stopped);
         assert_eq!(
             world.services.is_last_resort(world.now),
@@ -593,7 +593,7 @@ fn foreign_use_of_a_disk_is_reported_and_nothing_is_killed() {
         }
         assert_eq!(actions, [Action::Stop; 2], "nothing is killed");
         assert_eq!(world.services.summary(world.now), Summary::Stuck);
-        assert_eq!(world.services.foreign_use(), Some("uses it").filter(|_| !has_run));
+        assert_eq!(world.services.foreign_use(), (!has_run).then_some("uses it"));
         world.now = world.now.after(SECOND * 10);
         world.settle();
         assert_eq!(

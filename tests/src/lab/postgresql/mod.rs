@@ -86,7 +86,7 @@ impl Databases {
 
     /// Starts a server on alpha. The others become its replicas after [`Databases::join`].
     pub fn single(settings: Settings, count: usize) -> Result<Self> {
-        let layer = |node| Some("databases").filter(|_| node < count);
+        let layer = |node| (node < count).then_some("databases");
         Self::single_on(Machines::boot_all([0, 1, 2].map(layer))?, settings, count)
     }
 

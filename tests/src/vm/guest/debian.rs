@@ -1,7 +1,6 @@
 //! Switches the root from the initramfs to a Debian disk. systemd becomes init there, and starts this program
 //! again as a unit.
 
-use std::convert::Infallible;
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
@@ -19,7 +18,7 @@ const NEW_ROOT: &str = "/root";
 const UNIT: &str = "[Unit]\nDescription=Runs commands from the host\n\
     [Service]\nExecStart=/usr/sbin/xbeat-vm-guest\n";
 
-pub(super) fn switch_root(disk: &str) -> Result<Infallible> {
+pub(super) fn switch_root(disk: &str) -> Result<!> {
     fs::create_dir_all(NEW_ROOT)?;
     mount(Some(disk), NEW_ROOT, Some("ext4"), MsFlags::empty(), None::<&str>)
         .with_context(|| format!("cannot mount {disk}"))?;

@@ -20,6 +20,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use aya::programs::{SchedClassifier, TcAttachType};
+use nix::net::if_::if_nametoindex;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::termios::{self, SetArg};
 use serde_json::{Value, json};
@@ -246,7 +247,8 @@ fn with_locked_memory<T>(work: impl FnOnce() -> Result<T>) -> Result<T> {
 fn classifier_hook(egress: bool) -> &'static str {
     let attach = if egress { TcAttachType::Egress } else { TcAttachType::Ingress };
     // The query fails on kernels without TCX, where clsact is the only alternative.
-    let programs = SchedClassifier::query_tcx(INTERFACE, attach).map_or(Vec::new(), |found| found.1);
+    let query = |index| SchedClassifier::query_tcx(index, attach).ok();
+    let programs = if_nametoindex(INTERFACE).ok().and_then(query).map_or(Vec::new(), |found| found.1);
     if programs.iter().any(|program| program.name().starts_with(b"xbeat_")) { "tcx" } else { "clsact" }
 }
 

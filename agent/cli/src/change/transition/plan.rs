@@ -239,7 +239,7 @@ impl<'a> Planner<'a> {
             return Err(Refusal::NoSuccessor { group: change.was.name.clone(), holder: holder.to_owned() });
         }
         if let Some(now) = change.now.filter(|_| !change.was.services.has_replicated_database()) {
-            let first = if is_kept { Some(holder).filter(|_| !change.leaves_holder()) } else { next };
+            let first = if is_kept { (!change.leaves_holder()).then_some(holder) } else { next };
             self.check_no_promotion(&now.name, first.filter(|_| is_kept || self.is_prepared))?;
         }
         let movement = change.now.and_then(|_| self.movement(change, next, plan.needs_move));

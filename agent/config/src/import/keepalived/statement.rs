@@ -323,7 +323,7 @@ impl Reader<'_> {
                 let end = text.find(|c| !is_name_char(c)).unwrap_or(text.len());
                 let (name, after) = text.split_at_checked(end)?;
                 let is_whole = after.is_empty() || after.starts_with([' ', '\t', ',', ')']);
-                (Some(name).filter(|_| is_whole)?, end)
+                (is_whole.then_some(name)?, end)
             }
         };
         let value = self.definitions.get(name)?;
@@ -425,7 +425,7 @@ impl Quote {
             Some(open) => open == c || opens && !open.is_ascii() && !c.is_ascii(),
         };
         if toggles {
-            self.open = Some(c).filter(|_| self.open.is_none());
+            self.open = self.open.is_none().then_some(c);
         }
         toggles
     }

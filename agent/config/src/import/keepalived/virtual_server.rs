@@ -56,7 +56,7 @@ impl VirtualServer {
     fn only_real_server(&self) -> Option<SocketAddr> {
         let [Some(real)] = self.real.as_slice() else { return None };
         let is_same_port = self.address.is_some_and(|address| address.port() == real.port());
-        Some(*real).filter(|_| is_same_port && self.is_tcp)
+        (is_same_port && self.is_tcp).then_some(*real)
     }
 
     /// Returns a TCP check, if the only real server is `node` itself.

@@ -43,7 +43,7 @@ impl DrainMessage {
 impl Content for DrainMessage {
     fn write(&self, frame: &mut Vec<u8>) {
         // Encoding into memory cannot fail.
-        frame.extend(postcard::to_allocvec(self).unwrap_or_default());
+        frame.extend(postcard::to_vec(self).unwrap_or_default());
     }
 }
 

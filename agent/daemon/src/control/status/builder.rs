@@ -277,7 +277,7 @@ impl StatusInputs<'_> {
             witness: known.is_some_and(|node| node.witness),
             incarnation: if own { self.snapshot.incarnation } else { view.incarnation },
             last_seen: if own { Some(Duration::ZERO) } else { view.valid_at.map(|at| self.now.since(at)) },
-            deadtime: Some(view.deadtime).filter(|_| view.incarnation != 0),
+            deadtime: (view.incarnation != 0).then_some(view.deadtime),
             links: shared.map(|shared| self.link_status(shared, &view)).collect(),
             joined: known.is_some_and(|node| node.joined),
             score: view.score,
