@@ -69,7 +69,7 @@ pub(crate) struct Args {
 pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
     if let (Some(folder), Some(url)) = (&args.repository, &args.url) {
         crate::setup::ensure(workspace, &[crate::setup::Need::Repositories])?;
-        let valid_days = args.valid_days.map(|days| days.to_string()).unwrap_or_default();
+        let valid_days = args.valid_days.map_or_default(|days| days.to_string());
         crate::signer::run("repository", folder, &[&[url.clone(), valid_days], &args.key[..]].concat())?;
         progress::found("repositories", &format!("{}, to be given out as {url}", folder.display()));
         return Ok(());

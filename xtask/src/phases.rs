@@ -55,7 +55,7 @@ impl Phases {
     pub(crate) fn print(&self) {
         eprintln!("\n{:<28} {:>7} {:>8}", "phase", "minutes", "CPU busy");
         for Phase { name, seconds, busy_percent } in &self.finished {
-            let busy = busy_percent.map(|percent| format!("{percent:.0} %")).unwrap_or_default();
+            let busy = busy_percent.map_or_default(|percent| format!("{percent:.0} %"));
             eprintln!("{name:<28} {:>7.1} {busy:>8}", seconds / 60.0);
         }
         eprintln!("{:<28} {:>7.1}", "total", self.minutes());

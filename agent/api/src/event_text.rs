@@ -79,7 +79,7 @@ impl Event {
             EventKind::Etcd { to, reason } => etcd_text(to) + &reason_suffix(reason),
             EventKind::Executor { to, reason } => executor_text(to, reason.as_deref()),
             EventKind::Maintenance { to, group, node, user } => {
-                let by = user.as_ref().map_or_else(String::new, |user| format!(" (by {user})"));
+                let by = user.as_ref().map_or_default(|user| format!(" (by {user})"));
                 maintenance_text(to, group.as_deref(), node.as_deref()) + &by
             }
             EventKind::ConnectionsEnded { group, node, count } => connections_ended_text(group, node, *count),
@@ -125,7 +125,7 @@ fn missing_clients_text(group: &str, count: u64) -> String {
 }
 
 fn reason_suffix(reason: &Option<String>) -> String {
-    reason.as_ref().map_or_else(String::new, |reason| format!(": {reason}"))
+    reason.as_ref().map_or_default(|reason| format!(": {reason}"))
 }
 
 fn split_brain_text(group: &str, node: &str, lasted_ms: u64) -> String {
@@ -147,8 +147,8 @@ fn interface_details_text(index: u32, receive_mode: Option<&str>, gate: Option<&
     if index == 0 {
         return String::new();
     }
-    let receive_mode = receive_mode.map_or_else(String::new, |mode| format!(", receive mode {mode}"));
-    let gate = gate.map_or_else(String::new, |gate| format!(", gate {gate}"));
+    let receive_mode = receive_mode.map_or_default(|mode| format!(", receive mode {mode}"));
+    let gate = gate.map_or_default(|gate| format!(", gate {gate}"));
     format!(" (index {index}{receive_mode}{gate})")
 }
 
@@ -191,7 +191,7 @@ fn group_text(
     holder: Option<&str>,
     epoch: Option<u64>,
 ) -> String {
-    let epoch = epoch.map_or_else(String::new, |epoch| format!(", epoch {epoch}"));
+    let epoch = epoch.map_or_default(|epoch| format!(", epoch {epoch}"));
     let holder = holder.map_or_else(|| "no holder".to_owned(), |holder| format!("held by {holder}{epoch}"));
     let here = match to {
         None => return format!("group {group}: {holder}"),
@@ -206,7 +206,7 @@ fn group_text(
 }
 
 fn address_change_text(to: &Word<AddressChange>, reason: &Option<String>, attempts: Option<u32>) -> String {
-    let attempt = attempts.map_or_else(String::new, |attempts| format!(" (attempt {attempts})"));
+    let attempt = attempts.map_or_default(|attempts| format!(" (attempt {attempts})"));
     format!("{}{}{attempt}", address_text(to), reason_suffix(reason))
 }
 
@@ -385,8 +385,8 @@ fn connection_text(to: &Word<ConnectionState>) -> &str {
 }
 
 fn maintenance_text(to: &Word<MaintenanceChange>, group: Option<&str>, node: Option<&str>) -> String {
-    let group = group.map_or_else(String::new, |group| format!("group {group} "));
-    let node = node.map_or_else(String::new, |node| format!(" for {node}"));
+    let group = group.map_or_default(|group| format!("group {group} "));
+    let node = node.map_or_default(|node| format!(" for {node}"));
     match to {
         Known(MaintenanceChange::On) => "maintenance is on: failover is suspended".to_owned(),
         Known(MaintenanceChange::Off) => "maintenance is off: failover is enabled again".to_owned(),
@@ -402,8 +402,8 @@ impl AgentEvent {
     fn to_text(&self) -> String {
         match self {
             Self::DuplicateNode { address, interface, .. } => {
-                let at = address.as_ref().map_or_else(String::new, |address| format!(" at {address}"));
-                let on = interface.as_ref().map_or_else(String::new, |interface| format!(" on {interface}"));
+                let at = address.as_ref().map_or_default(|address| format!(" at {address}"));
+                let on = interface.as_ref().map_or_default(|interface| format!(" on {interface}"));
                 format!(
                     "agent: another node uses this node's id{at}{on}: give each its own [[node]], or check for a clone of \
                      this machine"

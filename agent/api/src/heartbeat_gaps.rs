@@ -50,7 +50,7 @@ impl HeartbeatGap {
 
     /// Formats the gap as one line, without the time.
     pub fn to_text(&self) -> String {
-        let link = self.link.as_ref().map_or_else(String::new, |link| format!(" on {link}"));
+        let link = self.link.as_ref().map_or_default(|link| format!(" on {link}"));
         format!(
             "{} had a heartbeat gap{link} of {}: {}",
             self.node,

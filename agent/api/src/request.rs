@@ -297,7 +297,7 @@ impl Request {
             Self::Prepare(_) => "xbeat config prepare".to_owned(),
             Self::Commit => "xbeat config commit".to_owned(),
             Self::NodeAdd { name, id, addresses } => {
-                let id = id.map_or_else(String::new, |id| format!(" --id {id}"));
+                let id = id.map_or_default(|id| format!(" --id {id}"));
                 let addresses =
                     addresses.iter().map(|(link, address)| format!(" --address {link}={address}"));
                 format!("xbeat node add {name}{id}{}", addresses.collect::<String>())

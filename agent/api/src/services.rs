@@ -164,7 +164,7 @@ pub struct DeviceStatus {
 impl LastFailure {
     /// Describes when and why `subject` last failed.
     pub fn to_text(&self, subject: &str) -> String {
-        let why = self.failure.as_ref().map_or_else(String::new, |why| format!(": {why}"));
+        let why = self.failure.as_ref().map_or_default(|why| format!(": {why}"));
         format!("{subject} failed {}{why}", ago(self.failed))
     }
 }

@@ -225,7 +225,7 @@ fn verdict(found: &Findings, start: Option<Exit>, missing_count: usize) -> (Stri
 fn is_for_other_host(file: &Path, settings: &Settings) -> bool {
     let me = settings.node_name(settings.me);
     let is_this = |host: &str| host.split('.').next().is_some_and(|short| short.eq_ignore_ascii_case(me));
-    let host = ThisMachine::read().map(|machine| machine.host_name).unwrap_or_default();
+    let host = ThisMachine::read().map_or_default(|machine| machine.host_name);
     file != Path::new(CONFIG) && !is_this(&host) && !host.eq_ignore_ascii_case(me)
 }
 
@@ -474,7 +474,7 @@ fn group_line(settings: &Settings, group: &GroupSettings) -> String {
     let prefer: Vec<&str> = group.prefer.iter().map(|node| settings.node_name(*node)).collect();
     let failback = if group.auto_failback { "automatic failback" } else { "no automatic failback" };
     let addresses = if addresses.is_empty() { "no address".to_owned() } else { addresses.join(", ") };
-    let probe = group.probe_port.map(|port| format!("; probe port {port}")).unwrap_or_default();
-    let drain = group.drain.map(|time| format!("; drains for {}", show_duration(time))).unwrap_or_default();
+    let probe = group.probe_port.map_or_default(|port| format!("; probe port {port}"));
+    let drain = group.drain.map_or_default(|time| format!("; drains for {}", show_duration(time)));
     format!("{}: {addresses}{probe}; on {}; {failback}{drain}", group.name, prefer.join(", then "))
 }

@@ -7,6 +7,7 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "tests")]
 
+use std::assert_matches;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::fs::{self, Permissions};
@@ -418,8 +419,9 @@ fn nodes_with_databases_can_be_upgraded() {
     for release in releases_with("databases.toml") {
         let settings = release.settings("databases.toml");
         let kinds = settings.groups.iter().map(|group| &group.services.services[0].kind);
-        assert!(
-            matches!(*kinds.collect::<Vec<_>>(), [ServiceKind::Postgresql(_), ServiceKind::Redis(_)]),
+        assert_matches!(
+            *kinds.collect::<Vec<_>>(),
+            [ServiceKind::Postgresql(_), ServiceKind::Redis(_)],
             "{settings:?}"
         );
         release.resumable_handover("databases");
@@ -450,7 +452,7 @@ fn nodes_with_mariadb_can_be_upgraded() {
     for release in releases_with("mariadb.toml") {
         let settings = release.settings("mariadb.toml");
         let services = &settings.groups[0].services;
-        assert!(matches!(services.services[0].kind, ServiceKind::Mariadb(_)), "{services:?}");
+        assert_matches!(services.services[0].kind, ServiceKind::Mariadb(_), "{services:?}");
         release.resumable_handover("mariadb");
 
         let known: BTreeMap<String, GroupServices> =

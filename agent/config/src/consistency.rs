@@ -74,7 +74,7 @@ fn text(part: CommonSection, settings: &Settings) -> String {
         CommonSection::Timing => {
             let Timing { keepalive, deadtime, warntime, initdead, max_deadtime } = settings.timing;
             // Without the key, the text is that of the releases which lack it.
-            let backoff = max_deadtime.map_or_else(String::new, |longest| format!(" {longest:?}"));
+            let backoff = max_deadtime.map_or_default(|longest| format!(" {longest:?}"));
             format!(
                 "Timing {{ keepalive: {keepalive:?}, deadtime: {deadtime:?}, warntime: {warntime:?}, initdead: {initdead:?} }} {:?}{backoff}",
                 settings.reachtime

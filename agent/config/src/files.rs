@@ -157,7 +157,7 @@ pub fn create(path: &Path, text: &str, mode: u32) -> io::Result<()> {
 }
 
 fn create_with(path: &Path, mode: u32, text: impl FnOnce(&File) -> io::Result<String>) -> io::Result<()> {
-    if let Some(directory) = path.parent().filter(|directory| !directory.as_os_str().is_empty()) {
+    if let Some(directory) = path.parent().filter(|directory| !directory.is_empty()) {
         fs::create_dir_all(directory)?;
     }
     let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(path)?;
@@ -189,7 +189,7 @@ pub fn replace_with(
         Ok(()) | Err(_) => create_with(&temporary, mode, text)?,
     }
     fs::rename(&temporary, path)?;
-    let directory = path.parent().filter(|directory| !directory.as_os_str().is_empty());
+    let directory = path.parent().filter(|directory| !directory.is_empty());
     File::open(directory.unwrap_or(Path::new(".")))?.sync_all()
 }
 

@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 
+use std::assert_matches;
 use std::fs::TryLockError;
 use std::os::unix::fs::symlink;
 
@@ -83,7 +84,7 @@ fn a_lock_file_is_private_to_its_user() {
     let first = open_lock_file(&lock).unwrap();
     first.try_lock().unwrap();
     assert_eq!(mode(&lock), 0o600);
-    assert!(matches!(open_lock_file(&lock).unwrap().try_lock(), Err(TryLockError::WouldBlock)));
+    assert_matches!(open_lock_file(&lock).unwrap().try_lock(), Err(TryLockError::WouldBlock));
 
     // A world-readable file of an earlier release, which another user has locked.
     set_mode(&lock, 0o644);

@@ -401,7 +401,7 @@ impl LinkSettings {
             Medium::Serial(serial) => {
                 let device = serial.devices.get(me.index()).and_then(|lines| lines.first());
                 let shown = device.map_or_else(|| "none".to_owned(), |path| path.display().to_string());
-                format!("serial:{}", shown.strip_prefix("/dev/").unwrap_or(&shown))
+                format!("serial:{}", shown.trim_prefix("/dev/"))
             }
         }
     }

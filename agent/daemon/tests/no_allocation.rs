@@ -5,6 +5,7 @@
 
 mod common;
 
+use std::assert_matches;
 use std::sync::Arc;
 
 use agent_common::GroupId;
@@ -46,7 +47,7 @@ fn heartbeats_and_a_failover_allocate_nothing() {
     run_until(&mut [standby], |agents| agents.iter().all(|agent| agent.jobs.peek().is_some()));
     let takeover = allocations() - before;
     assert!(peer_states(standby).contains(&PeerState::Dead));
-    assert!(matches!(standby.jobs.take().map(|job| job.task), Some(Task::Acquire { .. })));
+    assert_matches!(standby.jobs.take().map(|job| job.task), Some(Task::Acquire { .. }));
     assert_eq!(standby.stats.overshoot.read().0.iter().sum::<u64>(), 1);
 
     let before = allocations();

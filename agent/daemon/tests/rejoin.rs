@@ -6,6 +6,7 @@
 
 mod common;
 
+use std::assert_matches;
 use std::sync::atomic::Ordering;
 
 use agent_common::Reject;
@@ -43,7 +44,7 @@ fn a_node_with_a_lower_incarnation_rejoins_with_a_higher_one() {
     // Whatever the old incarnation may have held is released before the new one decides anything.
     while again.jobs.take().is_some() {}
     again.rt.reinitialize(6).unwrap();
-    assert!(matches!(again.jobs.take().map(|job| job.task), Some(Task::Release { .. })));
+    assert_matches!(again.jobs.take().map(|job| job.task), Some(Task::Release { .. }));
 
     peer_states(&mut again);
     let before = (again.received(), beta.received());

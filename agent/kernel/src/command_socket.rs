@@ -80,9 +80,7 @@ impl CommandSocket {
 
     /// Binds under a temporary name, sets the mode, and then renames atomically.
     fn create(path: &Path, mode: u32) -> io::Result<UnixListener> {
-        if let Some(directory) =
-            path.parent().filter(|parent| !parent.as_os_str().is_empty() && !parent.exists())
-        {
+        if let Some(directory) = path.parent().filter(|parent| !parent.is_empty() && !parent.exists()) {
             fs::create_dir_all(directory)?;
             // Override the umask, so that only `mode` controls access.
             fs::set_permissions(directory, fs::Permissions::from_mode(0o755))?;
@@ -132,6 +130,8 @@ fn inode(path: &Path) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -140,7 +140,7 @@ mod tests {
         let path = dir.path().join("run/xbeat.sock");
         let first = CommandSocket::bind(&path, 0o600).unwrap();
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
-        assert!(matches!(CommandSocket::bind(&path, 0o600), Err(SocketError::InUse(_))));
+        assert_matches!(CommandSocket::bind(&path, 0o600), Err(SocketError::InUse(_)));
         assert!(is_listening(&path));
         drop(first);
         assert!(!path.exists());
@@ -171,7 +171,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("precious");
         fs::write(&path, "data").unwrap();
-        assert!(matches!(CommandSocket::bind(&path, 0o600), Err(SocketError::NotASocket(_))));
+        assert_matches!(CommandSocket::bind(&path, 0o600), Err(SocketError::NotASocket(_)));
         assert_eq!(fs::read_to_string(&path).unwrap(), "data");
     }
 }

@@ -220,7 +220,7 @@ where
         // could otherwise forge log entries.
         let message = agent_config::encoding::sanitize_lines(&message).replace('\n', "\n  ");
         let level = *event.metadata().level();
-        let prefix = || missing.as_ref().map_or_else(String::new, |missing| format!("{missing}; "));
+        let prefix = || missing.as_ref().map_or_default(|missing| format!("{missing}; "));
         match SINK.get().unwrap_or(&Sink::Stderr) {
             Sink::Stderr | Sink::File(_) => {
                 if let Some(missing) = &missing {

@@ -125,7 +125,7 @@ impl Competitor {
         let package = self.profile().package;
         let output =
             Command::new("dpkg-query").args(["-W", "-f", "${source:Upstream-Version}", package]).output();
-        output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default()
+        output.map_or_default(|output| String::from_utf8_lossy(&output.stdout).into_owned())
     }
 }
 

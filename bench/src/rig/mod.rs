@@ -323,7 +323,7 @@ impl Rig {
 
     /// Returns all role changes since the start, in order.
     pub fn role_changes(&self) -> Vec<RoleChange> {
-        let mut changes = self.pair.as_ref().map(Pair::role_changes).unwrap_or_default();
+        let mut changes = self.pair.as_ref().map_or_default(Pair::role_changes);
         for node in 0..2 {
             for (state, serves) in [("lost", false), ("held", true)] {
                 let times = self.event_times(node, &[("event", "lease"), ("to", state)]);

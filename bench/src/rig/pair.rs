@@ -115,7 +115,7 @@ impl Pair {
     }
 
     pub(super) fn processes(&self, node: usize) -> Vec<u32> {
-        self.daemons[node].as_ref().map(Daemon::processes).unwrap_or_default()
+        self.daemons[node].as_ref().map_or_default(Daemon::processes)
     }
 
     /// Returns the times at which `node` declared its peer dead. keepalived does not log that, so becoming

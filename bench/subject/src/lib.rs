@@ -225,6 +225,8 @@ fn config(nodes: u8) -> Option<Config> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::{Cluster, Unsteady, heartbeat, tick};
 
     #[test]
@@ -247,7 +249,7 @@ mod tests {
             cluster.beat();
             cluster.tick(tick);
         }
-        assert!(matches!(cluster.steady(), Err(Unsteady::Held { held: 0, .. })), "{:?}", cluster.steady());
+        assert_matches!(cluster.steady(), Err(Unsteady::Held { held: 0, .. }), "{:?}", cluster.steady());
         assert_eq!(Cluster::new(1).err(), Some(Unsteady::Nodes));
     }
 }

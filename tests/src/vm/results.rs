@@ -260,7 +260,7 @@ impl Table {
         for (check, label) in Check::ALL {
             let _ = write!(text, "\n| {label} |");
             for row in &self.kernels {
-                let _ = write!(text, " {} |", row.outcome(check).map_or_else(String::new, cell));
+                let _ = write!(text, " {} |", row.outcome(check).map_or_default(cell));
             }
         }
         text + "\n"

@@ -50,7 +50,7 @@ fn group(cluster: &Cluster, node: usize) -> Result<Value> {
 fn refusal(cluster: &Cluster, node: usize, arguments: &[&str]) -> Result<String> {
     let answer = cluster.agent(node)?.cli(&[&["drill", GROUP], arguments].concat());
     ensure!(answer.is_err(), "it was not refused: {answer:?}");
-    Ok(answer.err().map(|error| format!("{error:#}")).unwrap_or_default())
+    Ok(answer.err().map_or_default(|error| format!("{error:#}")))
 }
 
 /// Returns the last transition of the group away from `node`, as `observer` reports it.

@@ -79,8 +79,7 @@ impl Disks {
 impl Drop for Disks {
     fn drop(&mut self) {
         let list = Command::new("losetup").args(["--noheadings", "--output", "NAME,BACK-FILE"]).output();
-        let list =
-            list.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default();
+        let list = list.map_or_default(|output| String::from_utf8_lossy(&output.stdout).into_owned());
         let own = list.lines().filter(|line| line.contains(&Self::suffix()));
         for disk in own.filter_map(|line| line.split_whitespace().next()) {
             // A device that is still mounted is detached when its machine stops.

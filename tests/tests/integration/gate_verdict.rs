@@ -1,6 +1,7 @@
 //! Tests the gate's verdicts with `BPF_PROG_TEST_RUN`: both directions, every kind of packet that concerns a
 //! virtual IP, every reason for a closed gate, and the heartbeats that raise a minimum epoch.
 
+use std::assert_matches;
 use std::net::{Ipv4Addr, Ipv6Addr};
 
 use agent_common::maps::{Direction, GATE_ADDRESSES_MAX, Gate};
@@ -300,16 +301,16 @@ fn a_valid_holder_heartbeat_raises_the_minimum_epoch() {
 fn duplicates_replays_and_forgeries_do_not_raise_the_minimum_epoch() {
     let Some(mut gate) = guarded(XDP) else { return };
     let recorded = claiming(50, 500, PEER, Claim::HELD);
-    assert!(matches!(receive(&mut gate, &claiming(60, 10, PEER, Claim::HELD)), Outcome::Newest { .. }));
+    assert_matches!(receive(&mut gate, &claiming(60, 10, PEER, Claim::HELD)), Outcome::Newest { .. });
     assert_eq!(gate.min_epoch(GROUP).unwrap(), 10);
     assert_eq!(receive(&mut gate, &recorded), Outcome::Copy, "a reordered heartbeat only refreshes its link");
     let forged = resigned(frame(&claiming(61, 600, PEER, Claim::HELD), 0), |_| {});
     let mut forged = Packet::on(0, forged).bytes();
     let last = forged.len() - 1;
     forged[last] ^= 1;
-    assert!(matches!(gate.kernel.submit(&forged).unwrap(), Outcome::Rejected(_)));
+    assert_matches!(gate.kernel.submit(&forged).unwrap(), Outcome::Rejected(_));
     let earlier = Beat { incarnation: 4, ..claiming(99, 700, PEER, Claim::HELD) };
-    assert!(matches!(receive(&mut gate, &earlier), Outcome::Rejected(_)));
+    assert_matches!(receive(&mut gate, &earlier), Outcome::Rejected(_));
     assert_eq!(gate.min_epoch(GROUP).unwrap(), 10);
 }
 

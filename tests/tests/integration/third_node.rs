@@ -85,7 +85,7 @@ fn reload_in_order(
     keeps: Option<&str>,
 ) -> Result<()> {
     let majority = "policy = \"majority\"\n";
-    let kept = keeps.map_or_else(String::new, |tie_break| format!("tie_break = \"{tie_break}\"\n"));
+    let kept = keeps.map_or_default(|tie_break| format!("tie_break = \"{tie_break}\"\n"));
     for node in order {
         let Some(file) = files.get(node) else {
             cluster.start_agent(node)?;

@@ -1,6 +1,7 @@
 //! Tests the receive programs, XDP and TC classifier, with `BPF_PROG_TEST_RUN`: each packet must get its
 //! expected verdict, and the same validation in userspace must reach the same verdict and slots.
 
+use std::assert_matches;
 use std::{
     collections::BTreeMap,
     sync::atomic::{AtomicUsize, Ordering},
@@ -191,7 +192,7 @@ fn connection_sync_messages_reach_the_agent_unchanged() {
         odd.pop();
         for other in [message(2, cluster), message(23, cluster), message(3, *b"else"), odd] {
             let outcome = kernel.submit(&Packet::on(0, other).bytes()).unwrap();
-            assert!(matches!(outcome, Outcome::Rejected(reason) if reason.passes()), "{outcome:?}");
+            assert_matches!(outcome, Outcome::Rejected(reason) if reason.passes(), "{outcome:?}");
         }
         assert!(kernel.take_messages().unwrap().is_empty());
 
@@ -327,7 +328,7 @@ fn a_heartbeat_is_valid_once_our_incarnation_is_acknowledged() {
         let mut beat = beat(PEER, incarnation, seq);
         change(&mut beat);
         let outcome = pair.submit("frame", &Packet::on(0, frame(&beat, 0)).bytes());
-        assert!(matches!(outcome, Outcome::Newest { .. }));
+        assert_matches!(outcome, Outcome::Newest { .. });
         let slot = pair.kernel.slot(PEER).unwrap();
         assert!(slot.received_ns > 0);
         assert!(slot.alive_ns == 0 || slot.alive_ns == slot.received_ns);

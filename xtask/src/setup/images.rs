@@ -70,8 +70,7 @@ const INSTALL: &str = include_str!("services.sh");
 
 impl Image {
     pub(super) fn pending(&self, workspace: &Workspace) -> Option<String> {
-        let servers =
-            self.extra.map(|more| format!(", and servers from {}", more.origin)).unwrap_or_default();
+        let servers = self.extra.map_or_default(|more| format!(", and servers from {}", more.origin));
         (!self.is_current(workspace))
             .then(|| format!("in target/{}.img: {}{servers}", self.name, self.packages))
     }

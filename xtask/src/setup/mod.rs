@@ -165,7 +165,7 @@ impl Need {
 
     /// The name on the command line.
     pub(crate) fn name(self) -> String {
-        self.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
+        self.to_possible_value().map_or_default(|value| value.get_name().to_owned())
     }
 
     /// Finds or installs the item. Returns its program, image or directory.

@@ -55,6 +55,8 @@ fn case(node: Node<'_, '_>) -> Result<Case> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use test_support::SKIP_MARKER;
 
     use super::{Outcome, parse};
@@ -70,8 +72,7 @@ mod tests {
         let cases = parse(&format!("<testsuites><testsuite>{cases}</testsuite></testsuites>")).unwrap();
         assert_eq!((&cases[0].outcome, cases[0].seconds), (&Outcome::Passed, 1.5));
         assert_eq!(cases[1].outcome, Outcome::Skipped("not root".to_owned()));
-        assert!(
-            matches!(&cases[2].outcome, Outcome::Failed(output) if output.starts_with("test timeout") && output.contains("late"))
+        assert_matches!(&cases[2].outcome, Outcome::Failed(output) if output.starts_with("test timeout") && output.contains("late")
         );
     }
 }

@@ -264,7 +264,7 @@ impl Prepared {
         phases: &mut Phases,
     ) -> Result<Report> {
         let mut recorder =
-            tree.map(|tree| Recorder::new(tree, self.plan.seed, self.suites_by_test())).unwrap_or_default();
+            tree.map_or_default(|tree| Recorder::new(tree, self.plan.seed, self.suites_by_test()));
         let needs_dist = self.ready.iter().any(|suite| suite.needs.contains(&Prerequisite::Dist));
         let failed_commands = thread::scope(|scope| {
             // The static build ends with minutes on one CPU, and the commands of its tier do not depend on

@@ -85,7 +85,7 @@ pub(super) fn fill(template: &str, values: &Values<'_>) -> Sentence {
     for (token, rest) in tokens(template) {
         sentence = match token {
             // The field's text may already end with a full stop.
-            Token::Text(text) if sentence.ends_with('.') => sentence + text.strip_prefix('.').unwrap_or(text),
+            Token::Text(text) if sentence.ends_with('.') => sentence + text.trim_prefix('.'),
             Token::Text(text) => sentence + text,
             Token::Field(name) => sentence + values.text(name).unwrap_or_else(|| "?".into()),
             Token::Optional(part) if names(part).iter().all(|name| values.text(name).is_some()) => {

@@ -42,7 +42,7 @@ pub(super) fn table(settings: &Settings, loss: Loss) -> String {
     let mut rows: Vec<(String, f64)> = Vec::new();
     for (index, per_day) in &expected.alone {
         let link = u8::try_from(*index).ok().and_then(LinkId::new);
-        let name = link.map_or_else(String::new, |link| settings.link_name(link));
+        let name = link.map_or_default(|link| settings.link_name(link));
         rows.push((format!("one node declares another dead, with {name} alone"), *per_day));
     }
     rows.push(("the same with all links, for the worst pair".to_owned(), expected.pair));

@@ -111,10 +111,7 @@ pub(crate) fn check(text: &str, settings: &Settings) -> Findings {
     add(&[], settings.bgp.iter().flat_map(|bgp| &bgp.routers).filter_map(bgp::check_router).collect());
     add(&[], settings.bgp.iter().flat_map(|bgp| &bgp.routers).filter_map(bgp::check_next_hops).collect());
     for (index, link) in settings.links.iter().enumerate() {
-        add(
-            &[("link", index)],
-            link.network().map_or_else(Vec::new, |link| network::check_link(link, settings)),
-        );
+        add(&[("link", index)], link.network().map_or_default(|link| network::check_link(link, settings)));
     }
     for (group_index, group) in settings.groups.iter().enumerate() {
         if !group.prefer.contains(&me) {

@@ -41,7 +41,7 @@ pub(super) fn check(group: &str, database: &Postgresql, settings: &Settings) -> 
 
 fn describe_state(database: &Postgresql, examination: &Inspection) -> String {
     let directory = database.directory.display();
-    let unit = examination.commands.unit.as_ref().map_or_else(String::new, |unit| format!(" in {unit}"));
+    let unit = examination.commands.unit.as_ref().map_or_default(|unit| format!(" in {unit}"));
     match &examination.local {
         Some(Ok(LocalServer { version, is_replica, .. })) => {
             let role = if *is_replica { "a replica" } else { "a primary" };

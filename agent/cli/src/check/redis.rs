@@ -15,7 +15,7 @@ pub(super) fn check(database: &Redis, me: &str) -> Vec<Diagnostic> {
             return vec![missing("config", error.to_string(), help)];
         }
     };
-    let address = database.addresses.get(me).map(String::as_str).unwrap_or_default();
+    let address = database.addresses.get(me).map_or_default(String::as_str);
     let problem =
         conf.problem(database, address).map(|problem| Diagnostic::new(Kind::Warning, "config", &problem));
     let user = conf.guessed_user().map(|user| inferred_user_warning(&database.config, user));

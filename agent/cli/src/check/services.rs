@@ -106,7 +106,7 @@ pub(super) fn describe_hook(hook: &HookSettings, settings: &Settings) -> Line {
 }
 
 pub(super) fn describe_program(program: &ProgramSettings, settings: &Settings) -> Line {
-    let user = program.user.as_ref().map_or_else(String::new, |user| format!(" as {user}"));
+    let user = program.user.as_ref().map_or_default(|user| format!(" as {user}"));
     let failure = if program.failfast { "the machine reboots" } else { "it is restarted" };
     let only = only_on(program.nodes, settings);
     ("program", format!("{}{user}{only}; when it fails, {failure}", program.run.display()))

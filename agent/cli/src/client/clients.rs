@@ -78,7 +78,7 @@ fn table(group: &str, clients: &[ClientStatus]) -> String {
 }
 
 fn row(client: &ClientStatus) -> [String; 4] {
-    let before = client.interruption.map_or_else(String::new, |before| {
+    let before = client.interruption.map_or_default(|before| {
         let had =
             if before.connections == 0 { "short ones".to_owned() } else { before.connections.to_string() };
         format!("{had} until {}", before.at.strftime("%F %T UTC"))

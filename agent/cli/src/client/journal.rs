@@ -31,7 +31,7 @@ pub(super) fn last_lines(unit: &str) -> Vec<String> {
         .arg(format!("_SYSTEMD_UNIT={unit}"))
         .stdin(Stdio::null())
         .output();
-    let text = output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default();
+    let text = output.map_or_default(|output| String::from_utf8_lossy(&output.stdout).into_owned());
     let since = Timestamp::now() - AGE_MAX;
     newest_distinct(&last_run(&text, since)).into_iter().map(|line| format!("{unit}: {line}")).collect()
 }

@@ -198,7 +198,7 @@ fn write_transitions(status: &Status, out: &mut String) {
         }
     }
     for (groups, transition, time) in lines {
-        let lasted = transition.outage_text().map_or_else(String::new, |time| format!(" (outage {time})"));
+        let lasted = transition.outage_text().map_or_default(|time| format!(" (outage {time})"));
         let _ = writeln!(
             out,
             "{} {} {}{lasted}: {}",
@@ -233,7 +233,7 @@ pub(crate) fn served_by(status: &Status, group: &GroupStatus) -> String {
         (Served::MaybeUnreachable, Some(holder)) => return format!("{holder} (may be unreachable)"),
         (Served::Yes | Served::No, Some(holder)) => holder,
     };
-    let time = group.progress_time.map_or_else(String::new, |time| format!(" for {}", span(time)));
+    let time = group.progress_time.map_or_default(|time| format!(" for {}", span(time)));
     let connections = match group.connections {
         None | Some(0) => String::new(),
         Some(1) => " (1 connection)".to_owned(),
@@ -410,7 +410,7 @@ fn write_pings(status: &Status, out: &mut String) {
         return;
     }
     let target = |target: &TargetStatus| {
-        let rtt = target.rtt.map_or_else(String::new, |rtt| format!(" {} us", rtt.as_micros()));
+        let rtt = target.rtt.map_or_default(|rtt| format!(" {} us", rtt.as_micros()));
         format!("{} {}{rtt}", target.address, target.state)
     };
     let rows = status.pings.iter().map(|ping| {
@@ -489,7 +489,7 @@ fn write_agent(status: &Status, out: &mut String) {
 
 fn describe_link(link: &LinkStatus) -> String {
     let loss = if link.loss > 0.0 { format!(" {:.1} % lost", link.loss * 100.0) } else { String::new() };
-    let rtt = link.rtt.map_or_else(String::new, |rtt| format!(" {} us", rtt.as_micros()));
+    let rtt = link.rtt.map_or_default(|rtt| format!(" {} us", rtt.as_micros()));
     format!("{} {}{loss}{rtt}", link.link, link.state)
 }
 

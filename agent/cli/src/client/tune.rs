@@ -56,7 +56,7 @@ fn render(tuning: &Tuning) -> String {
     columns(["DEADTIME", "FALSE ALARMS", "FAILOVER DELAY", ""], rows, &mut out);
     out += "Clients also wait for the services to start.\n\n";
     let _ = writeln!(out, "{} You have {}.", describe_longest_gap(tuning), format_us(tuning.deadtime_us));
-    out + &advice(tuning) + &tuning.max_deadtime_us.map(backoff_advice).unwrap_or_default()
+    out + &advice(tuning) + &tuning.max_deadtime_us.map_or_default(backoff_advice)
 }
 
 fn backoff_advice(max_deadtime_us: u64) -> String {

@@ -49,7 +49,7 @@ fn character_device(path: &Path) -> Option<Metadata> {
 }
 
 fn file_name(path: &Path) -> String {
-    path.file_name().map_or_else(String::new, |name| name.to_string_lossy().into_owned())
+    path.file_name().map_or_default(|name| name.to_string_lossy().into_owned())
 }
 
 pub(super) fn watchdog(device: &Path, fences: bool) -> Watchdog {

@@ -164,8 +164,7 @@ fn also_answers_arp(interface: &machine::Interface, vip: &AddressSettings) -> bo
 fn foreign_tcx(name: &str) -> Vec<String> {
     let Ok(index) = if_nametoindex(name) else { return Vec::new() };
     // TCX does not exist before Linux 6.6.
-    let query =
-        |side| SchedClassifier::query_tcx(index, side).map_or_else(|_| Vec::new(), |(_, programs)| programs);
+    let query = |side| SchedClassifier::query_tcx(index, side).map_or_default(|(_, programs)| programs);
     let programs = [TcAttachType::Ingress, TcAttachType::Egress].into_iter().flat_map(query);
     let names = programs
         .map(|program| program.name_as_str().map_or_else(|| format!("id {}", program.id()), str::to_owned));
@@ -271,7 +270,7 @@ impl Interface {
             } else {
                 format!("a third-party XDP program: {program}")
             };
-            let how = mode.map_or_else(String::new, |mode| format!("; the agent receives by {mode}"));
+            let how = mode.map_or_default(|mode| format!("; the agent receives by {mode}"));
             return report.warn(
                 "xdp",
                 format!("{name} has {description}{how}"),
@@ -299,7 +298,7 @@ impl Interface {
                 "see its startup log for why it could not attach a program",
             ),
             Some((mode, reason)) => {
-                let why = reason.map_or_else(String::new, |reason| format!(" ({})", reason.text()));
+                let why = reason.map_or_default(|reason| format!(" ({})", reason.text()));
                 report.ok("xdp", format!("{name}: the agent receives by {mode}{why}{suggestion}"));
             }
             None if expected != ReceiveMode::Socket && facts.kernel.programs != Programs::Loaded => {

@@ -168,7 +168,7 @@ impl Clock {
 
 impl Scheduling {
     pub(super) fn evaluate(&self, configuration: &Configuration, report: &mut Report) {
-        let refused = |errno: Option<Errno>| errno.map_or_else(String::new, |errno| format!(" ({errno})"));
+        let refused = |errno: Option<Errno>| errno.map_or_default(|errno| format!(" ({errno})"));
         match self.outcome {
             _ if !configuration.realtime => {
                 let what = "realtime = false: the agent's threads are scheduled like any others, and late under load";

@@ -78,7 +78,7 @@ fn unit(name: &str) -> Option<String> {
 
 fn drbd() -> Vec<String> {
     let listed = program::capture_output_blocking("drbdadm", &["sh-resources"]);
-    let names = listed.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default();
+    let names = listed.map_or_default(|output| String::from_utf8_lossy(&output.stdout).into_owned());
     names.split_whitespace().map(str::to_owned).collect()
 }
 

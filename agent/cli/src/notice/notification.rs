@@ -263,9 +263,8 @@ fn render_text(update: &Update, status: &Status, time: Timestamp) -> String {
         );
     }
     for failover in &update.failovers {
-        let lasted = failover
-            .outage_text()
-            .map_or_else(String::new, |time| format!(". Clients were without it for {time}"));
+        let lasted =
+            failover.outage_text().map_or_default(|time| format!(". Clients were without it for {time}"));
         let _ = writeln!(text, "{}: {}{lasted}.", failover.at.strftime(TIME_FORMAT), failover.to_text());
     }
     if status.problems.is_empty() {

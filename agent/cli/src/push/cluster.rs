@@ -49,7 +49,7 @@ fn parse_host(text: &str) -> Result<(String, String), &'static str> {
 
 fn parse_directory(text: &str) -> Result<(String, String), &'static str> {
     let (node, path) = parse_host(text).map_err(|_| "write it as gamma=xbeat")?;
-    Ok((node, path.strip_prefix("~/").unwrap_or(&path).to_owned()))
+    Ok((node, path.trim_prefix("~/").to_owned()))
 }
 
 /// This node, and the configuration that is pushed.

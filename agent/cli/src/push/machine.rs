@@ -156,7 +156,7 @@ impl Machine {
 
     /// Returns an empty text if the file does not exist.
     fn read_text(&mut self, file: &str) -> Result<String, Failure> {
-        Ok(self.read(file)?.map(|bytes| encoding::decode(&bytes, encoding::INVALID_CHAR)).unwrap_or_default())
+        Ok(self.read(file)?.map_or_default(|bytes| encoding::decode(&bytes, encoding::INVALID_CHAR)))
     }
 
     /// Returns the node's current state with the planned files, or `None` if no agent runs.

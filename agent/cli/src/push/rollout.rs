@@ -182,7 +182,7 @@ fn outcome(plan: &GroupPlan, now: &GroupStatus, elapsed: Duration) -> String {
     let Some(holder) = &now.holder else { return "has no holder: see `xbeat status`".to_owned() };
     let transition = now.last_transition.as_ref().filter(|_| now.last_transition_time < Some(elapsed));
     let outage = transition.and_then(|transition| transition.outage_text());
-    let outage = outage.map(|time| format!(", after an outage of {time}")).unwrap_or_default();
+    let outage = outage.map_or_default(|time| format!(", after an outage of {time}"));
     let place = match &plan.holder {
         _ if !now.is_running() => return format!("is not served by {holder} yet: see `xbeat status`"),
         Some(before) if before != holder => format!("moved from {before} to {holder}"),

@@ -1,5 +1,6 @@
 //! Tests of the host cache: which nodes may join, and how the file is saved and loaded.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::path::Path;
 
@@ -124,7 +125,7 @@ fn the_file_round_trips_and_corruption_is_reported() {
     ] {
         std::fs::write(state_dir.join(FILE), text).unwrap();
         let error = load(&state_dir).unwrap_err();
-        assert!(matches!(error, HostsError::Damaged { .. }), "{error}");
+        assert_matches!(error, HostsError::Damaged { .. }, "{error}");
         assert!(error.to_string().contains(expected), "{error}");
     }
 }

@@ -1,5 +1,6 @@
 //! Tests that convert realistic heartbeat files, validate the result, and check heartbeat's parsing rules.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -383,7 +384,7 @@ fn three_nodes_decide_by_majority_and_share_their_serial_lines() {
 fn pacemaker_clusters_and_files_without_nodes_are_refused() {
     let refused = |text| Cluster::from_ha_cf(text, &mut diagnostics_for("ha.cf")).unwrap_err();
     for text in ["crm yes\nnode a b\n", "node a\npacemaker respawn\n", "totem {\nversion: 2\n}\n"] {
-        assert!(matches!(refused(text), ImportError::Pacemaker { .. }), "{text}");
+        assert_matches!(refused(text), ImportError::Pacemaker { .. }, "{text}");
     }
     assert_eq!(refused("keepalive 1\n"), ImportError::NoNode("ha.cf".to_owned()));
     read("crm off\nnode a b\n");

@@ -1,6 +1,7 @@
 //! Tests of the key file: which files are accepted, the errors for the others, and that no message reveals a
 //! secret.
 
+use std::assert_matches;
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::PathBuf;
@@ -65,9 +66,9 @@ fn two_keys_differ() {
 #[test]
 fn keygen_overwrites_nothing() {
     let KeyFile { path, .. } = &key_file_with("precious");
-    assert!(matches!(create(path, id(1)), Err(KeygenError::Exists { .. })));
+    assert_matches!(create(path, id(1)), Err(KeygenError::Exists { .. }));
     assert_eq!(fs::read_to_string(path).unwrap(), "precious");
-    assert!(matches!(add(path, None), Err(KeygenError::Present(_))));
+    assert_matches!(add(path, None), Err(KeygenError::Present(_)));
     assert_eq!(fs::read_to_string(path).unwrap(), "precious");
 }
 
@@ -87,7 +88,7 @@ fn adding_a_key_keeps_the_signing_key() {
     assert_eq!(add(path, None).unwrap(), id(1));
     assert_eq!(add(path, None).unwrap(), id(3));
     assert_eq!(add(path, Some(id(9))).unwrap(), id(9));
-    assert!(matches!(add(path, Some(id(9))), Err(KeygenError::IdTaken { id: 9 })));
+    assert_matches!(add(path, Some(id(9))), Err(KeygenError::IdTaken { id: 9 }));
     let after = load(path).unwrap();
     assert_eq!(after.sign_with, id(2));
     assert_eq!(after.states[2].inner, before.states[2].inner);
@@ -108,7 +109,7 @@ fn a_file_that_others_can_read_is_refused() {
     for mode in [0o640, 0o604, 0o660, 0o602, 0o601] {
         fs::set_permissions(path, Permissions::from_mode(mode)).unwrap();
         let error = load(path).unwrap_err();
-        assert!(matches!(error, KeyError::Exposed { .. }), "{mode:o}: {error}");
+        assert_matches!(error, KeyError::Exposed { .. }, "{mode:o}: {error}");
         assert!(error.to_string().contains("chmod 600"), "{error}");
     }
     fs::set_permissions(path, Permissions::from_mode(0o400)).unwrap();
@@ -118,10 +119,10 @@ fn a_file_that_others_can_read_is_refused() {
 #[test]
 fn special_files_are_refused_without_blocking() {
     let dir = tempfile::tempdir().unwrap();
-    assert!(matches!(load(dir.path()), Err(KeyError::NotAFile { .. })));
+    assert_matches!(load(dir.path()), Err(KeyError::NotAFile { .. }));
     let pipe = dir.path().join("pipe");
     nix::unistd::mkfifo(&pipe, nix::sys::stat::Mode::S_IRUSR | nix::sys::stat::Mode::S_IWUSR).unwrap();
-    assert!(matches!(load(&pipe), Err(KeyError::NotAFile { .. })));
+    assert_matches!(load(&pipe), Err(KeyError::NotAFile { .. }));
     let error = load(&dir.path().join("none")).unwrap_err();
     assert!(error.to_string().contains("xbeat keygen"), "{error}");
 }

@@ -1,5 +1,6 @@
 //! Tests the parsing of `[bgp]` and of routed virtual IPs.
 
+use std::assert_matches;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
 use std::time::Duration;
@@ -123,6 +124,6 @@ fn each_mistake_gets_one_error() {
     ] {
         let Err(ConfigErrors::Invalid(invalid)) = parse("f", &text, "alpha") else { panic!("{expected}") };
         let messages: Vec<&str> = invalid.errors.iter().map(|error| error.message.as_str()).collect();
-        assert!(matches!(messages[..], [only] if only.contains(expected)), "{expected}: {messages:?}");
+        assert_matches!(messages[..], [only] if only.contains(expected), "{expected}: {messages:?}");
     }
 }

@@ -207,7 +207,7 @@ impl Nodes {
     pub(super) fn settings(&self) -> Vec<NodeSettings> {
         let nodes = self.by_id(|id| self.get(id)).into_iter();
         let settings = nodes.map(|node| NodeSettings {
-            name: node.map_or_else(String::new, |node| node.name().to_owned()),
+            name: node.map_or_default(|node| node.name().to_owned()),
             witness: node.is_some_and(|node| node.witness),
             joined: node.is_none(),
         });

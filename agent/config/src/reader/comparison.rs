@@ -37,7 +37,7 @@ pub(super) fn paths(group: &Section<'_>) -> Vec<ComparedPath> {
 }
 
 fn absolute_paths(group: &Section<'_>, key: &str, example: &str) -> Vec<At<PathBuf>> {
-    let listed = group.strings(key, example).map(|list| list.value).unwrap_or_default();
+    let listed = group.strings(key, example).map_or_default(|list| list.value);
     let paths = listed.into_iter().map(|At { value: text, span }| {
         if let Err(reason) = value::absolute(text) {
             let help = format!("write absolute paths, as in {key} = {example}");

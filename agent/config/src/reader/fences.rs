@@ -57,7 +57,7 @@ fn fence(section: &Section<'_>, nodes: &Nodes, base: &Path) -> Option<FenceSetti
 fn parameters(section: &Section<'_>) -> BTreeMap<String, String> {
     let written = section.map("parameters", "{ ip = \"10.1.0.2\", username = \"fence\" }");
     let mut parameters = BTreeMap::new();
-    for (name, value) in written.as_ref().map(Section::scalars).unwrap_or_default() {
+    for (name, value) in written.as_ref().map_or_default(Section::scalars) {
         if name.value.contains(['=', '\n', '\0']) || value.value.contains(['\n', '\0']) {
             section.error(value.span, "a parameter must be one line without a NUL byte", "correct it");
         }

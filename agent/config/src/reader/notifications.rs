@@ -102,7 +102,7 @@ fn title(to: &Recipient) -> String {
         Recipient::Mail(address) => address.clone(),
         Recipient::WebHook { url, .. } => {
             let uri: Uri = url.parse().unwrap_or_default();
-            let port = uri.port_u16().map_or_else(String::new, |port| format!(":{port}"));
+            let port = uri.port_u16().map_or_default(|port| format!(":{port}"));
             format!("{}://{}{port}", uri.scheme_str().unwrap_or("http"), uri.host().unwrap_or_default())
         }
     }

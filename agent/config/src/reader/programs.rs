@@ -21,7 +21,7 @@ pub(super) fn hooks(root: &Section<'_>, nodes: &Nodes) -> Vec<HookSettings> {
 }
 
 fn hook(section: &Section<'_>, nodes: &Nodes) -> Option<HookSettings> {
-    let on = section.string_or_list("on", "\"group\", \"peer\"").map(|at| at.value).unwrap_or_default();
+    let on = section.string_or_list("on", "\"group\", \"peer\"").map_or_default(|at| at.value);
     let kinds = [&EVENT_KINDS[..], &[ROLE_EVENT]].concat();
     for kind in on.iter().filter(|kind| !kinds.contains(&kind.value)) {
         let message = format!("`on` in [[hook]]: there are no events of the kind \"{}\"", kind.value);

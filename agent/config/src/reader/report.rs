@@ -209,9 +209,7 @@ impl Diagnostic for Framed<'_> {
 /// Returns a hint if the value has a character that looks like another, or is invisible.
 fn lookalike_hint(value: &str) -> String {
     let found = value.chars().take_while(|c| *c != '\n').find_map(encoding::lookalike);
-    found.map_or_else(String::new, |lookalike| {
-        format!(" (there is {} in it: {})", lookalike.name, lookalike.remedy())
-    })
+    found.map_or_default(|lookalike| format!(" (there is {} in it: {})", lookalike.name, lookalike.remedy()))
 }
 
 /// Collects findings while a file is read.

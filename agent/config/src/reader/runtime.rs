@@ -83,7 +83,7 @@ pub(super) fn control(root: &Section<'_>, base: &Path) -> (PathBuf, Access) {
 }
 
 fn access_list(section: &Section<'_>, key: &str) -> Vec<String> {
-    let names = section.strings(key, "[\"alice\", \"%staff\"]").map_or_else(Vec::new, |list| list.value);
+    let names = section.strings(key, "[\"alice\", \"%staff\"]").map_or_default(|list| list.value);
     for name in &names {
         if name.value.trim_start_matches('%').is_empty() {
             let message = format!("`{key}` in [control] has an empty name");
@@ -206,10 +206,9 @@ pub(super) fn runtime(root: &Section<'_>, base: &Path) -> RuntimeSettings {
 }
 
 fn gate_exclude(section: &Section<'_>) -> Vec<String> {
-    let patterns =
-        section.strings("gate_exclude", "[\"veth*\", \"tap*\"]").map(|list| list.value).unwrap_or_default();
+    let patterns = section.strings("gate_exclude", "[\"veth*\", \"tap*\"]").map_or_default(|list| list.value);
     for pattern in &patterns {
-        let prefix = pattern.value.strip_suffix('*').unwrap_or(pattern.value);
+        let prefix = pattern.value.trim_suffix('*');
         if pattern.value.is_empty() || prefix.contains(['*', '?', '[']) {
             let message = format!("`gate_exclude` has \"{}\", which matches no interface", pattern.value);
             section.error(pattern.span.clone(), message, "write a name, or a prefix followed by *");

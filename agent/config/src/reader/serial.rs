@@ -189,8 +189,7 @@ pub(super) fn set_intervals(
                 show(deadtime)
             );
             let faster = BAUDS.iter().find(|baud| interval(load, serial, **baud) * 3 <= deadtime);
-            let faster =
-                faster.map_or_else(String::new, |baud| format!(", or baud = {baud} if the ports support it"));
+            let faster = faster.map_or_default(|baud| format!(", or baud = {baud} if the ports support it"));
             let help = format!("write deadtime = \"{}\" or more{faster}", show(link.value.keepalive * 3));
             findings.warn(link.span.clone(), message, help);
         }

@@ -163,8 +163,7 @@ fn service_kind(
             ServiceKind::Lsb { script: script(section, "service", "apache2", INIT_SCRIPTS)? }
         }
         ResourceType::Heartbeat => {
-            let written =
-                section.string_or_list("arguments", "\"r0\"").map(|at| at.value).unwrap_or_default();
+            let written = section.string_or_list("arguments", "\"r0\"").map_or_default(|at| at.value);
             let arguments = programs::arguments(section, &written);
             let script = script(section, "script", "drbddisk", HEARTBEAT_SCRIPTS)?;
             ServiceKind::Heartbeat { script, arguments }
@@ -264,7 +263,7 @@ fn times(section: &Section<'_>, kind: ResourceType) -> ServiceTimes {
 fn ocf(section: &Section<'_>) -> Option<OcfAgent> {
     let promotable = section.boolean("promotable").is_some_and(|at| at.value);
     let parameters = section.map("parameters", "{ configfile = \"/etc/apache2/apache2.conf\" }");
-    let parameters = parameters.as_ref().map(Section::scalars).unwrap_or_default();
+    let parameters = parameters.as_ref().map_or_default(Section::scalars);
     for (name, value) in &parameters {
         if !name.value.chars().all(|c| c.is_ascii_alphanumeric() || c == '_') {
             let message = format!("no OCF agent has a parameter `{}`", name.value);
@@ -275,7 +274,7 @@ fn ocf(section: &Section<'_>) -> Option<OcfAgent> {
         }
     }
     let written = section.line("agent", "heartbeat:apache")?;
-    let agent = written.value.strip_prefix("ocf:").unwrap_or(written.value);
+    let agent = written.value.trim_prefix("ocf:");
     let Some((provider, agent)) =
         agent.split_once(':').filter(|(provider, agent)| value::is_name(provider) && value::is_name(agent))
     else {
@@ -325,8 +324,7 @@ fn script(section: &Section<'_>, key: &str, example: &str, directory: &str) -> O
 }
 
 fn filesystem(section: &Section<'_>) -> Option<Filesystem> {
-    let optional =
-        |key, example| section.string(key, example).map_or_else(String::new, |at| at.value.to_owned());
+    let optional = |key, example| section.string(key, example).map_or_default(|at| at.value.to_owned());
     let fstype = optional("fstype", "ext4");
     let options = optional("options", "noatime");
     let device = section.line("device", "/dev/drbd0");

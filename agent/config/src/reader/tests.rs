@@ -1,5 +1,6 @@
 //! Tests of the configuration parser: each mistake gives exactly one error, with the right line and text.
 
+use std::assert_matches;
 use std::fmt::Write as _;
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -624,6 +625,6 @@ fn only_a_link_local_address_may_repeat_in_its_group_on_another_interface() {
         vip("fd00::1", on_a) + &vip("fd00::1", on_b),
     ] {
         let errors = read(&file(&vips)).unwrap_err();
-        assert!(matches!(&errors[..], [error] if error.message.contains("listed twice")), "{errors:#?}");
+        assert_matches!(&errors[..], [error] if error.message.contains("listed twice"), "{errors:#?}");
     }
 }

@@ -1,4 +1,5 @@
 //! Tests of the configuration that `xbeat init` generates, and of the token.
+use std::assert_matches;
 use std::net::Ipv4Addr;
 
 use agent_core::config::{Policy, TieBreak};
@@ -76,7 +77,7 @@ fn two_nodes_ping_the_gateway_and_get_one_warning() {
     assert_eq!(settings.key_file.to_str(), Some("/x/keys.toml"));
     assert_eq!(settings.links[0].network().unwrap().port, 7000);
     assert_eq!(settings.timing.deadtime.as_secs(), 1);
-    assert!(matches!(warnings.as_slice(), [only] if only.message.contains("both serve")), "{warnings:#?}");
+    assert_matches!(warnings.as_slice(), [only] if only.message.contains("both serve"), "{warnings:#?}");
 }
 
 #[test]

@@ -34,9 +34,7 @@ impl Writers {
         };
         Self {
             set,
-            confirmed_stopped: handover
-                .map(|handover| handover.confirmed_stopped)
-                .unwrap_or_default(),
+            confirmed_stopped: handover.map_or_default(|handover| handover.confirmed_stopped),
         }
     }
 

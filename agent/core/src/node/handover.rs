@@ -37,10 +37,7 @@ impl Node {
             held_off_until: promises.hold_off.until,
             score: cluster.score,
             slew: promises.slew,
-            tie_break: promises
-                .two_node
-                .map(|two_node| two_node.state)
-                .unwrap_or_default(),
+            tie_break: promises.two_node.map_or_default(|two_node| two_node.state),
             backoff_ends_at: promises.backoff.ends_at,
             sent: sent.collect(),
             groups: groups.map(|entry| entry.handover_state(cluster)).collect(),

@@ -34,9 +34,7 @@ struct PlannedHolder {
 impl Overrides {
     pub(super) fn new(handover: Option<&HandoverGroup>, group: GroupId, config: &Config) -> Self {
         let mut overrides = Self {
-            current: handover
-                .map(|handover| handover.operator_override)
-                .unwrap_or_default(),
+            current: handover.map_or_default(|handover| handover.operator_override),
             ..Self::default()
         };
         overrides.keep_standby(config.kept_standby.contains(group));

@@ -60,8 +60,8 @@ impl Promises {
             Start::Fresh => None,
             Start::Resumed(handover) => Some(handover),
         };
-        let slew = handover.map(|handover| handover.slew).unwrap_or_default();
-        let tie_break_state = handover.map(|handover| handover.tie_break).unwrap_or_default();
+        let slew = handover.map_or_default(|handover| handover.slew);
+        let tie_break_state = handover.map_or_default(|handover| handover.tie_break);
         let voters = Voters::new(config);
         let tie_break = match config.quorum.policy {
             Policy::TwoNode(tie_break) => Some(tie_break),

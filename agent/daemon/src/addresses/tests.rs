@@ -1,5 +1,6 @@
 //! Tests virtual IP management on a veth interface in a private network namespace.
 
+use std::assert_matches;
 use std::process::Command;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -78,12 +79,10 @@ impl Fixture {
         let jobs: Vec<Job> = self.manager.addresses.iter().map(job).collect();
         self.manager.run_jobs(&jobs);
         for result in self.outcomes() {
-            assert!(
-                matches!(
-                    result,
-                    AddressResult::Acquired { result: Ok(()), .. }
-                        | AddressResult::Released { result: Ok(()), .. }
-                ),
+            assert_matches!(
+                result,
+                AddressResult::Acquired { result: Ok(()), .. }
+                    | AddressResult::Released { result: Ok(()), .. },
                 "{result:?}"
             );
         }

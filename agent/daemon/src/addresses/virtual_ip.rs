@@ -132,7 +132,7 @@ impl VirtualIp {
         let Some(interface) = interface::look_up(&device).ok().flatten() else { return };
         let is_router = self.is_router(&device);
         let frames = |mac| gratuitous_arp::frames(self.settings.address, mac, is_router);
-        let frames = interface.mac.map(frames).unwrap_or_default();
+        let frames = interface.mac.map_or_default(frames);
         self.prepared =
             Some(InterfaceCache { device, index: interface.index, mac: interface.mac, is_router, frames });
     }

@@ -154,7 +154,7 @@ pub fn password_hashes(settings: &Settings) -> Result<Vec<Option<PasswordHash>>,
 /// Returns the routers whose sessions a reload with the `new` settings resets.
 pub fn changed_sessions(running: &Settings, view: &BgpView, new: &Settings) -> Vec<String> {
     let both = running.bgp.as_ref().zip(new.bgp.as_ref());
-    both.map(|(running, new)| router::changed(running, &view.passwords, new)).unwrap_or_default()
+    both.map_or_default(|(running, new)| router::changed(running, &view.passwords, new))
 }
 
 /// Returns the password files that differ from what the sessions use. A file that was already unusable at the

@@ -242,7 +242,7 @@ impl Session {
                 // The operator's reason for a shutdown (RFC 9003).
                 let text = decode_shutdown_communication(data)
                     .filter(|text| *code == NotificationCode::Cease && !text.is_empty());
-                let comment = text.map(|text| format!(", {text:?}")).unwrap_or_default();
+                let comment = text.map_or_default(|text| format!(", {text:?}"));
                 return Err(SessionError::Notified { code: *code, subcode: *subcode, comment });
             }
             (State::OpenSent, Message::Open(open)) => {

@@ -186,7 +186,7 @@ pub struct InterfaceView {
 impl InterfaceView {
     pub fn set_reception(&mut self, reception: Option<(ReceiveMode, ModeReason)>) {
         self.mode = reception.map(|(mode, _)| mode);
-        self.mode_reason = reception.map(|(_, reason)| reason).unwrap_or_default();
+        self.mode_reason = reception.map_or_default(|(_, reason)| reason);
     }
 }
 
@@ -255,7 +255,7 @@ pub struct DuplicateReport {
 
 impl DuplicateReport {
     pub fn location(&self, settings: &Settings) -> String {
-        let link = self.link.map(|link| format!(" on link {}", settings.link_name(link))).unwrap_or_default();
+        let link = self.link.map_or_default(|link| format!(" on link {}", settings.link_name(link)));
         match self.address {
             Some(address) => format!("at {address}{link}"),
             None if self.link.is_some() => format!("somewhere{link}"),

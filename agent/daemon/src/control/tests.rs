@@ -1,6 +1,7 @@
 //! Tests of the control thread. Each test simulates the realtime threads through their channels, and connects
 //! real clients.
 
+use std::assert_matches;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
@@ -280,7 +281,7 @@ fn signals_reload_restart_and_leave() {
     assert!(read_line(&mut follower).contains("events"));
 
     agent.signals.blocking_send(SignalAction::Reload).unwrap();
-    assert!(matches!(agent.next_command(), Command::Keys(ring) if ring.sign_with.raw() == 1));
+    assert_matches!(agent.next_command(), Command::Keys(ring) if ring.sign_with.raw() == 1);
     assert!(read_line(&mut follower).contains("\"reloaded\""));
 
     std::fs::write(&agent.settings.key_file, "sign_with = 9\n").unwrap();
@@ -300,7 +301,7 @@ fn signals_reload_restart_and_leave() {
     assert!(agent.commands.take().is_none(), "no restart was started");
 
     agent.signals.blocking_send(SignalAction::Leave).unwrap();
-    assert!(matches!(agent.next_command(), Command::Leave));
+    assert_matches!(agent.next_command(), Command::Leave);
     assert!(read_line(&mut follower).contains("\"leaving\""));
     assert!(!agent.thread.is_finished());
     agent.stop();

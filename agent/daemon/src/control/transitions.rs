@@ -245,6 +245,6 @@ impl TransitionHistory {
 
     /// Returns a group's counters since this process started.
     pub fn totals(&self, group: &str) -> Totals {
-        self.groups.get(group).map(|history| history.publisher.totals.clone()).unwrap_or_default()
+        self.groups.get(group).map_or_default(|history| history.publisher.totals.clone())
     }
 }

@@ -1,6 +1,7 @@
 //! Tests of the services thread against a fake executor. The tests control the clock, except where a real
 //! thread runs.
 
+use std::assert_matches;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::os::unix::fs::PermissionsExt as _;
@@ -224,7 +225,7 @@ fn the_cluster_state_is_sent_with_each_configuration_and_each_change() {
     others.mailbox.publish_context(&view);
     run_until_idle(&mut services, 1);
     let mut executor = FakeExecutor::accept(&listener);
-    assert!(matches!(executor.read(), Request::Configure(_)));
+    assert_matches!(executor.read(), Request::Configure(_));
     assert_eq!(executor.read(), cluster_state(&[], 0));
 
     view.nodes[1].state = PeerState::Dead;
@@ -236,11 +237,11 @@ fn the_cluster_state_is_sent_with_each_configuration_and_each_change() {
     others.mailbox.post_command(self::web(), 4, ServicesCommand::Run);
     run_until_idle(&mut services, 1);
     assert_eq!(executor.read(), cluster_state(&["beta"], 3));
-    assert!(matches!(executor.read(), Request::Command { .. }), "an unchanged state is not sent again");
+    assert_matches!(executor.read(), Request::Command { .. }, "an unchanged state is not sent again");
 
     assert!(others.requests.send(ExecutorRequest::Maintenance(true)).is_ok());
     run_until_idle(&mut services, 1);
-    assert!(matches!(executor.read(), Request::Configure(_)));
+    assert_matches!(executor.read(), Request::Configure(_));
     assert_eq!(executor.read(), cluster_state(&["beta"], 3));
 
     drop((executor, listener));
@@ -252,7 +253,7 @@ fn the_cluster_state_is_sent_with_each_configuration_and_each_change() {
     let listener = UnixListener::bind(settings.executor_socket()).unwrap();
     run_until_idle(&mut services, 3);
     let mut executor = FakeExecutor::accept(&listener);
-    assert!(matches!(executor.read(), Request::Configure(_)));
+    assert_matches!(executor.read(), Request::Configure(_));
     assert_eq!(executor.read(), cluster_state(&[], 3));
 }
 
@@ -271,7 +272,7 @@ fn a_fence_request_is_cancelled_and_its_duration_is_forwarded() {
     others.mailbox.request_fence(beta);
     run_until_idle(&mut services, 1);
     let mut executor = FakeExecutor::accept(&listener);
-    assert!(matches!(executor.read(), Request::Configure(_)));
+    assert_matches!(executor.read(), Request::Configure(_));
     assert_eq!(executor.read(), Request::Fence { node: node.clone(), number: 1 });
 
     others.mailbox.cancel_fence(beta);
@@ -460,8 +461,8 @@ fn reports_survive_an_executor_restart_but_expire_if_it_stays_down() {
     assert!(services.view.unreachable_reason.is_some());
     run_until_idle(&mut services, 3);
     let mut executor = FakeExecutor::accept(&listener);
-    assert!(matches!(executor.read(), Request::Configure(_)));
-    assert!(matches!(executor.read(), Request::Command { number: 4, .. }), "the command is sent again");
+    assert_matches!(executor.read(), Request::Configure(_));
+    assert_matches!(executor.read(), Request::Command { number: 4, .. }, "the command is sent again");
     executor.report(&Report::Group(Box::new(running)));
     run_until_idle(&mut services, 14);
     assert_eq!(others.reported(), last_report, "it is back");
@@ -581,7 +582,7 @@ fn requests_wait_for_the_executor_and_are_answered_once_it_has_them() {
     let listener = UnixListener::bind(settings.executor_socket()).unwrap();
     run_until_idle(&mut services, 2);
     let mut executor = FakeExecutor::accept(&listener);
-    assert!(matches!(executor.read(), Request::Configure(_)));
+    assert_matches!(executor.read(), Request::Configure(_));
     assert_eq!(executor.read(), expected);
     assert_eq!(executor.read(), Request::Cleanup { group: "web".to_owned() });
     assert_eq!(answers.recv().unwrap(), Ok(()));

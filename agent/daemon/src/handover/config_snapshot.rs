@@ -235,7 +235,7 @@ fn path(medium: &Medium, settings: &Settings) -> String {
             let to = match &network.cast {
                 Cast::Unicast { .. } => {
                     let own = network.cast.address_of(settings.me);
-                    own.map_or_else(String::new, |own| own.to_string())
+                    own.map_or_default(|own| own.to_string())
                 }
                 Cast::Broadcast => "broadcast".to_owned(),
                 Cast::Multicast { group, .. } => group.to_string(),

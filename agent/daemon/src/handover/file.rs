@@ -61,7 +61,7 @@ struct ConsumedMarker {
 
 /// Returns the kernel's boot id, or an empty string if it is unavailable.
 pub fn boot_id() -> String {
-    fs::read_to_string(BOOT_ID).map(|text| text.trim().to_owned()).unwrap_or_default()
+    fs::read_to_string(BOOT_ID).map_or_default(|text| text.trim().to_owned())
 }
 
 /// Writes the state. If this fails, an older file is still not used, because heartbeats were sent after it.

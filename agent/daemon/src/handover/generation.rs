@@ -166,6 +166,8 @@ fn write(state_dir: &Path, number: u64) -> Result<(), GenerationError> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use std::fs;
 
@@ -188,7 +190,7 @@ mod tests {
         raise_to(dir.path(), 7).unwrap();
         assert_eq!(increment(dir.path()).unwrap(), 502);
         fs::write(dir.path().join(FILE), "damaged").unwrap();
-        assert!(matches!(raise_to(dir.path(), 503), Err(GenerationError::Damaged(_))));
+        assert_matches!(raise_to(dir.path(), 503), Err(GenerationError::Damaged(_)));
     }
 
     #[test]
@@ -215,12 +217,12 @@ mod tests {
         ] {
             fs::write(&path, content).unwrap();
             let error = increment(dir.path()).unwrap_err();
-            assert!(matches!(error, GenerationError::Damaged(_)), "{content:?} gave {error}");
-            assert!(matches!(can_increment(dir.path()), Err(GenerationError::Damaged(_))), "{content:?}");
+            assert_matches!(error, GenerationError::Damaged(_), "{content:?} gave {error}");
+            assert_matches!(can_increment(dir.path()), Err(GenerationError::Damaged(_)), "{content:?}");
             assert_eq!(fs::read_to_string(&path).unwrap(), content);
         }
         fs::write(&path, [0xff, 0xfe, b'\n']).unwrap();
-        assert!(matches!(increment(dir.path()), Err(GenerationError::Damaged(_))));
+        assert_matches!(increment(dir.path()), Err(GenerationError::Damaged(_)));
     }
 
     #[test]
@@ -252,6 +254,6 @@ mod tests {
     #[test]
     fn time_based_incarnation_fails_if_the_clock_is_not_set() {
         assert_eq!(from_time(1_800_000_000_123).unwrap(), 1_800_000_000_123);
-        assert!(matches!(from_time(1_000), Err(GenerationError::ClockNotSet)));
+        assert_matches!(from_time(1_000), Err(GenerationError::ClockNotSet));
     }
 }

@@ -3,6 +3,7 @@
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 
+use std::assert_matches;
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
@@ -91,7 +92,7 @@ fn handover(settings: &Settings) -> Handover {
 fn stored_state_is_private_and_consumed_once() {
     let dir = tempfile::tempdir().unwrap();
     let settings = settings(dir.path());
-    assert!(matches!(take(&settings, Some(5)), Err(ResumeError::Nothing)));
+    assert_matches!(take(&settings, Some(5)), Err(ResumeError::Nothing));
     let stored = handover(&settings);
     store(dir.path(), &stored).unwrap();
     let path = dir.path().join("carried");
@@ -103,12 +104,12 @@ fn stored_state_is_private_and_consumed_once() {
 
     // A restored copy is stale, and so is a state from an earlier pause.
     fs::write(&path, content).unwrap();
-    assert!(matches!(take(&settings, Some(5)), Err(ResumeError::Stale)));
+    assert_matches!(take(&settings, Some(5)), Err(ResumeError::Stale));
     assert!(!path.exists(), "the state can be consumed only once");
     let mut earlier = handover(&settings);
     earlier.state.seq -= 1;
     store(dir.path(), &earlier).unwrap();
-    assert!(matches!(take(&settings, Some(5)), Err(ResumeError::Stale)));
+    assert_matches!(take(&settings, Some(5)), Err(ResumeError::Stale));
     let mut later = handover(&settings);
     later.state.seq += 1;
     store(dir.path(), &later).unwrap();
@@ -121,14 +122,11 @@ fn later_incarnation_makes_the_state_stale() {
     let settings = settings(dir.path());
     store(dir.path(), &handover(&settings)).unwrap();
     fs::write(dir.path().join("generation"), "8\n").unwrap();
-    assert!(matches!(take(&settings, Some(5)), Err(ResumeError::Stale)));
+    assert_matches!(take(&settings, Some(5)), Err(ResumeError::Stale));
     fs::remove_file(dir.path().join("generation")).unwrap();
     store(dir.path(), &handover(&settings)).unwrap();
     mark_fresh_start(dir.path(), 8);
-    assert!(
-        matches!(take(&settings, Some(5)), Err(ResumeError::Stale)),
-        "also where no generation is stored"
-    );
+    assert_matches!(take(&settings, Some(5)), Err(ResumeError::Stale), "also where no generation is stored");
 }
 
 /// Stores a modified state, and returns why it is rejected.
@@ -144,30 +142,30 @@ fn damaged_or_foreign_state_is_rejected_and_deleted() {
     let dir = tempfile::tempdir().unwrap();
     let settings = settings(dir.path());
     let path = dir.path().join("carried");
-    assert!(matches!(rejection(&settings, |state| state.format += 1), ResumeError::Format(5)));
-    assert!(matches!(rejection(&settings, |state| state.boot = "another".to_owned()), ResumeError::Boot));
-    assert!(matches!(rejection(&settings, |state| state.gate = Some(6)), ResumeError::Maps));
+    assert_matches!(rejection(&settings, |state| state.format += 1), ResumeError::Format(5));
+    assert_matches!(rejection(&settings, |state| state.boot = "another".to_owned()), ResumeError::Boot);
+    assert_matches!(rejection(&settings, |state| state.gate = Some(6)), ResumeError::Maps);
     let first_release = rejection(&settings, |state| {
         state.gate = None;
         state.layout = Some(6);
     });
-    assert!(matches!(first_release, ResumeError::Maps), "the first release's");
+    assert_matches!(first_release, ResumeError::Maps, "the first release's");
     let other = parsed(&CONFIG.replace("name = \"web\"\nnode", "name = \"mail\"\nnode"));
-    assert!(matches!(
+    assert_matches!(
         rejection(&settings, |state| state.config = ConfigSnapshot::from_settings(&other)),
         ResumeError::Changed(_)
-    ));
+    );
     store(dir.path(), &handover(&settings)).unwrap();
     let whole = fs::read_to_string(&path).unwrap();
     for length in [0, 1, 64, 65, 66, whole.len() / 2, whole.len() - 1] {
         fs::write(&path, &whole[..length]).unwrap();
-        assert!(matches!(take(&settings, Some(5)), Err(ResumeError::Damaged(_))), "{length} bytes");
+        assert_matches!(take(&settings, Some(5)), Err(ResumeError::Damaged(_)), "{length} bytes");
         assert!(!path.exists());
     }
     fs::write(&path, whole.replace("\"seq\":1000", "\"seq\":1001")).unwrap();
-    assert!(matches!(take(&settings, Some(5)), Err(ResumeError::Damaged(_))));
+    assert_matches!(take(&settings, Some(5)), Err(ResumeError::Damaged(_)));
     fs::write(&path, [0xff; 100]).unwrap();
-    assert!(matches!(take(&settings, Some(5)), Err(ResumeError::Damaged(_))));
+    assert_matches!(take(&settings, Some(5)), Err(ResumeError::Damaged(_)));
     fs::write(&path, &whole).unwrap();
     assert!(take(&settings, Some(5)).is_ok(), "positive control");
 }
@@ -177,7 +175,7 @@ fn state_with_another_gate_layout_is_rejected() {
     let dir = tempfile::tempdir().unwrap();
     let settings = settings(dir.path());
     store(dir.path(), &handover(&settings)).unwrap();
-    assert!(matches!(take(&settings, None), Err(ResumeError::Maps)));
+    assert_matches!(take(&settings, None), Err(ResumeError::Maps));
     assert!(check_state_version(&state_version(None)).is_ok());
     assert!(
         check_state_version("4-8b841583babbde73").is_ok(),
@@ -313,7 +311,7 @@ fn next_process_maps_each_saved_state_to_its_group() {
     stored.state.seq += 1;
     stored.config.groups[0].exclusive = true;
     store(dir.path(), &stored).unwrap();
-    assert!(matches!(take(&without, Some(5)), Err(ResumeError::Changed(_))));
+    assert_matches!(take(&without, Some(5)), Err(ResumeError::Changed(_)));
 }
 
 #[test]
@@ -334,7 +332,7 @@ fn only_the_holder_loses_a_changed_address() {
     for (from, to) in [("10.0.0.100/24", "10.0.0.110/24"), ("10.0.0.101/24", "10.0.0.101/25")] {
         let now = ConfigSnapshot::from_settings(&parsed(&CONFIG.replace(from, to)));
         let lost = config_changes::lost_addresses(&was, &now, |group| group == 0);
-        assert!(matches!(&lost[..], [only] if only.starts_with(from)), "{lost:?}");
+        assert_matches!(&lost[..], [only] if only.starts_with(from), "{lost:?}");
         assert!(config_changes::lost_addresses(&was, &now, |_| false).is_empty());
     }
 }

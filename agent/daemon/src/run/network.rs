@@ -174,7 +174,7 @@ fn find_interfaces(settings: &Settings, gate: &GateLifecycle) -> Result<Vec<Moni
         let device = gate.devices().get(name).map(|device| device.index);
         let index = arrivals.first().map(|arrival| arrival.index).or(device).unwrap_or(0);
         let mac = found.as_ref().and_then(|found| found.mac);
-        let device = found.as_ref().map(|found| found.name.clone()).unwrap_or_default();
+        let device = found.as_ref().map_or_default(|found| found.name.clone());
         let is_set_down = found.as_ref().is_some_and(setup::is_admin_down);
         let has_carrier = found.is_some_and(|found| found.is_running && found.index == index);
         let view =

@@ -279,7 +279,7 @@ mod tests {
 
     fn filters(side: &str) -> String {
         let output = std::process::Command::new("tc").args(["filter", "show", "dev", "lo", side]).output();
-        output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default()
+        output.map_or_default(|output| String::from_utf8_lossy(&output.stdout).into_owned())
     }
 
     /// Tests the path for kernels before 6.6, in a private network namespace.

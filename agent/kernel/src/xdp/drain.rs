@@ -87,8 +87,7 @@ pub struct DrainPaths {
 impl DrainPaths {
     /// Sets the interface of a virtual IP that this node drains, and zeroes its probe counts.
     pub fn set_local(&mut self, vip: IpAddr, ifindex: u32, own: Option<IpAddr>) -> Result<(), MapError> {
-        let path =
-            LocalPath { ifindex, own: own.map(Address::from).unwrap_or_default(), probes: [0; MAX_NODES] };
+        let path = LocalPath { ifindex, own: own.map_or_default(Address::from), probes: [0; MAX_NODES] };
         self.local.insert(&Address::from(vip), &path, 0)
     }
 

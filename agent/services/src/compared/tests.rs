@@ -1,5 +1,6 @@
 #![allow(clippy::unwrap_used, reason = "tests")]
 
+use std::assert_matches;
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::Path;
@@ -52,7 +53,7 @@ fn what_cannot_be_read_has_a_reason() {
     fs::File::create(&large).unwrap().set_len((64 << 20) + 1).unwrap();
     fs::create_dir(&many).unwrap();
     (0..10_000).for_each(|number| fs::write(many.join(number.to_string()), "").unwrap());
-    assert!(matches!(content(&many, &[]), Content::Hash(_)));
+    assert_matches!(content(&many, &[]), Content::Hash(_));
     fs::write(many.join("more"), "").unwrap();
     for (path, reason) in [
         (fifo, "it is neither a regular file nor a directory"),

@@ -51,7 +51,7 @@ impl Directives {
             (ServicesCommand::Run, Promotion::Unwanted) => Goal::Idle,
             (ServicesCommand::Stop | ServicesCommand::Kill, _) => Goal::Replica,
         };
-        let node = self.cluster.as_ref().map(|(node, _)| node.clone()).unwrap_or_default();
+        let node = self.cluster.as_ref().map_or_default(|(node, _)| node.clone());
         let nodes = self.settings.addresses().into_iter().flat_map(BTreeMap::keys);
         DesiredState {
             goal,
@@ -89,7 +89,7 @@ impl Directives {
         };
         Context {
             settings,
-            group: view.map(|view| view.group.clone()).unwrap_or_default(),
+            group: view.map_or_default(|view| view.group.clone()),
             key_file: view.and_then(|view| view.key_file.clone()),
             expected_upstream: desired.expected_upstream().cloned(),
             assumed_role,

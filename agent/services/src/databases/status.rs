@@ -165,7 +165,7 @@ impl Reporter<'_> {
 
     fn describe(&self, position: Option<&Position>) -> String {
         let format = self.inputs.description.format_position;
-        format.zip(position).map(|(format, position)| format(position)).unwrap_or_default()
+        format.zip(position).map_or_default(|(format, position)| format(position))
     }
 
     fn is_unwritable(&self) -> bool {

@@ -617,7 +617,7 @@ impl Group {
             return None;
         }
         let state = self.sequence.summary(now);
-        let database = self.databases().next().map(Database::status).unwrap_or_default();
+        let database = self.databases().next().map_or_default(Database::status);
         let has_failed = state != ServicesState::Running && self.sequence.is_last_resort(now);
         let counts_as_failed = has_failed && !database.ignores_failures;
         let precheck = self.precheck.as_ref().filter(|_| state == ServicesState::Stopped);
@@ -652,7 +652,7 @@ impl Group {
             watermark: database.watermark,
             database_items: database.items,
             unproven_checks: self.checks.unproven().map(str::to_owned).collect(),
-            listeners: self.listeners.as_ref().map(Listeners::found).unwrap_or_default(),
+            listeners: self.listeners.as_ref().map_or_default(Listeners::found),
             ..GroupReport::default()
         };
         if let Some(unknown) = &self.unknown {

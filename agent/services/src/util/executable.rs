@@ -64,7 +64,7 @@ mod tests {
             fs::set_permissions(&program, fs::Permissions::from_mode(mode)).unwrap();
             let problem = inspect(&program);
             assert_eq!(problem.as_ref().map(Problem::code), code, "{text:?}");
-            for command in problem.map(|problem| problem.remedy()).unwrap_or_default().commands() {
+            for command in problem.map_or_default(|problem| problem.remedy()).commands() {
                 assert!(
                     command.line.ends_with("/my program'"),
                     "a shell would take it for two files: {command:?}"

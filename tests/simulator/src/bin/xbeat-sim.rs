@@ -137,7 +137,7 @@ fn save_shrunk(script: &Script, options: RunOptions, name: &str) -> Result<()> {
     let shrinker = Shrinker::new(script, options).context(reason)?;
     let script = shrinker.shrink();
     let violation = (0..TAKES).find_map(|take| run(&script.take(take), options).violation);
-    let text = format!("# {}\n{script}", violation.as_ref().map(describe).unwrap_or_default());
+    let text = format!("# {}\n{script}", violation.as_ref().map_or_default(describe));
     let path = Path::new(FAILURES).join(name).with_extension("txt");
     fs::create_dir_all(FAILURES)
         .and_then(|()| fs::write(&path, &text))

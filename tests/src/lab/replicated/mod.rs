@@ -253,7 +253,7 @@ impl Pair {
 
     /// Returns a node's status, or null while the node is off or its agent does not answer.
     pub fn status(&self, node: usize) -> Value {
-        self.machines.get(node).map(super::systemd::Systemd::status).unwrap_or_default()
+        self.machines.get(node).map_or_default(super::systemd::Systemd::status)
     }
 
     /// Returns whether a node's status lists a problem with this code.

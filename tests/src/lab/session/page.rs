@@ -211,6 +211,8 @@ fn is_incomplete(command: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -229,7 +231,7 @@ mod tests {
         let block = "```console\nalpha# ls\n```\n";
         let page =
             ["", "<!-- lab cluster -->\n", "<!-- lab skip -->\n", "<!-- lab end -->\n", ""].join(block);
-        assert!(matches!(steps(&page)?[..], [Step::Start { has_cluster: true, .. }, Step::Block(_)]));
+        assert_matches!(steps(&page)?[..], [Step::Start { has_cluster: true, .. }, Step::Block(_)]);
         for wrong in ["<!-- lab ready -->", "<!-- lab cluster -->\n```console\n# ls\n```", "<!-- lab x -->"] {
             assert!(steps(wrong).is_err(), "{wrong}");
         }

@@ -91,7 +91,7 @@ impl Terminal {
         if let Err(error) = self.master.read_to_end(&mut self.received) {
             // EIO means that no process has the other end open.
             let is_drained = error.kind() == ErrorKind::WouldBlock || error.raw_os_error() == Some(libc::EIO);
-            is_drained.then_some(()).ok_or(error)?;
+            is_drained.ok_or(error)?;
         }
         let unanswered = String::from_utf8_lossy(&self.received[self.answered..]);
         let last_line = unanswered.lines().last().unwrap_or_default();

@@ -156,7 +156,7 @@ impl GroupChange<'_> {
         let before = self.was.services.on(self.old.me);
         let is_switched_over = self.leaves_holder() && !self.is_renamed();
         let is_stopped_first = is_switched_over || self.ends_exclusion();
-        let after = self.now.map(|now| now.services.on(self.new.me)).unwrap_or_default();
+        let after = self.now.map_or_default(|now| now.services.on(self.new.me));
         // The executor does not know of a rename, and sees a group that is removed.
         let seen = if self.is_renamed() { GroupServices::default() } else { after.clone() };
         let mut effects = Vec::new();

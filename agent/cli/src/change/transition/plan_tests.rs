@@ -1,5 +1,6 @@
 //! Tests the plan on generated pairs of files, against a model of them and against the agent's own guards.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
@@ -348,7 +349,7 @@ fn initdead_changes_only_with_all_nodes_on_this_release() {
     statuses[1].nodes[2].state = Known(PeerState::Dead);
     assert_eq!(plan(&participants(&statuses, [&old, &new])), without);
     statuses[0].version = "0.5.0".to_owned();
-    assert!(matches!(plan(&participants(&statuses, [&old, &new])), Err(Refusal::InitdeadWithOld { .. })));
+    assert_matches!(plan(&participants(&statuses, [&old, &new])), Err(Refusal::InitdeadWithOld { .. }));
 }
 
 #[test]

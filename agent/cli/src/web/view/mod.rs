@@ -155,7 +155,7 @@ fn verdict(status: &Status) -> String {
 
 fn capitalize(text: &str) -> String {
     let mut chars = text.chars();
-    chars.next().map_or_else(String::new, |first| first.to_uppercase().chain(chars).collect())
+    chars.next().map_or_default(|first| first.to_uppercase().chain(chars).collect())
 }
 
 fn overall_health(status: &Status) -> Health {

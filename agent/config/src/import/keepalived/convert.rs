@@ -88,7 +88,7 @@ pub fn toml(
 
 /// Returns all nodes, ordered by their priorities in the first instance.
 fn ordered_nodes(main: &Conf, members: &[Member<'_>]) -> Vec<String> {
-    let mut nodes = main.instances.first().map(|first| prefer(first, members)).unwrap_or_default();
+    let mut nodes = main.instances.first().map_or_default(|first| prefer(first, members));
     // Some nodes may only have other instances.
     for member in members {
         if !nodes.contains(&member.name) {

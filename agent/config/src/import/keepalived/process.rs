@@ -62,7 +62,7 @@ pub(super) fn probes(
         Quorum { max: Some(0), .. } => (none_runs, running),
         Quorum { min: 1, max: None } => (running, none_runs),
         Quorum { min, max } => {
-            let max = max.map_or_else(String::new, |max| format!(" && [ $n -le {max} ]"));
+            let max = max.map_or_default(|max| format!(" && [ $n -le {max} ]"));
             let count = format!("n=$({counter}); [ $n -ge {min} ]{max}");
             let opposite = shell(format!("! {{ {count}; }}"));
             (shell(count), opposite)

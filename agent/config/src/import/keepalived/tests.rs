@@ -1,5 +1,6 @@
 //! Tests that convert keepalived files, and validate the resulting configuration.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -681,7 +682,7 @@ fn recursive_expansion_is_bounded() {
     ] {
         let mut diagnostics = Diagnostics::new(Path::new("f"));
         let read = Conf::read(Path::new("f"), &text, "alpha", &each_other, &mut diagnostics);
-        assert!(matches!(read, Err(ImportError::TooMany { .. })), "{text:.50}");
+        assert_matches!(read, Err(ImportError::TooMany { .. }), "{text:.50}");
     }
 }
 

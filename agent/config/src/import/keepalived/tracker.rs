@@ -174,7 +174,7 @@ impl Tracker {
             } else {
                 self.thresholds
             },
-            weight: amount.map(services::Weight).unwrap_or_default(),
+            weight: amount.map_or_default(services::Weight),
             nodes: OnNodes::All,
         }
     }

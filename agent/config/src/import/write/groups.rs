@@ -138,8 +138,7 @@ fn ip(address: &Address, sources: &Sources<'_>, vips: &[IpAddr], text: &mut Stri
     let route = sources.machine.route(*address, interface.as_deref(), vips);
     // The address also works without a prefix length: the node has a route to its subnet, from which
     // heartbeat took the length.
-    let prefix =
-        prefix.or(route.map(|(_, prefix)| prefix)).map_or_else(String::new, |prefix| format!("/{prefix}"));
+    let prefix = prefix.or(route.map(|(_, prefix)| prefix)).map_or_default(|prefix| format!("/{prefix}"));
     let interface = interface.as_deref().or(route.map(|(interface, _)| interface));
     let unknown = format!("{FILL_IN}the interface of {address}");
     let interface = quoted(interface.unwrap_or(&unknown));

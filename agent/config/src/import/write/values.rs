@@ -23,7 +23,7 @@ pub(super) fn run(program: &Path, arguments: &[String]) -> String {
 
 /// Formats the `user` line, with a leading newline.
 pub(super) fn user(name: Option<&str>) -> String {
-    name.map_or_else(String::new, |name| format!("\nuser = {}", quoted(name)))
+    name.map_or_default(|name| format!("\nuser = {}", quoted(name)))
 }
 
 /// Formats the `nodes` line, unless the setting applies to all nodes.

@@ -1,5 +1,6 @@
 //! Tests when node 0 sees a group's service begin and end.
 
+use core::assert_matches;
 use std::vec::Vec;
 
 use agent_common::{GroupId, GroupSet};
@@ -111,11 +112,7 @@ fn holder_counts_a_lost_carrier_as_an_outage_if_the_group_stays() {
             .handle(Event::Access(Inaccessible::without_carrier(groups)), at(lab.now));
         lab.run_for(500, &[1, 2]);
     }
-    assert!(
-        matches!(lab.outages()[..], [(0, 400..=500)]),
-        "{:?}",
-        lab.outages()
-    );
+    assert_matches!(lab.outages()[..], [(0, 400..=500)], "{:?}", lab.outages());
 }
 
 /// The executor detects a hung service only after a delay.

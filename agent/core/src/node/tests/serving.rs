@@ -1,5 +1,6 @@
 //! Tests when a node acquires, serves and releases a group: startup, failover, failback, errors and shutdown.
 
+use core::assert_matches;
 use std::vec;
 use std::vec::Vec;
 
@@ -100,11 +101,9 @@ fn most_preferred_node_claims_the_group_at_once() {
             )
         })
         .collect();
-    assert!(
-        matches!(
-            order[..],
-            [Action::Gate { .. }, Action::Acquire { .. }, Action::Send { .. }]
-        ),
+    assert_matches!(
+        order[..],
+        [Action::Gate { .. }, Action::Acquire { .. }, Action::Send { .. }],
         "{order:?}"
     );
     let (campaign_at, campaign) = first_claim.unwrap();

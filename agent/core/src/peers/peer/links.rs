@@ -82,10 +82,7 @@ impl Peer {
 
     /// Returns how this node receives the peer on `link`.
     pub(crate) fn reception(&self, link: LinkId) -> Reception {
-        self.links
-            .get(link.index())
-            .map(Link::reception)
-            .unwrap_or_default()
+        self.links.get(link.index()).map_or_default(Link::reception)
     }
 
     /// Returns the one-way delay of the peer's heartbeats on `link`, if that link works.

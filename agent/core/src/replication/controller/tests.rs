@@ -5,6 +5,7 @@ use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec;
 use alloc::vec::Vec;
+use core::assert_matches;
 use core::time::Duration;
 
 use super::{Controller, Phase, Remote};
@@ -557,7 +558,7 @@ fn hung_logins_cause_no_failover_while_commits_advance() {
 #[test]
 fn a_disk_that_hangs_in_a_start_is_reported_although_no_observation_completes() {
     let mut node = Node::new(ON_DISK, SERVE, Server::Stopped(Hold::None), Data::Primary);
-    assert!(matches!(node.step(0), Action::Start { .. }));
+    assert_matches!(node.step(0), Action::Start { .. });
     node.probes.disk_since = Some(at(500));
     node.controller.watch(node.probes, &node.desired, at(2500));
     assert!(node.report().is_last_resort);
@@ -928,7 +929,7 @@ fn starved_replica_gets_sigcont_first_and_a_hung_disk_does_not_count() {
         (24_000, false, true),
     ] {
         node.probes.disk_since = is_hung.then_some(at(0));
-        assert!(matches!(node.step(millis), Action::Follow { .. }), "{millis}");
+        assert_matches!(node.step(millis), Action::Follow { .. }, "{millis}");
         assert_eq!(node.report().needs_sigcont, must_wake, "{millis}");
     }
     assert_eq!(node.step(26_000), Action::Restart);
@@ -939,7 +940,7 @@ fn start_that_never_began_is_requested_again() {
     for goal in [SERVE, Goal::Replica] {
         let mut node = Node::new(ON_DISK, goal, Server::Stopped(Hold::None), Data::Replica);
         let start = node.step(0);
-        assert!(matches!(start, Action::Start { .. }));
+        assert_matches!(start, Action::Start { .. });
         assert_eq!(node.step(100), Action::Wait);
         node.controller.no_job_runs();
         assert_eq!(node.step(200), start);

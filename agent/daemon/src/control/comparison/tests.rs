@@ -1,5 +1,6 @@
 #![allow(clippy::unwrap_used, reason = "tests")]
 
+use std::assert_matches;
 use std::path::Path;
 
 use agent_api::executor::protocol::GroupReport;
@@ -177,8 +178,7 @@ fn digests_depend_on_the_key_and_its_rotation_raises_nothing() {
         before.len() == 4 && pair.inventories[0].digests.iter().all(|(item, digest)| before[item] != *digest)
     );
     let unfinished = pair.settle();
-    assert!(
-        matches!(&unfinished[..], [only] if only.starts_with("info") && only.contains(OTHER_KEY)),
+    assert_matches!(&unfinished[..], [only] if only.starts_with("info") && only.contains(OTHER_KEY),
         "{unfinished:?}"
     );
     pair.comparers[1].key = new_key(directory.path(), "new");

@@ -73,7 +73,7 @@ impl EventFormatter {
             | ThreadEvent::NotAddable { .. } => None,
             ThreadEvent::Ping { group, from, to, .. } => {
                 let ping = self.settings.pings.get(usize::from(*group));
-                let group = ping.map_or_else(String::new, |ping| ping.name.clone());
+                let group = ping.map_or_default(|ping| ping.name.clone());
                 let kind = EventKind::Ping { group, from: Known(*from), to: Known(*to) };
                 Some((kind, Severity::warning_if(*to == PingState::Dead)))
             }

@@ -28,7 +28,7 @@ impl ServiceChanges {
         let mut changes = Self::default();
         for (id, group, services) in old.groups_with_services().filter(|(id, ..)| serves(*id)) {
             let Some(report) = view.groups.get(group) else { continue };
-            let next = new.groups.get(id.index()).map(|group| group.services.on(new.me)).unwrap_or_default();
+            let next = new.groups.get(id.index()).map_or_default(|group| group.services.on(new.me));
             for removed in
                 services.removed_in(&next).iter().filter(|removed| is_running(&removed.service.name, report))
             {

@@ -175,7 +175,7 @@ impl MainLoop {
             started_ns: process.started_at.0,
             failures: process.failures,
             parts: config_changes::changed_sections(&settings, new).into_iter().map(str::to_owned).collect(),
-            notes: changed.map(|changed| changed.notes).unwrap_or_default(),
+            notes: changed.map_or_default(|changed| changed.notes),
         };
         let invocation = Arc::clone(&process.invocation);
         let sender = self.precheck_sender.clone();

@@ -195,6 +195,8 @@ fn check_this_node(group: &GroupStatus) -> Vec<Details> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use agent_api::services::{ExecutorStatus, FenceStatus};
     use agent_api::states::InterfaceState;
     use agent_api::status::{SplitBrainStatus, StopImpact};
@@ -428,8 +430,7 @@ mod tests {
         status.nodes[1].is_reporting = true;
         let stale = Details::CheckPending { check: "/ready".to_owned(), reason: "refused".to_owned() };
         crate::control::problems::fill_in(&mut status, Vec::new(), vec![stale.on("beta").in_group("web")]);
-        assert!(
-            matches!(&status.problems[..], [only] if only.starts_with("web fails on beta")),
+        assert_matches!(&status.problems[..], [only] if only.starts_with("web fails on beta"),
             "{:?}",
             status.problems
         );

@@ -87,7 +87,7 @@ pub(in crate::control) fn probe_ports(stats: &Stats, settings: &Settings, status
 }
 
 fn interface_name(index: &AtomicU32) -> String {
-    if_indextoname(index.load(Relaxed)).map(|name| name.to_string_lossy().into_owned()).unwrap_or_default()
+    if_indextoname(index.load(Relaxed)).map_or_default(|name| name.to_string_lossy().into_owned())
 }
 
 fn check_interface(status: &InterfaceStatus) -> Vec<Problem> {

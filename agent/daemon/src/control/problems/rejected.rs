@@ -122,6 +122,8 @@ fn check_unknown_senders(status: &Status) -> Vec<Problem> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use agent_api::problem::Code;
 
     use super::*;
@@ -203,7 +205,7 @@ mod tests {
         reject(&mut status, Reject::Screen, Some("beta"), Duration::ZERO);
         kill(&mut status.nodes[2]);
         let problems = diagnose(status, Vec::new()).problems;
-        assert!(matches!(&problems[..], [only] if only.starts_with("beta is up, but")), "{problems:?}");
+        assert_matches!(&problems[..], [only] if only.starts_with("beta is up, but"), "{problems:?}");
     }
 
     #[test]

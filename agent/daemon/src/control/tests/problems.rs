@@ -1,5 +1,6 @@
 //! Tests of the problems and failover predictions in the status, as the nodes of a cluster fail.
 
+use std::assert_matches;
 use std::path::Path;
 use std::time::Duration;
 
@@ -124,8 +125,7 @@ fn a_problem_is_reported_with_its_effect_on_redundancy() {
     let status = status_for(WITNESS, &[Dead, Up]);
     let about_beta: Vec<&String> =
         status.problems.iter().filter(|problem| problem.contains("beta")).collect();
-    assert!(
-        matches!(about_beta[..], [only] if only.starts_with("beta is ") && only.contains("No redundancy left.")),
+    assert_matches!(about_beta[..], [only] if only.starts_with("beta is ") && only.contains("No redundancy left."),
         "{about_beta:?}"
     );
 

@@ -175,7 +175,7 @@ impl FrameReceiver {
                 until = until.max(at);
                 let origin = Origin {
                     stamp_ns: at.0,
-                    source: datagram.source.map(Address::from).unwrap_or_default(),
+                    source: datagram.source.map_or_default(Address::from),
                     ifindex: datagram.index.unwrap_or(0),
                 };
                 let link = arrival_link(&socket.arrivals, &datagram);

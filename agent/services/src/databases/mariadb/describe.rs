@@ -38,7 +38,7 @@ impl MariadbEngine {
                 .map(|(node, replica)| (node.clone(), self.lag(replica)))
                 .into_iter()
                 .collect(),
-            lag: info.map(|info| self.lag(info)).unwrap_or_default(),
+            lag: info.map_or_default(|info| self.lag(info)),
             is_synchronous: info.map(|info| info.is_semi_sync_source),
             make_writable_command: format!("{} -e 'SET GLOBAL read_only = 0'", instance.dialect.word()),
             unblock_remedy: "find the session that holds the lock with `SHOW FULL PROCESSLIST`",
@@ -67,11 +67,7 @@ impl MariadbEngine {
         // be old.
         let status =
             replica.replica_status.as_ref().filter(|_| transactions.unapplied + transactions.missing > 0);
-        Lag {
-            bytes: 0,
-            time: status.map(|status| status.lag).unwrap_or_default(),
-            transactions: Some(transactions),
-        }
+        Lag { bytes: 0, time: status.map_or_default(|status| status.lag), transactions: Some(transactions) }
     }
 
     fn warnings(&self, snapshot: &Snapshot) -> Vec<Problem> {

@@ -229,7 +229,7 @@ async fn remove(
             "resetting the binary log of {}: its local transactions are only FLUSH, ANALYZE or OPTIMIZE",
             instance.directory.display()
         );
-        let last = info.resumes_after.map(|gtid| gtid.to_string()).unwrap_or_default();
+        let last = info.resumes_after.map_or_default(|gtid| gtid.to_string());
         session.run("RESET MASTER").await?;
         session.run(&format!("SET GLOBAL gtid_binlog_state = '{last}'")).await?;
     }

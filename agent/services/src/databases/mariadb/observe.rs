@@ -161,9 +161,9 @@ impl MariadbEngine {
         };
         let mut info = ServerInfo::query(&mut session).await?;
         self.replica.update(&mut info, self.process).await;
-        let run = self.process.map(|process| process.to_string()).unwrap_or_default();
+        let run = self.process.map_or_default(|process| process.to_string());
         let server = if snapshot.is_primary(&info) {
-            let user = self.peer.as_ref().map(|peer| peer.login().user).unwrap_or_default();
+            let user = self.peer.as_ref().map_or_default(|peer| peer.login().user);
             snapshot.activity = Activity::query(&mut session, &user, &snapshot.instance.owner.name).await?;
             let replica =
                 snapshot.streaming_replica(&info).filter(|_| snapshot.context.settings.max_lag.is_some());

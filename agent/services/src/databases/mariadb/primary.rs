@@ -80,7 +80,7 @@ impl MariadbEngine {
     }
 
     fn disabled_events(&self) -> BTreeSet<String> {
-        self.peer.as_ref().map(super::Peer::disabled_events).unwrap_or_default()
+        self.peer.as_ref().map_or_default(super::Peer::disabled_events)
     }
 
     /// Starts a task that enables the events and removes the old source. Clients do not wait for it.

@@ -66,7 +66,7 @@ impl ErrorLog {
         let since = format!("--since=@{}.{:06}", self.since_us / 1_000_000, self.since_us % 1_000_000);
         let arguments = ["-q", "-o", "cat", "-n", JOURNAL_LINES, "-u", &instance.unit, &since];
         let journal = capture_output(command("journalctl", arguments), CAPTURE_TIMEOUT).await;
-        let mut text = journal.map(|output| output.stdout).unwrap_or_default();
+        let mut text = journal.map_or_default(|output| output.stdout);
         if let Some((path, size)) = self.file {
             let owner = instance.owner.clone();
             text.extend(

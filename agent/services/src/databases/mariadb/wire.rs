@@ -570,6 +570,8 @@ impl<'a> Reader<'a> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use proptest::collection::vec;
     use proptest::prelude::*;
     use tokio::io::duplex;
@@ -658,7 +660,7 @@ mod tests {
         };
         let few = rows(2).await.unwrap();
         assert!(Rc::ptr_eq(&few[0].names, &few[1].names), "each row has its own names");
-        assert!(matches!(rows(10_000).await, Err(WireError::TooLarge)));
+        assert_matches!(rows(10_000).await, Err(WireError::TooLarge));
     }
 
     #[test]
@@ -679,7 +681,7 @@ mod tests {
 
         for malformed in [vec![], vec![10], vec![9; 100], vec![LOCAL_INFILE_OR_NULL]] {
             let error = open(vec![malformed.clone()], "").await.err();
-            assert!(matches!(error, Some(WireError::Protocol)), "{malformed:?} {error:?}");
+            assert_matches!(error, Some(WireError::Protocol), "{malformed:?} {error:?}");
         }
     }
 
@@ -687,10 +689,10 @@ mod tests {
     async fn cleartext_password_is_never_sent_without_tls() {
         let cleartext_request = [&[EOF_PACKET][..], b"mysql_clear_password\0"].concat();
         let error = open(vec![greeting(), cleartext_request], "x").await.err();
-        assert!(matches!(error, Some(WireError::UnsupportedAuthPlugin)), "{error:?}");
+        assert_matches!(error, Some(WireError::UnsupportedAuthPlugin), "{error:?}");
         let error =
             open(vec![greeting(), vec![AUTH_MORE_DATA, PERFORM_FULL_AUTHENTICATION]], "x").await.err();
-        assert!(matches!(error, Some(WireError::CleartextPassword)), "{error:?}");
+        assert_matches!(error, Some(WireError::CleartextPassword), "{error:?}");
     }
 
     /// Returns a server's packets for a login and a result with one value in the column `name`.

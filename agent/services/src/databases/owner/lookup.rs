@@ -33,7 +33,7 @@ impl OwnerLookup<'_> {
         if let Some(name) = self.configured {
             return find_user(name).map(|user| Some(Owner::new(user, trusted_paths)));
         }
-        let text = self.unit.map(system::read_unit).unwrap_or_default();
+        let text = self.unit.map_or_default(system::read_unit);
         let expected = match system::unit_user(&text) {
             Some(name) => Some(find_user(name)?),
             None => self.default_users.iter().find_map(|name| User::from_name(name).ok().flatten()),

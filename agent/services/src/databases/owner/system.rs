@@ -91,7 +91,7 @@ pub(in crate::databases) fn units(is_wanted: impl Fn(&str) -> bool) -> Vec<(Stri
     let mut names: Vec<String> = Vec::new();
     for file in files {
         let name = file.file_name().unwrap_or_default().to_string_lossy();
-        let name = name.strip_suffix(".d").unwrap_or(&name);
+        let name = name.trim_suffix(".d");
         if is_wanted(name) && !names.iter().any(|known| known == name) {
             names.push(name.to_owned());
         }

@@ -38,7 +38,7 @@ impl PostgresqlEngine {
                 .chain(self.rejoin_check.problem.clone())
                 .collect(),
             replica_lags: replica_lags.collect(),
-            lag: info.map(|info| info.lag).unwrap_or_default(),
+            lag: info.map_or_default(|info| info.lag),
             last_commit_age: info.and_then(|info| info.last_commit_age),
             is_synchronous: info.map(|info| !info.standbys.is_empty()),
             ignores_standbys: self.warnings.as_ref().is_some_and(|warnings| !warnings.waits_for_standbys),

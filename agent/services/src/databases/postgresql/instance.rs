@@ -137,7 +137,7 @@ impl<'a> Discovery<'a> {
         }
         let version = self.version()?;
         find_programs(version.as_deref()).ok_or_else(|| {
-            let version = version.map(|version| format!(" {version}")).unwrap_or_default();
+            let version = version.map_or_default(|version| format!(" {version}"));
             io::Error::other(format!("PostgreSQL{version} is not installed here: install its server"))
         })
     }

@@ -242,7 +242,7 @@ impl PostgresqlEngine {
             run: info.run_id.clone(),
             is_read_only: false,
             position: info.position,
-            tip: snapshot.position.as_ref().map(position::tip).unwrap_or_default(),
+            tip: snapshot.position.as_ref().map_or_default(position::tip),
             standbys: settings::parse_standbys(&info.standbys),
             reads_settings: info.reads_settings,
             connections: snapshot.connections.iter().map(|(connection, _)| connection.clone()).collect(),

@@ -106,7 +106,5 @@ fn system(system_id: u64) -> u32 {
 
 pub(super) fn format(position: &Position) -> String {
     let newest = position.branches.last_key_value();
-    newest
-        .map(|(timeline, end)| format!("WAL up to {} on timeline {timeline}", format_lsn(*end)))
-        .unwrap_or_default()
+    newest.map_or_default(|(timeline, end)| format!("WAL up to {} on timeline {timeline}", format_lsn(*end)))
 }

@@ -116,7 +116,7 @@ impl Conf {
         for line in self.owner.read_within(file, budget)?.lines() {
             let words = split_arguments(line);
             let Some((key, values)) = words.split_first() else { continue };
-            let value = values.first().map(String::as_str).unwrap_or_default();
+            let value = values.first().map_or_default(String::as_str);
             match key.to_ascii_lowercase().as_str() {
                 "include" => {
                     for file in self.expand_include(Path::new(value))? {
@@ -388,7 +388,7 @@ mod tests {
 
     #[test]
     fn settings_that_block_other_nodes_are_reported() {
-        let issue_for = |text| read(text).issue("10.0.0.1").map(|(issue, _)| issue).unwrap_or_default();
+        let issue_for = |text| read(text).issue("10.0.0.1").map_or_default(|(issue, _)| issue);
         let database = Redis {
             stall_timeout: None,
             config: "/etc/redis/redis.conf".into(),

@@ -322,7 +322,7 @@ pub(super) async fn would_resync(settings: &Redis, conf: &Conf, node: &str) -> b
 }
 
 async fn query_peer(settings: &Redis, conf: &Conf, node: &str) -> RedisResult<Info> {
-    let address = settings.addresses.get(node).map(String::as_str).unwrap_or_default();
+    let address = settings.addresses.get(node).map_or_default(String::as_str);
     let query = async { Session::open_at(address, conf).await?.info().await };
     timeout(PEER_TIMEOUT, query)
         .await

@@ -29,7 +29,7 @@ pub(super) struct Tls {
 impl Tls {
     /// Reads the files as the server's OS user. This may block.
     pub(super) fn read(settings: &TlsSettings, owner: &Owner) -> io::Result<Self> {
-        let authorities = if settings.ca.as_os_str().is_empty() {
+        let authorities = if settings.ca.is_empty() {
             return Err(io::Error::other("TLS needs a CA certificate: set `tls-ca-cert-file`"));
         } else {
             let inside = owner.entries(&settings.ca).unwrap_or_default();
@@ -56,16 +56,12 @@ impl Tls {
 
 /// Reads `file`, or returns an empty string if the path is empty.
 fn read_if_set(owner: &Owner, file: &Path) -> io::Result<String> {
-    if file.as_os_str().is_empty() { Ok(String::new()) } else { owner.read(file) }
+    if file.is_empty() { Ok(String::new()) } else { owner.read(file) }
 }
 
 /// Formats a `redis-cli` option, or returns an empty string if the path is empty.
 fn file_option(name: &str, file: &Path) -> String {
-    if file.as_os_str().is_empty() {
-        String::new()
-    } else {
-        format!(" --{name} {}", crate::databases::quote_path(file))
-    }
+    if file.is_empty() { String::new() } else { format!(" --{name} {}", crate::databases::quote_path(file)) }
 }
 
 #[cfg(test)]

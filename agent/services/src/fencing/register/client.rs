@@ -194,7 +194,7 @@ fn build_http_client(settings: &EtcdSettings) -> Result<reqwest::Client, EtcdErr
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used, reason = "tests")]
+    use std::assert_matches;
 
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tokio::net::TcpListener;
@@ -218,7 +218,7 @@ mod tests {
             while stream.write_all(&[b'x'; 4096]).await.is_ok() {}
         });
         let response = tokio::time::timeout(TEST_TIMEOUT, client.request(EtcdRequest::Read)).await.unwrap();
-        assert!(matches!(response, Err(EtcdError::Oversized { .. })), "{response:?}");
+        assert_matches!(response, Err(EtcdError::Oversized { .. }), "{response:?}");
         endless.await.unwrap();
     }
 

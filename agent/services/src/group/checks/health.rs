@@ -145,8 +145,7 @@ mod tests {
             (false, true, true),
             (false, true, false),
         ] {
-            let has_changed =
-                health.record(&is_good.then_some(()).ok_or("a"), Thresholds::DEFAULT, Instant(1));
+            let has_changed = health.record(&is_good.ok_or("a"), Thresholds::DEFAULT, Instant(1));
             assert_eq!((health.is_settled(), has_changed), (is_settled, is_news), "{health:?}");
         }
     }

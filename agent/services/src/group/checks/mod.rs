@@ -138,7 +138,7 @@ impl Checks {
     /// Returns the probation state of the existing check with these settings, or the initial one.
     fn current_probation(&self, settings: &CheckSettings) -> Probation {
         let known = self.checks.iter().find(|check| check.settings == *settings);
-        known.map(|check| check.probation.get()).unwrap_or_default()
+        known.map_or_default(|check| check.probation.get())
     }
 
     /// Restores the probation states from an earlier executor. The checks in `unproven` have never passed.

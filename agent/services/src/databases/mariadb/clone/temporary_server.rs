@@ -111,7 +111,7 @@ impl<'a> TemporaryServer<'a> {
     pub(super) async fn finish_at(self, position: Option<Gtid>) -> Result<(), EngineError> {
         let position = format!(
             "SET GLOBAL gtid_slave_pos = '{}'",
-            position.map(|position| position.to_string()).unwrap_or_default()
+            position.map_or_default(|position| position.to_string())
         );
         let mut session = self.open().await?;
         // Without the reset, the next start would fail to find this server's relay log.

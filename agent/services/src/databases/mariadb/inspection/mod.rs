@@ -50,8 +50,7 @@ pub fn inspect(database: &Mariadb) -> io::Result<Vec<Problem>> {
             findings.account.extend(process.and_then(|process| unknown_unit(process, Some(&instance.unit))));
             findings.variables = Variables::query(&mut session, QUERY_TIMEOUT)
                 .await
-                .map(|variables| variables.check(&instance))
-                .unwrap_or_default();
+                .map_or_default(|variables| variables.check(&instance));
             session.close().await;
             // A freshly installed server is replaced by a clone, which then starts with the option files.
             if read_files(&instance).await.is_some_and(|files| files.is_new) {

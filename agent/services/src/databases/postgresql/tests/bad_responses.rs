@@ -1,5 +1,6 @@
 //! Tests servers that reject xbeat or send unexpected responses.
 
+use std::assert_matches;
 use std::io;
 use std::path::PathBuf;
 
@@ -45,8 +46,8 @@ async fn servers_that_require_a_password_keep_their_roles() {
             node.wait_for(|status| problem(status).contains(&remedy)).await;
         }
         assert_eq!(alpha.database.execute(Action::Monitor).await, Outcome::Done);
-        assert!(matches!(alpha.role(), ReplicationRole::Primary { .. }), "{:?}", alpha.role());
-        assert!(matches!(beta.role(), ReplicationRole::Replica { .. }), "{:?}", beta.role());
+        assert_matches!(alpha.role(), ReplicationRole::Primary { .. }, "{:?}", alpha.role());
+        assert_matches!(beta.role(), ReplicationRole::Replica { .. }, "{:?}", beta.role());
         let commit = "SET synchronous_commit = on; INSERT INTO t VALUES (101)";
         tokio::time::timeout(TIMEOUT, clients[0].rows_without_timeout(commit)).await.unwrap().unwrap();
 

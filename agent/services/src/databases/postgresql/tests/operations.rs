@@ -1,6 +1,8 @@
 //! Tests failover under common operating conditions: long-running readers, WAL archiving, restored backups,
 //! low limits and full disks.
 
+use std::assert_matches;
+
 use agent_api::problem::{Code, Problem};
 use std::process::Child;
 
@@ -177,8 +179,7 @@ async fn primary_that_fails_to_restart_keeps_its_sync_set() {
         alpha.crash().await;
         alpha.database.set_command(ServicesCommand::Run);
         let started = alpha.database.execute(Action::Start).await;
-        assert!(
-            matches!(&started, Outcome::Failed(reason) if reason.contains("contains errors")),
+        assert_matches!(&started, Outcome::Failed(reason) if reason.contains("contains errors"),
             "{started:?}"
         );
         assert_eq!(alpha.database.status().sync_set, SyncSet::default(), "beta has everything");

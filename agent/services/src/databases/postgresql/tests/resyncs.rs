@@ -1,5 +1,7 @@
 //! Tests resyncs with `pg_rewind` and `pg_basebackup`.
 
+use std::assert_matches;
+
 use agent_core::replication::Data;
 
 use super::*;
@@ -114,8 +116,7 @@ async fn half_rewound_data_is_replaced_but_foreign_data_is_not() {
         // alpha is gone, and only beta is left.
         beta.database.set_command(ServicesCommand::Run);
         let outcome = beta.database.execute(Action::Start).await;
-        assert!(
-            matches!(&outcome, Outcome::Impossible(reason) if reason.contains("another database")),
+        assert_matches!(&outcome, Outcome::Impossible(reason) if reason.contains("another database"),
             "{outcome:?}"
         );
         beta.database.set_command(ServicesCommand::Stop);

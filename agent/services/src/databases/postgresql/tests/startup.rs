@@ -1,5 +1,7 @@
 //! Tests server starts that are slow, interrupted or impossible.
 
+use std::assert_matches;
+
 use super::*;
 
 #[tokio::test]
@@ -57,7 +59,7 @@ async fn node_without_data_regains_its_priority_once_cloned() {
         pair.publish_view();
         let beta = &pair.nodes[1].database;
         beta.set_command(ServicesCommand::Run);
-        assert!(matches!(beta.execute(Action::Start).await, Outcome::Impossible(_)));
+        assert_matches!(beta.execute(Action::Start).await, Outcome::Impossible(_));
         let status = pair.nodes[1].wait_for(|status| status.is_last_resort).await;
         assert!(!status.has_caught_up, "another node may have data");
         pair.nodes[1].database.set_command(ServicesCommand::Stop);

@@ -133,7 +133,7 @@ impl Units {
         let analysis =
             program::capture_output(program::command("systemd-analyze", arguments), program::CAPTURE_TIMEOUT);
         // Without output, assume that the conditions are met.
-        let output = analysis.await.map(|output| [output.stdout, output.stderr].concat()).unwrap_or_default();
+        let output = analysis.await.map_or_default(|output| [output.stdout, output.stderr].concat());
         let output = String::from_utf8_lossy(&output);
         let unmet = texts.iter().find(|text| output.contains(&format!("{text} failed")));
         Ok(unmet.map(|text| {
