@@ -11,9 +11,9 @@ use futures_util::StreamExt as _;
 use futures_util::future::join_all;
 use netlink_packet_core::{NLM_F_MULTIPART, NLM_F_REQUEST, NetlinkMessage, NetlinkPayload};
 use netlink_packet_route::RouteNetlinkMessage;
+use netlink_proto::{ConnectionHandle, NetlinkProtoError};
+use netlink_sys::SocketAddr;
 use nix::errno::Errno;
-use rtnetlink::Handle;
-use rtnetlink::proto::NetlinkProtoError;
 use tokio::runtime::{Builder, Runtime};
 
 /// The kernel normally replies within the system call, unless another task holds the RTNL lock for long.
@@ -40,6 +40,7 @@ impl From<RequestError> for io::Error {
 }
 
 pub type Request = NetlinkMessage<RouteNetlinkMessage>;
+type Handle = ConnectionHandle<RouteNetlinkMessage>;
 
 /// Builds a request with these flags.
 pub fn request(message: RouteNetlinkMessage, flags: u16) -> Request {
@@ -89,7 +90,8 @@ impl Netlink {
 
 fn connect(runtime: &Runtime) -> io::Result<Handle> {
     let _inside = runtime.enter();
-    let (mut connection, handle, _) = rtnetlink::new_connection()?;
+    let (mut connection, handle, _) =
+        netlink_proto::new_connection(libc::NETLINK_ROUTE).map_err(io::Error::other)?;
     // Without these, a broken connection would look like a successful request.
     connection.set_forward_ack(true);
     connection.set_forward_done(true);
@@ -98,17 +100,18 @@ fn connect(runtime: &Runtime) -> io::Result<Handle> {
 }
 
 async fn round_trip(handle: Handle, request: Request) -> Result<Vec<RouteNetlinkMessage>, RequestError> {
-    let mut replies = handle.request(request).map_err(|_| RequestError::Broken)?;
+    let mut replies = handle.request(request, SocketAddr::new(0, 0)).map_err(|_| RequestError::Broken)?;
     let mut found = Vec::new();
     let last = async {
         while let Some(reply) = replies.next().await {
             let reply = match reply {
                 Ok(reply) => reply,
                 // One entry that the library cannot parse must not hide the others.
-                Err(rtnetlink::Error::NetlinkProtoError(NetlinkProtoError::MalformedMessage {
-                    header,
-                    ..
-                })) if header.flags & NLM_F_MULTIPART != 0 => continue,
+                Err(NetlinkProtoError::MalformedMessage { header, .. })
+                    if header.flags & NLM_F_MULTIPART != 0 =>
+                {
+                    continue;
+                }
                 Err(_) => break,
             };
             if let NetlinkPayload::InnerMessage(message) = reply.payload {

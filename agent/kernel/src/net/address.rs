@@ -9,10 +9,11 @@ use netlink_packet_route::address::{
     AddressAttribute, AddressCacheInfo, AddressFlags, AddressHeaderFlags, AddressMessage,
 };
 use netlink_packet_route::link::{AfSpecInet, AfSpecUnspec, InetDevConfRequest, LinkAttribute, LinkMessage};
-use netlink_packet_route::route::{RouteAttribute, RouteMessage, RouteProtocol, RouteScope, RouteType};
+use netlink_packet_route::route::{
+    RouteAttribute, RouteHeader, RouteMessage, RouteProtocol, RouteScope, RouteType,
+};
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 use nix::errno::Errno;
-use rtnetlink::RouteMessageBuilder;
 
 use crate::netlink::{Netlink, Request, RequestError, request};
 
@@ -107,12 +108,11 @@ fn delete(address: IpAddr, prefix: u8, index: u32) -> Request {
 /// kernel removes the route with the address (IPv4) or after `lifetime` (IPv6). If the route exists, the
 /// request fails with EEXIST but still renews the lifetime.
 pub fn route(address: IpAddr, prefix: u8, index: u32, lifetime: Duration) -> Request {
-    let mut route = RouteMessageBuilder::<IpAddr>::new()
-        .output_interface(index)
-        .priority(ROUTE_METRIC)
-        .protocol(RouteProtocol::Static)
-        .scope(if address.is_ipv4() { RouteScope::Link } else { RouteScope::Universe })
-        .build();
+    let mut route = RouteMessage::default();
+    route.header.table = RouteHeader::RT_TABLE_MAIN;
+    route.header.kind = RouteType::Unicast;
+    route.header.protocol = RouteProtocol::Static;
+    route.header.scope = if address.is_ipv4() { RouteScope::Link } else { RouteScope::Universe };
     route.header.address_family = family(address);
     route.header.destination_prefix_length = prefix;
     let last = if address.is_ipv4() {
@@ -120,7 +120,9 @@ pub fn route(address: IpAddr, prefix: u8, index: u32, lifetime: Duration) -> Req
     } else {
         RouteAttribute::Expires(seconds(lifetime))
     };
-    route.attributes.extend([RouteAttribute::Destination(network(address, prefix).into()), last]);
+    let destination = RouteAttribute::Destination(network(address, prefix).into());
+    route.attributes =
+        vec![RouteAttribute::Oif(index), RouteAttribute::Priority(ROUTE_METRIC), destination, last];
     request(RouteNetlinkMessage::NewRoute(route), NLM_F_ACK | NLM_F_CREATE | NLM_F_APPEND)
 }
 

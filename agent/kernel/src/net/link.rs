@@ -176,8 +176,10 @@ fn ifreq_for(interface: &str) -> libc::ifreq {
 #[cfg(test)]
 mod tests {
     use super::{DriverInfo, describe, driver, list};
+    use std::collections::BTreeSet;
     use std::process::Command;
 
+    use nix::net::if_::if_nameindex;
     use nix::sched::{CloneFlags, unshare};
 
     #[test]
@@ -186,6 +188,39 @@ mod tests {
         let lo = describe(nix::net::if_::if_nametoindex("lo").unwrap()).unwrap();
         assert!(lo.is_loopback && lo.mtu >= 1500 && lo.master.is_none() && lo.kind.is_none(), "{lo:?}");
         assert_eq!(driver("no-such-dev0"), None);
+    }
+
+    /// An interface whose attributes the library cannot parse would be missing, and get no gate.
+    #[test]
+    fn each_kind_of_interface_is_listed() {
+        let ip = |line: &str| {
+            Command::new("ip").args(line.split(' ')).output().is_ok_and(|done| done.status.success())
+        };
+        if unshare(CloneFlags::CLONE_NEWNET).is_err() || !ip("link add eth0 type veth peer name eth1") {
+            test_support::skip("not permitted, or no veth");
+            return;
+        }
+        // A kernel may lack any of these.
+        for kind in [
+            "type bridge",
+            "type bond",
+            "type dummy",
+            "type vrf table 7",
+            "type wireguard",
+            "type vxlan id 7 dstport 4789",
+            "type geneve id 7 remote 192.0.2.1",
+            "type gre remote 192.0.2.1",
+            "type ip6gre remote 2001:db8::1",
+            "type ipip remote 192.0.2.1",
+            "type sit remote 192.0.2.1",
+            "link eth0 type vlan id 7",
+            "link eth0 type macvlan",
+            "link eth1 type ipvlan",
+        ] {
+            ip(&format!("link add {kind}"));
+        }
+        let expected: BTreeSet<u32> = if_nameindex().unwrap().iter().map(|found| found.index()).collect();
+        assert_eq!(list().unwrap().iter().map(|link| link.index).collect::<BTreeSet<_>>(), expected);
     }
 
     #[test]
