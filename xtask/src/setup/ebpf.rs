@@ -2,7 +2,6 @@
 //! bpf-linker.
 
 use std::{
-    fs,
     path::{Path, PathBuf},
     process::Command,
 };
@@ -26,7 +25,7 @@ pub(crate) struct Toolchain {
 impl Toolchain {
     pub(crate) fn ensure(workspace: &Workspace) -> Result<Self> {
         ensure_rust_src(workspace)?;
-        Ok(Self { linker: tools::BPF_LINKER.ensure(workspace)?, libraries: sysroot(workspace)?.join("lib") })
+        Ok(Self { linker: tools::BPF_LINKER.ensure(workspace)?, libraries: workspace.sysroot()?.join("lib") })
     }
 
     /// Returns cargo, with a subcommand for the BPF target.
@@ -72,28 +71,9 @@ pub(super) fn ensure_rust_src(workspace: &Workspace) -> Result<PathBuf> {
         command.current_dir(workspace.root()).args(["component", "add", "rust-src"]);
         progress::step("adding rust-src to the workspace's toolchain", &mut command)?;
     }
-    Ok(sysroot(workspace)?.join(RUST_SRC))
+    Ok(workspace.sysroot()?.join(RUST_SRC))
 }
 
 pub(super) fn has_rust_src(workspace: &Workspace) -> bool {
-    sysroot(workspace).is_ok_and(|root| root.join(RUST_SRC).is_dir())
-}
-
-/// Returns the LLVM library of the workspace's toolchain. Its name contains the toolchain's version.
-pub(super) fn llvm_library(workspace: &Workspace) -> Result<PathBuf> {
-    let directory = sysroot(workspace)?.join("lib");
-    let mut entries = fs::read_dir(&directory).into_iter().flatten().flatten();
-    let library = entries.find(|entry| entry.file_name().to_string_lossy().starts_with("libLLVM.so."));
-    library.map(|entry| entry.path()).with_context(|| {
-        format!(
-            "bpf-linker needs the LLVM library of a toolchain of rustup, and {} has none",
-            directory.display()
-        )
-    })
-}
-
-/// Where the workspace's toolchain is.
-fn sysroot(workspace: &Workspace) -> Result<PathBuf> {
-    let mut command = shell::command("rustc");
-    shell::output(command.current_dir(workspace.root()).args(["--print", "sysroot"])).map(PathBuf::from)
+    workspace.sysroot().is_ok_and(|root| root.join(RUST_SRC).is_dir())
 }

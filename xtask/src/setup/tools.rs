@@ -9,7 +9,7 @@ use std::{
 
 use anyhow::{Context as _, Result, bail};
 
-use super::{apt, ebpf};
+use super::apt;
 use crate::{progress, shell, workspace::Workspace};
 
 pub(super) struct Tool {
@@ -125,7 +125,7 @@ impl Tool {
     fn prefix(&self, workspace: &Workspace) -> Result<PathBuf> {
         let mut prefix = workspace.tools().join(self.name);
         if self.links_llvm {
-            prefix.extend(ebpf::llvm_library(workspace)?.file_name());
+            prefix.extend(llvm_library(workspace)?.file_name());
         }
         Ok(prefix)
     }
@@ -186,7 +186,7 @@ impl Tool {
             fs::create_dir_all(build.join("lib"))?;
             // An interrupted build may have left one.
             let _ = fs::remove_file(&link);
-            symlink(ebpf::llvm_library(workspace)?, link)?;
+            symlink(llvm_library(workspace)?, link)?;
             command.env("LLVM_PREFIX", &build);
         }
         progress::step(&format!("compiling {} {}", self.name, self.version), &mut command)?;
@@ -194,6 +194,19 @@ impl Tool {
         let _ = fs::remove_dir_all(build);
         Ok(())
     }
+}
+
+/// Returns the LLVM library of the workspace's toolchain. Its name contains the toolchain's version.
+fn llvm_library(workspace: &Workspace) -> Result<PathBuf> {
+    let directory = workspace.sysroot()?.join("lib");
+    let mut entries = fs::read_dir(&directory).into_iter().flatten().flatten();
+    let library = entries.find(|entry| entry.file_name().to_string_lossy().starts_with("libLLVM.so."));
+    library.map(|entry| entry.path()).with_context(|| {
+        format!(
+            "bpf-linker needs the LLVM library of a toolchain of rustup, and {} has none",
+            directory.display()
+        )
+    })
 }
 
 pub(super) const PROMTOOL: &str = "promtool";
