@@ -48,8 +48,10 @@ static KNOWS_NAMESPACES: Global<u8> = Global::new(0);
 pub(crate) fn handle(ctx: &SockOpsContext) {
     let Some(is_open) = change(ctx) else { return };
     let connection = connection(ctx);
+    // A reference to the field would keep all of `connection` on the stack.
+    let service = connection.service;
     // SAFETY: entries are written before the program is attached, and stay.
-    let Some(namespace) = (unsafe { WATCHED.get(&connection.service) }) else { return };
+    let Some(namespace) = (unsafe { WATCHED.get(&service) }) else { return };
     if KNOWS_NAMESPACES.load() != 0 {
         // SAFETY: the helper only reads the context.
         let cookie = unsafe { bpf_get_netns_cookie(ctx.ops.cast()) };
