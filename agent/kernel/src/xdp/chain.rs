@@ -4,6 +4,7 @@ use std::io;
 
 use aya::programs::{ProgramError, SchedClassifier, TcAttachType};
 use aya::sys::SyscallError;
+use nix::net::if_::if_indextoname;
 
 use crate::net::qdisc::{self, Filter};
 use crate::xdp::Device;
@@ -16,6 +17,10 @@ const PROGRAM_PREFIX: &str = "xbeat";
 ///
 /// TCX programs run before all filters, so a filter cannot be moved before them, and they are not considered then.
 pub(super) fn is_in_effect(program: u32, device: &Device, side: TcAttachType) -> io::Result<bool> {
+    // The queries would report an empty chain for an interface that was deleted. nix returns an empty name for it.
+    if if_indextoname(device.index)?.is_empty() {
+        return Err(io::ErrorKind::NotFound.into());
+    }
     let mut chain = tcx(device, side)?;
     if !chain.iter().any(|filter| filter.program == Some(program)) {
         chain = qdisc::filters(device.index, matches!(side, TcAttachType::Egress))?;
@@ -38,4 +43,17 @@ fn tcx(device: &Device, side: TcAttachType) -> io::Result<Vec<Filter>> {
         name: program.name_as_str().unwrap_or_default().to_owned(),
     });
     Ok(filters.collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_deleted_interface_is_an_error() {
+        let device = Device { name: "deleted0".to_owned(), index: i32::MAX.cast_unsigned() };
+        for side in [TcAttachType::Ingress, TcAttachType::Egress] {
+            is_in_effect(1, &device, side).unwrap_err();
+        }
+    }
 }
