@@ -2,6 +2,7 @@
 //! runtime, which runs only while a request waits for its reply.
 
 pub mod backlog;
+pub mod message;
 pub mod sockets;
 
 use std::io;
@@ -9,12 +10,14 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::future::join_all;
-use netlink_packet_core::{NLM_F_MULTIPART, NLM_F_REQUEST, NetlinkMessage, NetlinkPayload};
+use netlink_packet_core::{NLM_F_MULTIPART, NLM_F_REQUEST, NetlinkHeader, NetlinkMessage, NetlinkPayload};
 use netlink_packet_route::RouteNetlinkMessage;
 use netlink_proto::{ConnectionHandle, NetlinkProtoError};
 use netlink_sys::SocketAddr;
 use nix::errno::Errno;
 use tokio::runtime::{Builder, Runtime};
+
+use self::message::Message;
 
 /// The kernel normally replies within the system call, unless another task holds the RTNL lock for long.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(3);
@@ -39,14 +42,14 @@ impl From<RequestError> for io::Error {
     }
 }
 
-pub type Request = NetlinkMessage<RouteNetlinkMessage>;
-type Handle = ConnectionHandle<RouteNetlinkMessage>;
+pub type Request = NetlinkMessage<Message>;
+type Handle = ConnectionHandle<Message>;
 
 /// Builds a request with these flags.
 pub fn request(message: RouteNetlinkMessage, flags: u16) -> Request {
-    let mut request = NetlinkMessage::from(message);
-    request.header.flags = NLM_F_REQUEST | flags;
-    request
+    let mut header = NetlinkHeader::default();
+    header.flags = NLM_F_REQUEST | flags;
+    NetlinkMessage::new(header, NetlinkPayload::InnerMessage(Message(message)))
 }
 
 /// A netlink connection. It is opened at startup, so that a failover need not open one.
@@ -106,7 +109,7 @@ async fn round_trip(handle: Handle, request: Request) -> Result<Vec<RouteNetlink
         while let Some(reply) = replies.next().await {
             let reply = match reply {
                 Ok(reply) => reply,
-                // One entry that the library cannot parse must not hide the others.
+                // One route, neighbour or filter that the library cannot parse must not hide the others.
                 Err(NetlinkProtoError::MalformedMessage { header, .. })
                     if header.flags & NLM_F_MULTIPART != 0 =>
                 {
@@ -114,7 +117,7 @@ async fn round_trip(handle: Handle, request: Request) -> Result<Vec<RouteNetlink
                 }
                 Err(_) => break,
             };
-            if let NetlinkPayload::InnerMessage(message) = reply.payload {
+            if let NetlinkPayload::InnerMessage(Message(message)) = reply.payload {
                 let is_multipart = reply.header.flags & NLM_F_MULTIPART != 0;
                 found.push(message);
                 if !is_multipart {

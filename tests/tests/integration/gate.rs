@@ -6,6 +6,8 @@
 //! unreachable node proves nothing by not answering. The simulator and the soak benchmark cover sequences of
 //! losses and crashes.
 
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt as _;
 use std::time::Duration;
 
 use agent_tests::lab::foreign_bpf::classifiers;
@@ -115,9 +117,7 @@ fn the_kernel_blocks_the_address_of_an_agent_that_was_killed() -> Result<()> {
         ensure!(watched.cluster.agent(holder)?.status()?["gate"] == "kernel", "no gate in the kernel");
         let neighbour = Neighbour::join(watched.cluster.host(holder)?)?;
         ensure!(neighbour.reaches("10.77.0.100")?, "Linux answers for an address on every interface");
-        clock::wait_for("the gate on the new interface", TIMEOUT, || {
-            Ok((!classifiers(watched.cluster.host(holder)?, "side0")?.is_empty()).then_some(()))
-        })?;
+        wait_gate(watched.cluster.host(holder)?, "side0")?;
         watched.cluster.kill_agent(holder)?;
         let killed_ns = clock::now_ns();
         watched.wait_served_by(survivor)?;
@@ -272,6 +272,46 @@ fn without_xdp_the_agent_withdraws_the_address() -> Result<()> {
         watched.cluster.network().filter(&[])?;
         ensure!(watched.wait_whole()? == survivor, "unexpected failback");
         watched.wait_served_by(survivor).map(drop)
+    })
+}
+
+/// Runs `ip` with arguments that need not be UTF-8.
+fn ip(host: &Netns, line: &[u8]) -> Result<()> {
+    let words = line.split(u8::is_ascii_whitespace).map(OsStr::from_bytes);
+    ensure!(host.command("ip").args(words).status()?.success(), "ip {}", line.escape_ascii());
+    Ok(())
+}
+
+fn wait_gate(host: &Netns, interface: &str) -> Result<()> {
+    clock::wait_until("the gate on the new interface", || Ok(!classifiers(host, interface)?.is_empty()))
+}
+
+#[test]
+fn an_interface_keeps_its_gate_if_its_alias_is_not_utf8() -> Result<()> {
+    scenario(three(HEARTBEATS), |cluster| {
+        let (watched, holder) = Watched::start(cluster)?;
+        let survivor = watched.cluster.other(holder);
+        let host = watched.cluster.host(holder)?;
+        ip(host, b"link set eth0 alias B\xfcro")?;
+        // Once this has its gate, the agent has listed all interfaces again.
+        ip(host, b"link add later0 type bridge")?;
+        wait_gate(host, "later0")?;
+        watched.cluster.kill_agent(holder)?;
+        clock::wait_until("the failover", || Ok(watched.cluster.nodes_with_vip()?.contains(&survivor)))?;
+        ensure!(watched.cluster.nodes_with_vip()?.contains(&holder), "the VIP was removed");
+        watched.expect_served_in_order(&[holder, survivor]).map(drop)
+    })
+}
+
+#[test]
+fn an_interface_gets_a_gate_if_its_name_is_not_utf8() -> Result<()> {
+    scenario(three(0), |cluster| {
+        let holder = cluster.start()?;
+        let host = cluster.host(holder)?;
+        ip(host, b"link add b\xfcro0 type bridge")?;
+        ip(host, b"link property add dev b\xfcro0 altname office0")?;
+        wait_gate(host, "office0")?;
+        cluster.wait_healthy().map(drop)
     })
 }
 

@@ -13,6 +13,7 @@ use netlink_sys::{Socket, SocketAddr};
 use nix::errno::Errno;
 
 use crate::net::address::AssignedAddress;
+use crate::netlink::message::Message;
 
 /// Large enough for one netlink datagram.
 const BUFFER_LEN: usize = 32 * 1024;
@@ -80,13 +81,13 @@ impl AsFd for Changes {
 /// Returns whether a datagram contains a relevant message. A malformed message counts as relevant.
 fn any_relevant(mut rest: &[u8], is_relevant: &impl Fn(Change<'_>) -> bool) -> bool {
     while !rest.is_empty() {
-        let message: NetlinkMessage<RouteNetlinkMessage> = match NetlinkMessage::deserialize(rest) {
+        let message: NetlinkMessage<Message> = match NetlinkMessage::deserialize(rest) {
             Ok(message) if message.header.length > 0 => message,
             Ok(_) | Err(_) => return true,
         };
         // Messages of one datagram start at multiples of four (NLMSG_ALIGN).
         rest = rest.get((message.header.length as usize).next_multiple_of(4)..).unwrap_or(&[]);
-        let NetlinkPayload::InnerMessage(message) = message.payload else { continue };
+        let NetlinkPayload::InnerMessage(Message(message)) = message.payload else { continue };
         let relevant = if let RouteNetlinkMessage::NewLink(link) | RouteNetlinkMessage::DelLink(link) =
             &message
         {

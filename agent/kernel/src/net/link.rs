@@ -190,7 +190,7 @@ mod tests {
         assert_eq!(driver("no-such-dev0"), None);
     }
 
-    /// An interface whose attributes the library cannot parse would be missing, and get no gate.
+    /// An interface that is missing gets no gate.
     #[test]
     fn each_kind_of_interface_is_listed() {
         let ip = |line: &str| {
