@@ -44,19 +44,26 @@ impl PostgresqlEngine {
         settings
     }
 
-    /// Writes the settings if they have changed, and reloads the server.
+    /// Writes the settings if they have changed, and reloads the server unless it has them.
     pub(super) async fn configure(
         &mut self,
         snapshot: &Snapshot,
         settings: Settings,
     ) -> Result<(), EngineError> {
+        let digest = settings.digest();
+        self.reloaded_digest.take_if(|reloaded| *reloaded != digest);
         self.settings = settings.clone();
         let instance = snapshot.server.instance.clone();
         let is_changed = self.host.writes.run(move || settings.write(&instance)).await?;
-        if self.must_reload(snapshot, is_changed)
+        // An earlier write may have outlasted its timeout or its executor, so that no reload followed it. One
+        // reload is enough: a server that rejects its configuration would only log that again.
+        let is_missed = self.reloaded_digest.is_none()
+            && snapshot.info.as_ref().is_some_and(|info| info.digest != digest);
+        if self.must_reload(snapshot, is_changed || is_missed)
             && let Some(postmaster) = &snapshot.files.postmaster
         {
             snapshot.server.reload(postmaster).await;
+            self.reloaded_digest = Some(digest);
         }
         Ok(())
     }

@@ -32,7 +32,7 @@ const INFO: &str = "SELECT pg_is_in_recovery() AS replica, \
      current_setting('recovery_target_xid'), nullif(current_setting('recovery_target_timeline'), 'latest')) <> '' AS target, \
      CASE WHEN pg_is_in_recovery() THEN pg_is_wal_replay_paused() END AS paused, \
      CASE WHEN NOT pg_is_in_recovery() THEN ('x' || left(pg_walfile_name(pg_current_wal_lsn()), 8))::bit(32)::int END AS timeline, \
-     current_setting('archive_mode') AS archive_mode, \
+     current_setting('archive_mode') AS archive_mode, current_setting('xbeat.digest', true) AS digest, \
      pg_snapshot_xmax(pg_current_snapshot()) AS commits, a.* \
      FROM (SELECT max(pid) FILTER (WHERE backend_type = 'checkpointer') AS run, \
      bool_or(backend_type = 'startup' AND (wait_event ~ '^Recovery(ApplyDelay|Conflict)' OR wait_event_type IN ('BufferPin', 'Lock'))) AS delayed, \
@@ -109,6 +109,8 @@ pub(super) struct ServerInfo {
     pub(super) is_at_connection_limit: bool,
     /// `pg_conf_load_time()`.
     pub(super) loaded_at: String,
+    /// The digest of the `xbeat.conf` that the server has loaded. Empty if it has none.
+    pub(super) digest: String,
     /// Set if the checkpointer would apply a configuration reload immediately.
     pub(super) reads_settings: bool,
 }
@@ -173,6 +175,7 @@ impl ServerInfo {
             has_hanging_commit: row.is_true("hanging") && waits_for_standby == waited,
             is_at_connection_limit: row.is_true("crowded"),
             loaded_at: text("loaded"),
+            digest: text("digest"),
             reads_settings: row
                 .text("checkpointer")
                 .is_some_and(|event| RESPONSIVE_WAIT_EVENTS.contains(&event)),

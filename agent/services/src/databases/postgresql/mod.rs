@@ -144,6 +144,8 @@ pub(super) struct PostgresqlEngine {
     settings: Settings,
     /// The last value of `pg_conf_load_time()`.
     loaded_at: String,
+    /// The digest of the current settings, once the server has been told to load them.
+    reloaded_digest: Option<String>,
     overridden_setting: Option<configure::OverriddenSetting>,
     /// The time since which the running server has not responded to queries.
     unresponsive_since: Option<Instant>,
@@ -221,6 +223,7 @@ impl Engine for PostgresqlEngine {
             waiting: None,
             settings: Settings::default(),
             loaded_at: String::new(),
+            reloaded_digest: None,
             overridden_setting: None,
             unresponsive_since: None,
             job_pending_since: None,

@@ -7,6 +7,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use agent_core::replication::PersistentState;
+use sha2::{Digest as _, Sha256};
 use tracing::info;
 
 use super::instance::{Instance, XBEAT_CONF, parse_setting};
@@ -105,7 +106,16 @@ impl Settings {
         self.has_failover_slots || !self.slot.is_empty()
     }
 
+    /// Returns the value of `xbeat.digest`, which tells whether a server has loaded these settings.
+    pub(super) fn digest(&self) -> String {
+        hex::encode(Sha256::digest(self.lines()))
+    }
+
     fn text(&self) -> String {
+        format!("{}xbeat.digest = {}\n", self.lines(), quoted(&self.digest()))
+    }
+
+    fn lines(&self) -> String {
         let mut text = HEADING.to_owned();
         let mut line = |name: &str, value: &str| {
             // Writing to a string cannot fail.

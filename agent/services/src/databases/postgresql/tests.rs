@@ -33,6 +33,7 @@ mod operations;
 mod preexisting_data;
 mod privilege_separation;
 mod recovery_targets;
+mod reloads;
 mod replica_detection;
 mod restores;
 mod resyncs;
