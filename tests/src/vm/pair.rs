@@ -74,7 +74,7 @@ impl Pair {
         let agreed = poll_until("two nodes that see each other, one of which serves", AGREE_TIMEOUT, || {
             let (alpha, beta) = (self.status(Node::Alpha)?, self.status(Node::Beta)?);
             last = format!("alpha: {}; beta: {}", alpha.summary(), beta.summary());
-            let all_up = alpha.sees_up(Node::Beta) && beta.sees_up(Node::Alpha);
+            let all_up = alpha.is_heard_by(Node::Beta) && beta.is_heard_by(Node::Alpha);
             Ok(match (all_up, alpha.serves(), beta.serves()) {
                 (true, true, false) => Some(Node::Alpha),
                 (true, false, true) => Some(Node::Beta),
@@ -97,6 +97,12 @@ impl Status {
     /// Returns whether this node sees `node` up.
     pub fn sees_up(&self, node: Node) -> bool {
         self.0["nodes"][node as usize]["state"] == "up"
+    }
+
+    /// Returns whether `node` is up, and has reported that it receives this node's heartbeats. After a
+    /// partition, that takes one more heartbeat, and this node refuses a takeover until then.
+    fn is_heard_by(&self, node: Node) -> bool {
+        self.sees_up(node) && self.0["nodes"][node as usize]["deaf"] != true
     }
 
     /// Returns the state of the first link of a kind, such as `serial`, to `node`. Empty if there is none.
