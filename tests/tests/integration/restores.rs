@@ -210,6 +210,44 @@ fn restore_without_the_replica(trial: &mut Trial, choice: usize) -> Result<()> {
     trial.expect_healed(choice, &copies[choice], &(&copies[1 - choice] - &old))
 }
 
+/// MariaDB numbers a transaction before it writes it, so a crash on a full disk takes the primary back. As a clone,
+/// that primary does not list the server ID that it had at first, while its replica does.
+fn crash_a_cloned_primary(trial: &mut Trial) -> Result<()> {
+    let volume = MARIADB.volume();
+    trial.write()?;
+    trial.pair.sh(BETA, "xbeat takeover db")?;
+    trial.write()?;
+    let wipe =
+        format!("systemctl stop xbeat mariadb; find {volume} -mindepth 1 -delete; systemctl start xbeat");
+    trial.pair.sh(ALPHA, &wipe)?;
+    trial.pair.wait_healthy(TIMEOUT)?;
+    trial.pair.sh(ALPHA, "xbeat takeover db")?;
+    let rows = trial.write()?;
+
+    trial.pair.machines.cut_power(BETA)?;
+    trial.clients.set_paused(false);
+    trial.clients.wait_for_commit(&trial.pair)?;
+    let filler = format!("{}/.filler", MARIADB.directory());
+    let fill = format!("fallocate -l $(df --output=avail -B1 {volume} | tail -1) {filler}");
+    trial.pair.sh(ALPHA, &format!("{fill} || true; cat /dev/zero >>{filler} || true"))?;
+    clock::pause(WATCH)?;
+    trial.clients.set_paused(true);
+    // The server retries the write only after a minute.
+    trial.pair.sh(ALPHA, &format!("rm {filler}"))?;
+    let position = || trial.pair.admin(ALPHA, "SELECT @@gtid_binlog_pos");
+    let numbered = position()?;
+    trial.pair.sh(ALPHA, "systemctl kill -s KILL mariadb")?;
+    trial.pair.wait("the primary to go back", || Ok(position().is_ok_and(|written| written != numbered)))?;
+    trial.pair.machines.wait_served_by(ALPHA)?;
+    trial.pair.boot(BETA)?;
+    trial.expect_healed(ALPHA, &rows, &BTreeSet::new())
+}
+
+#[test]
+fn a_replica_follows_a_cloned_mariadb_that_a_crash_has_taken_back() -> Result<()> {
+    Trial::run(MARIADB, crash_a_cloned_primary)
+}
+
 macro_rules! trials {
     ($engine:ident, $kind:expr) => {
         mod $engine {

@@ -67,11 +67,19 @@ impl GtidState {
         common.max_by_key(|gtid| gtid.sequence)
     }
 
+    /// Adds the entries of `other` that this server lacks, and that precede their last common transaction. A cloned
+    /// server has no entry for servers that wrote only before it was cloned, although it has their transactions.
+    pub(super) fn completed_by(&self, other: &Self) -> Self {
+        let common = self.last_common(other).map(|gtid| gtid.sequence);
+        let mut entries = other.0.clone();
+        entries.retain(|_, sequence| Some(*sequence) <= common);
+        entries.extend(&self.0);
+        Self(entries)
+    }
+
     /// Returns whether the local server, whose ID is `local_id`, wrote transactions that `primary` lacks.
     pub(super) fn has_errant_transactions(&self, primary: &Self, local_id: u32) -> bool {
-        // A cloned server has no entry for servers that wrote only before it was cloned.
-        let known = primary.0.get(&local_id).copied().or_else(|| Some(self.last_common(primary)?.sequence));
-        self.0.get(&local_id).copied() > known
+        self.0.get(&local_id) > primary.completed_by(self).0.get(&local_id)
     }
 
     /// Returns the highest sequence number written by a server other than `local_id`.
@@ -118,6 +126,23 @@ mod tests {
                 is_errant,
                 "{local} {primary}"
             );
+        }
+    }
+
+    #[test]
+    fn a_clone_gains_only_the_entries_before_the_last_common_transaction() {
+        for (clone, other, expected) in [
+            ("0-2-80,0-3-120", "0-1-50,0-2-80,0-3-100", "0-1-50,0-2-80,0-3-120"),
+            // Server 1 wrote after the histories had parted.
+            ("0-2-80,0-3-120", "0-2-80,0-1-90", "0-2-80,0-3-120"),
+            // An entry that exists is never raised.
+            ("0-1-40,0-2-80", "0-1-50,0-2-80", "0-1-40,0-2-80"),
+            ("0-3-120", "0-1-50,0-2-80", "0-3-120"),
+            ("", "0-1-50", ""),
+        ] {
+            let [state, other, expected] =
+                [clone, other, expected].map(|text| GtidState::from_lists(&[text]));
+            assert_eq!(state.completed_by(&other), expected, "{clone}");
         }
     }
 

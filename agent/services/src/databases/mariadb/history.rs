@@ -24,6 +24,16 @@ impl GtidHistory {
         Position { system: 0, branches }
     }
 
+    /// Returns [`Self::position`] in a form that can be compared with that of `peer`.
+    pub(super) fn position_beside(&self, peer: Option<&Self>) -> Position {
+        match (self, peer) {
+            (Self::Mariadb { server, positions }, Some(Self::Mariadb { positions: other, .. })) => {
+                Self::Mariadb { server: *server, positions: positions.completed_by(other) }.position()
+            }
+            (Self::Mariadb { .. } | Self::Mysql { .. }, _) => self.position(),
+        }
+    }
+
     /// Returns the end of [`Self::position`]. MySQL does not order the transactions of different servers, so the
     /// last one may be this server's or its `peer`'s.
     pub(super) fn tip(&self, peer: Option<&Self>) -> Position {

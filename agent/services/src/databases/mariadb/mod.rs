@@ -216,7 +216,8 @@ impl Engine for MariadbEngine {
     }
 
     fn upstream_position(&self, snapshot: &Snapshot) -> Option<Position> {
-        snapshot.peer.primary().map(|primary| primary.history.position())
+        let local = snapshot.info.as_ref().map(|info| &info.history);
+        snapshot.peer.primary().map(|primary| primary.history.position_beside(local))
     }
 
     fn describe(&self, snapshot: &Snapshot) -> Description {
