@@ -213,20 +213,40 @@ impl World {
             );
             return self.violate(Invariant::Liveness, text);
         }
+        self.revise_choice(node, group);
         let Some(holder) = self.reachable_primary(node, group) else { return };
         let is_served = self.machines[usize::from(holder)].is_open(group, self.now) && self.has_agent(holder);
         if !is_ahead || is_chosen || !is_served || !self.has_agent(node) || !self.noise.operator.chance(50) {
             return;
         }
         let chosen = if self.noise.operator.chance(500) { node } else { holder };
+        if self.database(holder, group).custody.watermarks.newest.chosen().is_none() {
+            self.choose_copy(holder, chosen, group);
+        }
+    }
+
+    /// Chooses another copy, if the chosen one on `node` is damaged and so will never serve.
+    fn revise_choice(&mut self, node: u8, group: usize) {
+        let database = self.database(node, group);
+        let is_stuck =
+            database.is_damaged && database.custody.watermarks.newest.chosen() == Some(&name(node));
+        if !is_stuck || !self.has_agent(node) || !self.noise.operator.chance(50) {
+            return;
+        }
+        let is_intact = |other: &u8| !self.machines[usize::from(*other)].databases[group].is_damaged;
+        let Some(chosen) = self.replicas(node).iter().map(NodeId::raw).find(is_intact) else { return };
+        self.database(node, group).custody.is_forced = false;
+        self.choose_copy(node, chosen, group);
+    }
+
+    /// Runs `xbeat resync` on `node`.
+    fn choose_copy(&mut self, node: u8, chosen: u8, group: usize) {
         self.log(|| format!("the operator chooses the data of node {chosen} for group {group}"));
         let others = self.replicas(chosen).iter().map(|other| name(other.raw())).collect();
-        let custody = &mut self.database(holder, group).custody;
-        if custody.watermarks.newest.chosen().is_none() {
-            custody.watermarks.choose(&name(chosen), others);
-            custody.saved.clone_from(&custody.watermarks);
-            self.database(chosen, group).custody.is_forced = chosen != holder;
-            self.oracle.coverage.choices += 1;
-        }
+        let custody = &mut self.database(node, group).custody;
+        custody.watermarks.choose(&name(chosen), others);
+        custody.saved.clone_from(&custody.watermarks);
+        self.database(chosen, group).custody.is_forced = chosen != node;
+        self.oracle.coverage.choices += 1;
     }
 }
