@@ -577,11 +577,12 @@ pub(crate) static SUITES: &[Suite] = &[
         about: "Database pairs are upgraded from the last release, and rolled back",
         tier: Tier::All,
         work: Tests(
-            Percent(70),
+            // The clients open sessions at a fixed rate, and expect each to succeed within a second.
+            Percent(140),
             &["integration::mariadb_upgrade", "integration::redis_upgrade", "integration::release_databases"],
         ),
         needs: &[Root, Installed(NetTools), Installed(Databases), Agent, Release(LAST)],
-        seconds: 100,
+        seconds: 180,
     },
     Suite {
         name: "drain",
