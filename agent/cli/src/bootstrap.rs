@@ -128,7 +128,7 @@ fn normalize(bytes: &[u8]) -> Zeroizing<String> {
 }
 
 pub(super) fn file_failure(action: &str, path: &Path, error: &io::Error) -> Failure {
-    let Failure { exit, text } = Failure::from_error(error);
+    let Failure { exit, text, .. } = Failure::from_error(error);
     Failure::new(exit, format!("cannot {action} {}: {}", path.display(), &*text))
 }
 
@@ -216,7 +216,7 @@ pub(super) fn wait(path: &Path, args: &BootstrapArgs, alone: bool) -> Result<Exi
                     return Ok(Exit::Done);
                 }
             },
-            Err(failure) if failure.exit == Exit::NotRunning => failure.text.into(),
+            Err(failure) if failure.is_agent_gone() => failure.text.into(),
             Err(failure) => return Err(failure),
         };
         if reason != reported && clock::now() >= report_at {

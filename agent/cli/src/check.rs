@@ -271,7 +271,7 @@ impl StartCheck {
 
     /// Records a failure. A permission error is ignored if the agent runs as another user, who may have
     /// access.
-    fn record_failure(&mut self, topic: &'static str, Failure { exit, text }: Failure) {
+    fn record_failure(&mut self, topic: &'static str, Failure { exit, text, .. }: Failure) {
         if exit == Exit::NotPermitted && !self.is_agent_user {
             self.lines.push((topic, format!("not checked: {}", &*text)));
         } else {

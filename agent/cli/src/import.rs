@@ -227,7 +227,7 @@ fn write(out: &Path, name: &str, text: &str) -> Result<PathBuf, Failure> {
 }
 
 fn failed(what: &str, error: &io::Error) -> Failure {
-    let Failure { exit, text } = Failure::from_error(error);
+    let Failure { exit, text, .. } = Failure::from_error(error);
     Failure::new(exit, format!("cannot {what}: {}", &*text))
 }
 

@@ -183,7 +183,7 @@ fn should_start_alone(settings: &Settings) -> Result<bool, Failure> {
 
 fn make_sole_voter(settings: &Settings) -> Result<(), Failure> {
     voters::bootstrap(settings).map_err(|error| {
-        let Failure { exit, text } = Failure::from_error(&error);
+        let Failure { exit, text, .. } = Failure::from_error(&error);
         let state_dir = settings.runtime.state_dir.display();
         let keys = settings.key_file.display();
         let text =

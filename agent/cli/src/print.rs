@@ -33,11 +33,18 @@ pub struct Failure {
     pub exit: Exit,
     /// The message for standard error. Empty if standard output was closed.
     pub text: Sentence,
+    /// Set if the agent closed the connection before it answered.
+    pub is_disconnect: bool,
 }
 
 impl Failure {
     pub fn new(exit: Exit, text: impl Into<Sentence>) -> Self {
-        Self { exit, text: text.into() }
+        Self { exit, text: text.into(), is_disconnect: false }
+    }
+
+    /// Returns whether no agent runs, or it exited during the request. Its successor may answer.
+    pub fn is_agent_gone(&self) -> bool {
+        self.exit == Exit::NotRunning || self.is_disconnect
     }
 
     /// Converts an error and its chain of sources. The innermost source that implies an exit code determines
@@ -82,7 +89,7 @@ impl Failure {
             park_timeout(RETRY_DELAY);
         }
         let Self { text, .. } = errors.into();
-        Self { exit: if is_transient { Exit::Failed } else { Exit::Configuration }, text }
+        Self::new(if is_transient { Exit::Failed } else { Exit::Configuration }, text)
     }
 }
 

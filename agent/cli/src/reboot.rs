@@ -65,32 +65,7 @@ pub(super) fn reboot(config: &Path, socket: Option<&Path>, args: &RebootArgs) ->
     }
     let file = pending.acquire()?;
     let guard = ExitGuard::spawn(config, socket, &["reboot", "--cancel", "--unless-stopping"])?;
-    let first_status = agent.status();
-    if let Ok(status) = &first_status {
-        outage_warning::mention_doubts(status, &status.node);
-    }
-    let mut reported = String::new();
-    let mut answered_at = clock::now();
-    loop {
-        match agent.advance(&file, args.no_drain) {
-            Ok(None) => break,
-            Ok(Some(reason)) => {
-                answered_at = clock::now();
-                if reason != reported {
-                    print::err(&format!("waiting: {reason}\n"));
-                    reported = reason;
-                }
-            }
-            Err(failure) => {
-                let has_answered = first_status.is_ok() || !reported.is_empty();
-                let is_restarting = failure.exit == Exit::NotRunning && has_answered;
-                if !is_restarting || clock::now().since(answered_at) > RESTART_TIMEOUT {
-                    return Err(failure);
-                }
-            }
-        }
-        park_timeout(POLL_INTERVAL);
-    }
+    agent.wait_for_turn(&file, args.no_drain)?;
     print::out("this node reboots now\n")?;
     let exit_status = Command::new("sh").args(["-c", &args.by]).status();
     guard.disarm();
@@ -114,6 +89,37 @@ struct Connection<'a> {
 }
 
 impl Connection<'_> {
+    /// Repeats [`Self::advance`] until this node may reboot.
+    fn wait_for_turn(&self, file: &File, ends_drains: bool) -> Result<(), Failure> {
+        let first_status = self.status();
+        if let Ok(status) = &first_status {
+            outage_warning::mention_doubts(status, &status.node);
+        }
+        let mut reported = String::new();
+        let mut answered_at = clock::now();
+        loop {
+            match self.advance(file, ends_drains) {
+                Ok(None) => return Ok(()),
+                Ok(Some(reason)) => {
+                    answered_at = clock::now();
+                    if reason != reported {
+                        print::err(&format!("waiting: {reason}\n"));
+                        reported = reason;
+                    }
+                }
+                Err(failure) => {
+                    // An agent that made this command wait supports and permits the reboot.
+                    let is_transient =
+                        !reported.is_empty() || first_status.is_ok() && failure.is_agent_gone();
+                    if !is_transient || clock::now().since(answered_at) > RESTART_TIMEOUT {
+                        return Err(failure);
+                    }
+                }
+            }
+            park_timeout(POLL_INTERVAL);
+        }
+    }
+
     /// Takes the next step towards the reboot, and returns the reason to wait. Returns `None` once the node
     /// may reboot and has announced that. Groups that are put on standby are recorded in `file`.
     fn advance(&self, file: &File, ends_drains: bool) -> Result<Option<String>, Failure> {
@@ -186,4 +192,56 @@ fn own_drain(group: &GroupStatus, node: &str) -> Option<String> {
 
 fn holds_a_group(status: &Status) -> bool {
     status.groups.iter().any(|group| group.holder.as_ref() == Some(&status.node))
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+
+    use std::io::{BufRead as _, BufReader, Write as _};
+    use std::os::unix::net::UnixListener;
+
+    use super::*;
+
+    const STATUS: &str = r#"{"answer":"status","status":{"node":"alpha"}}"#;
+    const BLOCKED: &str = r#"{"answer":"status","status":{"node":"alpha","stop_warning":"no quorum"}}"#;
+    const DONE: &str = r#"{"answer":"done"}"#;
+    const REFUSED: &str = r#"{"answer":"refused","error":"not now"}"#;
+    /// The agent exits instead of answering.
+    const EXIT: &str = "";
+
+    /// Waits for the turn with a mock agent that gives these replies, one for each connection.
+    fn wait_with(replies: &'static [&str]) -> Result<(), Failure> {
+        let directory = tempfile::tempdir().unwrap();
+        let socket = directory.path().join("socket");
+        let listener = UnixListener::bind(&socket).unwrap();
+        std::thread::spawn(move || {
+            for reply in replies {
+                let (mut stream, _) = listener.accept().unwrap();
+                BufReader::new(&stream).read_line(&mut String::new()).unwrap();
+                if *reply != EXIT {
+                    writeln!(stream, "{reply}").unwrap();
+                }
+            }
+        });
+        let agent = Connection { config: Path::new(""), socket: Some(socket) };
+        agent.wait_for_turn(&tempfile::tempfile().unwrap(), false)
+    }
+
+    #[test]
+    fn a_reboot_outlasts_an_agent_that_exits_during_a_request() {
+        wait_with(&[STATUS, DONE, EXIT, DONE, STATUS, DONE]).unwrap();
+    }
+
+    /// The other node may release the lock between the refusal and the status.
+    #[test]
+    fn a_waiting_reboot_outlasts_a_refusal_while_the_lock_is_free() {
+        wait_with(&[STATUS, DONE, BLOCKED, REFUSED, STATUS, DONE, STATUS, DONE]).unwrap();
+    }
+
+    #[test]
+    fn a_reboot_ends_at_once_if_the_agent_refuses_the_first_request() {
+        let failure = wait_with(&[STATUS, REFUSED, STATUS]).unwrap_err();
+        assert!(failure.text.contains("not now"), "{failure:?}");
+    }
 }

@@ -25,7 +25,7 @@ fn run_daemon(path: &Path, socket: Option<PathBuf>, log_refused: bool) -> Result
     match agent_daemon::run::run(settings, invocation) {
         Ok(()) => Ok(Exit::Done),
         Err(error) => {
-            let Failure { exit, text } = Failure::from_error(&error);
+            let Failure { exit, text, .. } = Failure::from_error(&error);
             tracing::error!("{}", &*text);
             Ok(exit)
         }

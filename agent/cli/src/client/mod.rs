@@ -279,7 +279,8 @@ impl Agent {
         }
         let written = self.stream.get_mut().write_all(format!("{request}\n").as_bytes());
         written.map_err(|error| self.io_failure(&error))?;
-        let line = self.read_line()?.ok_or_else(|| self.io_failure(&io::ErrorKind::UnexpectedEof.into()))?;
+        let line = self.read_line()?.filter(|line| line.ends_with('\n'));
+        let line = line.ok_or_else(|| self.io_failure(&io::ErrorKind::UnexpectedEof.into()))?;
         serde_json::from_str(&line).map_err(|_| version_mismatch())
     }
 
@@ -297,19 +298,23 @@ impl Agent {
 
     fn io_failure(&self, error: &io::Error) -> Failure {
         let socket_path = self.path.display();
+        let is_disconnect = matches!(
+            error.kind(),
+            io::ErrorKind::UnexpectedEof | io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset
+        );
         let text = if error.kind() == io::ErrorKind::WouldBlock {
             let message = format!(
                 "the agent on {socket_path} does not answer: it hangs, or the machine is too busy. To kill it, run "
             );
             let kill = Command::new("systemctl kill -s KILL xbeat");
             Sentence::from(message) + kill + ": systemd starts it again"
-        } else if error.kind() == io::ErrorKind::UnexpectedEof {
+        } else if is_disconnect {
             let message = format!("the agent on {socket_path} exited or restarted before it answered: see ");
             Sentence::from(message) + Command::new("xbeat status")
         } else {
             format!("the agent on {socket_path} did not answer: {error}").into()
         };
-        Failure::new(Exit::Failed, text)
+        Failure { exit: Exit::Failed, text, is_disconnect }
     }
 }
 
@@ -351,6 +356,34 @@ mod tests {
         let answer = json!({ "answer": "status", "status": { "version": version } });
         stream.write_all(format!("{answer}\n").as_bytes()).unwrap();
         Some(request)
+    }
+
+    #[test]
+    fn an_agent_that_exits_at_any_point_of_a_request_counts_as_gone() {
+        type Part = fn(UnixStream);
+        let unread: Part = |stream| assert_eq!(io::Read::read(&mut &stream, &mut [0]).unwrap(), 1);
+        let unanswered: Part = |stream| drop(BufReader::new(stream).lines().next());
+        let half_answered: Part = |mut stream| {
+            BufReader::new(&stream).lines().next();
+            stream.write_all(br#"{"answer":"sta"#).unwrap();
+        };
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("socket");
+        let listener = UnixListener::bind(&path).unwrap();
+        let connect = || Agent::connect(Path::new(""), Some(path.clone())).unwrap();
+        let mut agent = connect();
+        drop(listener.accept().unwrap());
+        let mut failures = vec![agent.status().unwrap_err()];
+        for part in [unread, unanswered, half_answered] {
+            std::thread::scope(|scope| {
+                scope.spawn(|| part(listener.accept().unwrap().0));
+                failures.push(connect().status().unwrap_err());
+            });
+        }
+        for failure in failures {
+            assert!(failure.is_agent_gone() && failure.exit == Exit::Failed, "{failure:?}");
+            assert!(failure.text.contains("exited or restarted before it answered"), "{failure:?}");
+        }
     }
 
     #[test]

@@ -240,7 +240,7 @@ impl Monitor {
             }
             let result = client::execute(&self.config, socket, &request);
             // An agent with a different configuration refuses the report; do not retry that.
-            if result.map_or_else(|failure| failure.exit != Exit::NotRunning, |()| true) {
+            if !result.is_err_and(|failure| failure.is_agent_gone()) {
                 self.reported.insert(report.to.clone(), report);
                 self.state_error = None;
             }

@@ -150,7 +150,7 @@ struct DryRun<'a> {
     plan: &'a ChangePlan,
 }
 
-fn unchanged(Failure { exit, text }: Failure) -> Failure {
+fn unchanged(Failure { exit, text, .. }: Failure) -> Failure {
     Failure::new(exit, text + "\nnothing was changed")
 }
 

@@ -36,7 +36,7 @@ impl Rollout<'_> {
         here.commit()?;
         if !here.can_roll_back && self.plan.last.is_empty() {
             wait_until_healthy(&mut [here], settings, self.allow_missing).map_err(
-                |Failure { exit, text }| {
+                |Failure { exit, text, .. }| {
                     let message =
                         "all nodes have the new configuration, but the cluster is less healthy than before: ";
                     Failure::new(exit, Sentence::from(message) + text)

@@ -37,7 +37,7 @@ pub(crate) fn rotate_key(config: &Path, socket: Option<PathBuf>, args: &SshArgs)
     cluster::check_transition(&mut machines)?;
     warn_of_skipped(&machines, &settings);
     for (keys, effect) in [(add, "accept"), (sign, "sign with"), (revoke, "accept only")] {
-        install(&mut machines, &keys, &settings).map_err(|Failure { exit, text }| {
+        install(&mut machines, &keys, &settings).map_err(|Failure { exit, text, .. }| {
             Failure::new(exit, text + "\nthe rotation is incomplete: run `xbeat rotate-key` again")
         })?;
         print::err(&format!("the nodes {effect} key {}\n", id.raw()));
