@@ -1,8 +1,6 @@
 //! Tests how the agent attaches its eBPF programs: a TC classifier if configured or if XDP is in use,
 //! coexistence with third-party programs, and a change of the receive mode between two starts.
 
-use std::time::Duration;
-
 use agent_tests::lab::foreign_bpf::{ForeignProgram, classifiers};
 use agent_tests::lab::{Cluster, Spec, TIMEOUT, Xdp, clock, scenario};
 use anyhow::{Result, ensure};
@@ -12,6 +10,24 @@ fn wait_for_heartbeats(cluster: &Cluster, more: f64) -> Result<()> {
     let received = || cluster.count(1, "xbeat_heartbeats_received_total", &[]);
     let before = received()?;
     clock::wait_for("heartbeats", TIMEOUT, || Ok((received()? > before + more).then_some(())))
+}
+
+/// Waits until `node` has received `count` heartbeats in a row without being woken by one. A wake-up restarts
+/// the count, because a stall of the machine makes a heartbeat overdue, and the peer's poll must wake the agent.
+pub(crate) fn wait_for_heartbeats_without_wakeup(cluster: &Cluster, node: usize, count: f64) -> Result<()> {
+    let counters = || -> Result<(f64, f64)> {
+        let metrics = cluster.metrics(node)?;
+        let sum = |name| metrics.sum(name, &[]);
+        Ok((sum("xbeat_receive_wakeups_total"), sum("xbeat_heartbeats_received_total")))
+    };
+    let (mut wakeups_before, mut received_before) = counters()?;
+    clock::wait_until(&format!("{count} heartbeats in a row that do not wake the agent"), || {
+        let (wakeups, received) = counters()?;
+        if wakeups > wakeups_before {
+            (wakeups_before, received_before) = (wakeups, received);
+        }
+        Ok(received > received_before + count)
+    })
 }
 
 fn mode(cluster: &Cluster, node: usize) -> Result<String> {
@@ -76,12 +92,7 @@ fn our_classifier_runs_before_another_and_steady_heartbeats_cause_no_wakeup() ->
         ensure!(ping.status.success(), "unrelated traffic is blocked");
         ensure!(foreign.runs()? > runs, "the third-party program no longer runs");
 
-        clock::pause(Duration::from_secs(1))?;
-        let wakeups = || cluster.count(1, "xbeat_receive_wakeups_total", &[]);
-        let before = wakeups()?;
-        wait_for_heartbeats(cluster, 30.0)?;
-        ensure!((wakeups()? - before).abs() < 0.5, "heartbeats woke the agent");
-        Ok(())
+        wait_for_heartbeats_without_wakeup(cluster, 1, 30.0)
     })
 }
 

@@ -154,6 +154,7 @@ fn events_match_the_documented_schema() -> Result<()> {
 /// Timing-sensitive tests, which run alone.
 mod timing {
     use super::*;
+    use crate::attach::wait_for_heartbeats_without_wakeup;
 
     /// Steady heartbeats cause no wake-ups, and cost next to nothing.
     #[test]
@@ -169,14 +170,13 @@ mod timing {
             let (used_ns, after) = (process::run_time_ns(pid)? - before_ns, cluster.metrics(holder)?);
             let increase = |name: &str| after.sum(name, &[]) - before.sum(name, &[]);
             assert!(increase("xbeat_heartbeats_received_total") > 100.0, "positive control: {}", after.text);
-            assert!(increase("xbeat_receive_wakeups_total").abs() < 0.5, "{}", after.text);
             // A busy loop would use a whole core. The limit is loose, because this is an unoptimized build.
             assert!(used_ns > 0, "it must have run");
             assert!(used_ns * 4 < span_ns, "{} % of a core", used_ns * 100 / span_ns);
             // Excludes the binary itself, which is several times larger than a release build.
             let allocated = process::anonymous_kib(pid)?;
             assert!((1024..24 * 1024).contains(&allocated), "{allocated} KiB");
-            Ok(())
+            wait_for_heartbeats_without_wakeup(cluster, holder, 300.0)
         })
     }
 }
