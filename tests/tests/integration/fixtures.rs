@@ -96,19 +96,19 @@ mod timing {
         clock::wait_for("a hundred answers", TIMEOUT, || {
             Ok((client.answers_since(from_ns).len() >= 100).then_some(()))
         })?;
-        let cut_ns = clock::now_ns();
         network.cut(NODE)?;
-        clock::pause(Duration::from_millis(300))?;
+        let cut_ns = clock::now_ns();
+        let probes_since_cut = || client.probes(cut_ns, u64::MAX);
+        clock::wait_until("300 probes", || Ok(probes_since_cut().len() > 300))?;
+        // A probe is recorded before it is sent, so only the earlier ones are certain to have met the cut.
+        let lost_until_ns = probes_since_cut()[300].0;
         network.heal(NODE)?;
-        let healed_ns = clock::now_ns();
-        clock::wait_for("answers after healing", TIMEOUT, || {
-            Ok(client.answers_since(healed_ns).first().copied())
-        })?;
+        client.wait_answer()?;
 
+        assert_eq!(client.lost(cut_ns, lost_until_ns), (300, 300));
+        // A stall of the machine can lengthen the gap, or cause a longer one, but cannot shorten it.
         let gap = client.longest_gap(from_ns).context("no gap")?;
-        // Probes are sent each millisecond; only delays of the machine can make the gap longer, none can make it shorter.
-        assert!(gap.ms() >= clock::ms_between(cut_ns, healed_ns) - 5.0, "{gap:?}");
-        assert!(gap.last.sent_ns <= cut_ns + 5_000_000, "{gap:?}");
+        assert!(gap.ms() >= clock::ms_between(cut_ns, lost_until_ns), "{gap:?}");
         assert_eq!(gap.first.node, 3);
         assert!(echo.answered() >= 100);
         Ok(())
