@@ -7,14 +7,11 @@ groups:
   - name: xbeat
     rules:
       # No node reports that the group is served: unknown counts as down. One node suffices, since Prometheus may
-      # not reach the holder. Agents before 0.5.0 may lack both metrics, and then only name the holder.
+      # not reach the holder.
       - record: cluster_group:xbeat_not_served:group
         expr: |
           group by (cluster, group) (xbeat_group_state)
-          unless on (cluster, group) (
-            xbeat_group_served == 1
-            or (xbeat_group_owner == 1 unless on (cluster, node, group) (xbeat_group_served or xbeat_group_unchecked))
-          )
+          unless on (cluster, group) xbeat_group_served == 1
 
       # After decommissioning a cluster, silence its two alerts for an hour.
       - record: cluster:xbeat_silent:group

@@ -81,16 +81,6 @@ tests:
           - { labels: '{alertname="XbeatGroupNotServed",severity="page"}', value: 1 }
           - { labels: '{alertname="XbeatProblem",severity="critical"}', value: 1 }
 
-  - name: 0.4.0 omits xbeat_group_served in maintenance mode, which is no outage
-    interval: 10s
-    input_series:
-      - { series: 'xbeat_group_state{cluster="west",node="alpha",group="web",state="serving"}', values: 1x30 }
-      - { series: 'xbeat_group_owner{cluster="west",node="alpha",group="web",owner="alpha"}', values: 1x30 }
-    promql_expr_test:
-      - expr: count by (alertname, severity) (ALERTS{alertstate="firing"})
-        eval_time: 1m
-        exp_samples: []
-
   - name: a slow start pages once, after a minute
     interval: 10s
     input_series:

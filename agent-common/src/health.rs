@@ -58,7 +58,7 @@ const PROBATION: u32 = 1;
 pub struct Health(u32);
 
 impl Health {
-    /// No fault. Releases before 0.5.0 report nothing else.
+    /// No fault.
     pub const GOOD: Self = Self(0);
 
     /// Returns the health of a node whose only fault is failing checks of this total weight.

@@ -42,7 +42,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     (
         "agent/api/src",
         &[
-            "event_text history legacy_status",
+            "event_text history",
             "event request verdict",
             "status",
             "clients heartbeat_gaps notifications problem_status services transitions voters",

@@ -103,7 +103,7 @@ pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
         }
     }
     if arch == Arch::HOST && parts.contains(&Part::Nics) {
-        found.extend(["--old-release".into(), stripped_old_release(workspace)?.into()]);
+        found.extend(["--old-release".into(), old_releases::build(workspace, old_releases::LAST)?.into()]);
     }
     build_ebpf::update_all(workspace)?;
     // The machines take all objects from one directory.
@@ -124,16 +124,4 @@ pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
     }
     command.args(args.keep.then_some("--keep")).args(args.json.then_some("--json"));
     shell::exec(&mut command)
-}
-
-/// Returns a stripped 0.3.0 that fits into a VM's memory.
-fn stripped_old_release(workspace: &Workspace) -> Result<PathBuf> {
-    let stripped = workspace.machines().join("xbeat-old");
-    shell::output(
-        shell::command("strip")
-            .arg("-o")
-            .arg(&stripped)
-            .arg(old_releases::build(workspace, old_releases::V0_3)?),
-    )?;
-    Ok(stripped)
 }

@@ -337,7 +337,6 @@ fn addresses_are_included_if_they_fit() {
     assert_eq!(read(&body(&full)).map(|read| read.addresses), Ok([None; MAX_LINKS]));
 }
 
-/// Release 0.5.0 sends them before its datagram, until it knows the release of each node.
 #[test]
 fn reserved_extensions_are_skipped() {
     let with_datagram = |bytes: &[u8]| Beat { datagram: crate::Datagram::new(bytes), ..steady() };
@@ -365,7 +364,7 @@ fn causes_round_trip() {
     assert!(Cause::ALL.iter().all(|cause| Cause::from_raw(*cause as u8) == *cause));
 }
 
-/// A name without a release identifies a node of release 0.1.0.
+/// A node that sends its name without a release is reported as unsupported.
 #[test]
 fn name_and_release_are_sent_or_omitted_together() {
     let release = Some(Release { major: 0, minor: 2, patch: 0x0103 });

@@ -17,7 +17,6 @@ pub struct ClientStatus {
     /// Number of open connections.
     pub connections: u32,
     /// The last interruption that forced the client to reconnect; `null` if there was none.
-    #[serde(default)]
     pub interruption: Option<Interruption>,
 }
 

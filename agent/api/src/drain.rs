@@ -68,7 +68,7 @@ pub(crate) fn describe(
             DrainOutcome::Deadline => "the time in `drain` has passed",
             DrainOutcome::Cancelled => "--no-drain was given",
             DrainOutcome::Refused => {
-                "the next holder does not forward. It needs xbeat 0.5.0 and `drain`; otherwise see the logs"
+                "the next holder does not forward. It needs `drain`; otherwise see the logs"
             }
             DrainOutcome::Blocked => "forwarded packets do not arrive, as with a source address check",
             DrainOutcome::Moved => "the group has moved on to a third node",

@@ -89,7 +89,7 @@ pub enum EventKind {
         to: String,
         /// The downtime.
         lasted_ms: u64,
-        /// Whether that was measured, or is a bound or an estimate. Absent before 0.5.0.
+        /// Whether that was measured, or is a bound or an estimate. Events in the archive may lack it.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         accuracy: Option<Word<Accuracy>>,
     },

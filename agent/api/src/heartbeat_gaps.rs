@@ -153,8 +153,6 @@ pub struct Proposal {
     pub reason: String,
     /// The lines to put into `[timing]`. Empty if this deadtime is already configured.
     pub lines: Vec<String>,
-    /// Whether the lines require stopping all nodes. Only agents before 0.6.0 set it, for a longer `initdead`.
-    pub needs_stop: bool,
 }
 
 /// How often a peer's heartbeats were late.

@@ -13,7 +13,6 @@ pub mod event_text;
 pub mod executor;
 pub mod heartbeat_gaps;
 pub mod history;
-mod legacy_status;
 pub mod notifications;
 pub mod problem;
 pub mod problem_status;
@@ -29,5 +28,5 @@ pub mod verdict;
 pub mod version;
 pub mod voters;
 
-/// The version string, such as `0.2.0 (5e75c87c1a)`. A debug build omits the commit.
+/// The version string, in the form `MAJOR.MINOR.PATCH (COMMIT)`. A debug build omits the commit.
 pub const VERSION: &str = env!("XBEAT_VERSION");

@@ -124,13 +124,11 @@ pub enum Request {
     },
     /// Queries the recent transitions of a group, with their causes.
     Why {
-        #[serde(default)]
         group: Option<String>,
     },
     /// Queries the heartbeat gaps that this node has observed, and the recommended deadtime.
     Tune {
         /// Limits the result to today and this many days before.
-        #[serde(default)]
         days: Option<u32>,
     },
     /// Queries the addresses of a group's clients.
@@ -326,7 +324,7 @@ impl Request {
 }
 
 /// Returns the fields of a request that are set: not `null`, `false` or empty.
-pub fn set_fields(request: &Value) -> impl Iterator<Item = &str> {
+fn set_fields(request: &Value) -> impl Iterator<Item = &str> {
     let fields = request.as_object().into_iter().flatten();
     fields.filter(|(_, value)| is_set(value)).map(|(field, _)| field.as_str())
 }

@@ -60,15 +60,6 @@ impl Command {
     pub fn there(self, nodes: Vec<String>) -> Self {
         Self { run_on: RunOn::On(nodes), run_on_text: " there".to_owned(), ..self }
     }
-
-    pub fn on_each_node(self) -> Self {
-        Self { run_on: RunOn::OnEachNode, run_on_text: " on each node".to_owned(), ..self }
-    }
-
-    /// Targets a node that the operator chooses. `which` describes it, such as "on a node with a replica".
-    pub fn on_some_node(self, which: &'static str) -> Self {
-        Self { run_on: RunOn::OnSomeNode, run_on_text: format!(" {which}"), ..self }
-    }
 }
 
 impl Sentence {
@@ -178,8 +169,6 @@ mod tests {
                 Sentence::from("Look at beta: ") + command().there(vec![]),
                 "Look at beta: `xbeat status` there",
             ),
-            (Sentence::from("run ") + command().on_each_node(), "run `xbeat status` on each node"),
-            (command().on_some_node("on another") + ".", "`xbeat status` on another."),
         ] {
             assert_eq!((&*sentence, sentence.commands().len()), (expected, 1));
         }

@@ -386,7 +386,7 @@ pub enum ClientState {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Word<T> {
     Known(T),
-    /// An unknown word from a newer agent, or empty if an older agent omitted the field.
+    /// An unknown word from a newer agent, or empty if the field was omitted.
     Other(String),
 }
 

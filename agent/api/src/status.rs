@@ -23,6 +23,7 @@ use crate::services::{EtcdStatus, ExecutorStatus, FenceStatus, HookStatus, Progr
 use crate::states::{InterfaceState, LineState, PingState, Word};
 use crate::time::{micros, millis};
 use crate::transitions::GroupTransition;
+use crate::version::{self, UnsupportedRelease};
 use crate::voters::Voters;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -134,9 +135,12 @@ impl Status {
         self.groups.iter().find(|group| group.name == name)
     }
 
-    /// Returns whether the agent knows the requests that 0.6.0 has added.
-    pub fn plans_changes(&self) -> bool {
-        crate::version::is_at_least(&self.version, [0, 6])
+    /// Refuses a cluster in which this agent, or a peer that is up, runs an unsupported release.
+    pub fn require_supported(&self) -> Result<(), UnsupportedRelease> {
+        version::require_supported(&self.node, &self.version)?;
+        let up = self.nodes.iter().filter(|node| self.is_node_up(&node.name));
+        let mut known = up.filter_map(|node| Some((&node.name, node.version.as_ref()?)));
+        known.try_for_each(|(node, version)| version::require_supported(node, version))
     }
 
     /// Returns whether there is a problem with this code and this group.
@@ -246,7 +250,6 @@ pub struct RefusedStatus {
     #[serde(rename = "ago_ms", with = "millis")]
     pub ago: Option<Duration>,
     /// The node that has the sender's address on a link; `null` if the configuration names none.
-    #[serde(default)]
     pub node: Option<String>,
 }
 
@@ -261,7 +264,6 @@ pub struct LinkStatus {
     /// The fraction of heartbeats lost in the last 8 s, or since the link was last dead.
     pub loss: f64,
     /// The destination UDP port of heartbeats; `null` on a serial line.
-    #[serde(default)]
     pub port: Option<u16>,
 }
 
@@ -512,7 +514,6 @@ pub struct ProcessStatus {
     /// The error of the last aborted restart.
     pub failure: Option<String>,
     /// Why it cannot write to its `state_dir`.
-    #[serde(default)]
     pub cannot_save: Option<String>,
     /// Whether another agent has the same `state_dir`.
     #[serde(default)]

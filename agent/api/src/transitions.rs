@@ -42,16 +42,14 @@ pub struct GroupTransition {
     pub accuracy: Option<Word<Accuracy>>,
 }
 
-/// Value of [`CauseDetails::number`] for a node that a drill fenced. Older releases report a manual
-/// confirmation instead.
+/// Value of [`CauseDetails::number`] for a node that a drill fenced.
 pub const FENCED_BY_DRILL: u32 = 1;
 
-/// Value of [`CauseDetails::number`] for an interface that is administratively down. Older releases report a
-/// lost carrier instead.
+/// Value of [`CauseDetails::number`] for an interface that is administratively down.
 pub const ADMIN_DOWN: u32 = 1;
 
 /// A command that switches groups over as one of its steps. Its value is the [`CauseDetails::number`] of that
-/// switchover, for which older releases name `xbeat standby` or `xbeat takeover` instead.
+/// switchover.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Origin {
@@ -63,11 +61,6 @@ pub enum Origin {
 }
 
 impl Origin {
-    /// Returns `self` unless the agent predates 0.6.0, and would refuse the request.
-    pub fn for_agent(self, version: &str) -> Option<Self> {
-        crate::version::is_at_least(version, [0, 6]).then_some(self)
-    }
-
     pub const fn command(self) -> &'static str {
         match self {
             Self::Reboot => "xbeat reboot",
@@ -128,7 +121,6 @@ fn sentence(details: &CauseDetails, from: &str, to: Option<&str>, is_pair: bool)
         (Cause::Link, _) => {
             format!("{from} lost quorum: it was cut off, or the other nodes went down together")
         }
-        // Older releases show the next sentence instead, which is also true of a drill.
         (Cause::OneWayLink, _) if !detail.is_empty() => format!("{user} ran `xbeat drill` on {from}"),
         (Cause::OneWayLink, _) => {
             let others = next.filter(|_| is_pair).unwrap_or("the others");
@@ -279,16 +271,7 @@ impl GroupTransition {
 
 #[cfg(test)]
 mod tests {
-    use super::{ADMIN_DOWN, Cause, CauseDetails, FENCED_BY_DRILL, GroupTransition, Origin, Why};
-
-    #[test]
-    fn an_agent_that_would_refuse_an_origin_gets_none() {
-        for (version, is_sent) in
-            [("", false), ("0.5.0", false), ("0.6.0", true), ("0.10.1", true), ("1.0.0", true)]
-        {
-            assert_eq!(Origin::Reboot.for_agent(version).is_some(), is_sent, "{version}");
-        }
-    }
+    use super::{ADMIN_DOWN, Cause, CauseDetails, FENCED_BY_DRILL, GroupTransition, Why};
 
     #[test]
     fn each_cause_has_a_sentence_that_names_a_node() {

@@ -19,8 +19,7 @@ const SWITCHOVER_GRACE: Duration = Duration::from_secs(300);
 /// The same limit for a service restart on the same node.
 const RESTART_GRACE: Duration = Duration::from_secs(30);
 /// The problems with which clients may not reach a group that its holder serves.
-const UNREACHABLE: [Code; 4] =
-    [Code::DuplicateAddress, Code::VipUnreachable, Code::PortUnreachable, Code::ProbeFailed];
+const UNREACHABLE: [Code; 3] = [Code::DuplicateAddress, Code::VipUnreachable, Code::PortUnreachable];
 /// The problems of an interface that carries no traffic.
 const OFFLINE: [Code; 3] = [Code::InterfaceMissing, Code::InterfaceDown, Code::InterfaceNoCarrier];
 
@@ -52,8 +51,7 @@ impl GroupStatus {
     /// Returns whether a holder reports that it runs the group. Its clients may still have no service: see
     /// [`Status::serves`].
     pub fn is_running(&self) -> bool {
-        // An agent of the first release reports no progress.
-        self.holder.is_some() && matches!(self.progress, None | Some(Known(Progress::Serving)))
+        self.holder.is_some() && self.progress == Some(Known(Progress::Serving))
     }
 
     /// Returns whether a node's health has this fault, or had it before its probation.

@@ -74,22 +74,18 @@ pub(super) struct CheckArgs {
     /// Check whether this binary can resume from handover state in this format
     #[arg(long, value_name = "TERMS", hide = true)]
     resumes: Option<String>,
-    /// Check whether this binary can read the handover state that the agent has just stored
+    /// Wait for a line on standard input, then check whether this binary can read the handover state
     #[arg(long, conflicts_with = "resumes", hide = true)]
-    carried: bool,
-    /// Like --carried, but first wait for a line on standard input
-    #[arg(long, conflicts_with_all = ["resumes", "carried"], hide = true)]
     awaits_state: bool,
 }
 
-/// Runs `xbeat check`. During a restart, the running agent invokes the new binary with one of the three
+/// Runs `xbeat check`. During a restart, the running agent invokes the new binary with one of the two
 /// hidden options.
 pub(super) fn check(config: &Path, args: &CheckArgs) -> Result<Exit, Failure> {
     match args {
         CheckArgs { resumes: Some(terms), .. } => check_resume(config, terms),
-        CheckArgs { carried: true, .. } => check_handover_state(config),
         CheckArgs { awaits_state: true, .. } => await_handover_state(config),
-        CheckArgs { resumes: None, carried: false, awaits_state: false, .. } => check_file(config, args),
+        CheckArgs { resumes: None, awaits_state: false, .. } => check_file(config, args),
     }
 }
 
@@ -316,8 +312,7 @@ fn check_resume(path: &Path, terms: &str) -> Result<Exit, Failure> {
     Ok(Exit::Done)
 }
 
-/// Checks, while the running agent is paused, whether this binary can read the stored handover state. A
-/// release that does not know the option exits with 2.
+/// Checks, while the running agent is paused, whether this binary can read the stored handover state.
 fn check_handover_state(path: &Path) -> Result<Exit, Failure> {
     let (settings, _) = agent_config::load(path)?;
     let gate = pins::gate_layout(&settings.runtime.bpffs);
@@ -325,7 +320,8 @@ fn check_handover_state(path: &Path) -> Result<Exit, Failure> {
     Ok(Exit::Done)
 }
 
-/// Like [`check_handover_state`], but started before the pause, so that process startup does not lengthen it.
+/// Waits for the agent, and then runs [`check_handover_state`]. It starts before the pause, so that
+/// process startup does not lengthen it.
 fn await_handover_state(path: &Path) -> Result<Exit, Failure> {
     agent_config::load(path)?;
     print::out(READY)?;

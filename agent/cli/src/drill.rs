@@ -329,7 +329,7 @@ impl ActiveDrill<'_> {
         let Some(now) = status.groups.iter().find(|now| now.name == group.name) else { return Ok(()) };
         let holder = now.holder.as_deref();
         let name = Some(group.name.clone());
-        let origin = Origin::Drill.for_agent(&status.version);
+        let origin = Some(Origin::Drill);
         let renews_pin = group.is_pinned && self.is_local();
         if now.is_pinned || (holder == Some(self.node) && !renews_pin) {
             return Ok(());

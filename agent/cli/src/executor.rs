@@ -61,7 +61,7 @@ fn parent_cgroup(settings: &Settings) -> io::Result<Cgroup> {
     }
     // Nodes in separate mount namespaces may have the same socket path.
     let private = own.child(&format!("{}@{}", settings.node_name(settings.me), socket.display()));
-    // Releases up to 0.4.0 always used their own cgroup, where their services must be adopted.
+    // Services that releases up to 0.4.0 have started stay in this cgroup until the host reboots, and must be adopted.
     let has_old_layout = !private.exists() && own.child(executor::SERVICES_CGROUP).exists();
     let has_predecessor = state_file::path(&socket).exists();
     Ok(if has_old_layout && has_predecessor { own } else { private })

@@ -393,7 +393,10 @@ mod tests {
     fn maintenance_warns_about_unserved_groups() {
         assert_eq!(stays_down(&status_with(&NAMES, Some("beta"))), None);
         let mut down = Status { problems: vec!["not served".to_owned()], ..status_with(&NAMES, None) };
-        down.derive_problem_details();
+        for group in &down.groups {
+            let problem = down.not_running(group, false).unwrap().in_group(&group.name);
+            down.problem_details.push(agent_api::problem_status::ProblemStatus::new(&problem, None));
+        }
         let warning = stays_down(&down).unwrap();
         assert!(warning.starts_with("web and database would stay unserved"), "{warning}");
         down.maintenance = true;

@@ -7,6 +7,7 @@ use std::thread::park_timeout;
 use std::time::Duration;
 
 use agent_api::sentence::Sentence;
+use agent_api::version::UnsupportedRelease;
 use agent_config::keys::KeyError;
 use agent_config::reader::{ConfigErrors, RenderStyle};
 
@@ -90,6 +91,12 @@ impl Failure {
         }
         let Self { text, .. } = errors.into();
         Self::new(if is_transient { Exit::Failed } else { Exit::Configuration }, text)
+    }
+}
+
+impl From<UnsupportedRelease> for Failure {
+    fn from(error: UnsupportedRelease) -> Self {
+        Self::from_error(&error)
     }
 }
 

@@ -93,6 +93,7 @@ impl Connection<'_> {
     fn wait_for_turn(&self, file: &File, ends_drains: bool) -> Result<(), Failure> {
         let first_status = self.status();
         if let Ok(status) = &first_status {
+            status.require_supported()?;
             outage_warning::mention_doubts(status, &status.node);
         }
         let mut reported = String::new();
@@ -128,7 +129,7 @@ impl Connection<'_> {
             return match status.reboot_lock {
                 Some(node) if node == status.node => Ok(Some("too few nodes answer".to_owned())),
                 Some(node) => Ok(Some(format!("{node} holds the reboot lock"))),
-                // The agent does not support the reboot lock, or is about to exit.
+                // The agent is about to exit.
                 None => Err(failure),
             };
         }
@@ -139,7 +140,7 @@ impl Connection<'_> {
         if holds_a_group(&status) {
             let free = status.groups.iter().filter(|group| !is_on_standby(group, &status.node));
             pending::record_groups(file, free.map(|group| &*group.name))?;
-            let standby = Request::Standby { group: None, origin: Origin::Reboot.for_agent(&status.version) };
+            let standby = Request::Standby { group: None, origin: Some(Origin::Reboot) };
             let switchover = client::execute(self.config, self.socket.clone(), &standby);
             return Ok(Some(switchover.err().map_or_else(
                 || "its groups are being switched over".to_owned(),
@@ -179,9 +180,7 @@ impl Connection<'_> {
 
 /// Returns whether an operator has already put the group on standby on this node.
 fn is_on_standby(group: &GroupStatus, node: &String) -> bool {
-    // An agent before 0.5.0 names no faults.
-    let is_plausible = group.health.is_empty() || group.has_fault(node, Fault::Standby);
-    is_plausible && group.standby.contains(node) && !group.failing.contains(node)
+    group.has_fault(node, Fault::Standby) && group.standby.contains(node) && !group.failing.contains(node)
 }
 
 /// Describes the group's drain, if it is running on this node.
@@ -203,8 +202,9 @@ mod tests {
 
     use super::*;
 
-    const STATUS: &str = r#"{"answer":"status","status":{"node":"alpha"}}"#;
-    const BLOCKED: &str = r#"{"answer":"status","status":{"node":"alpha","stop_warning":"no quorum"}}"#;
+    const STATUS: &str = r#"{"answer":"status","status":{"node":"alpha","version":"1.0.0"}}"#;
+    const BLOCKED: &str =
+        r#"{"answer":"status","status":{"node":"alpha","version":"1.0.0","stop_warning":"no quorum"}}"#;
     const DONE: &str = r#"{"answer":"done"}"#;
     const REFUSED: &str = r#"{"answer":"refused","error":"not now"}"#;
     /// The agent exits instead of answering.

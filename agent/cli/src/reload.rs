@@ -51,6 +51,7 @@ pub(super) fn reload(config: &Path, socket: Option<PathBuf>, args: &ReloadArgs) 
     }
     outage_warning::before_reload(config, socket.clone(), || check::unservable_groups(config))?;
     if args.moves {
+        Agent::connect(config, socket.clone())?.status()?.require_supported()?;
         print::out(&format!(
             "{}\n{}",
             reload_with_switchover(config, socket, &PLAIN, true)?,
@@ -116,12 +117,11 @@ impl Switchover<'_> {
         let config = self.config;
         let socket = self.socket.clone();
         let reload = || restart::replace(config, socket, request).map_err(Failure::from);
-        let replaced =
-            match self.switch_over(Origin::Reload.for_agent(&before.version)).and_then(|()| reload()) {
-                Ok(replaced) => Replaced { before, ..replaced },
-                // The agent still has its old configuration, so restore all groups.
-                Err(failure) => return Err(append_error(failure, self.fail_back(|_, _| true))),
-            };
+        let replaced = match self.switch_over().and_then(|()| reload()) {
+            Ok(replaced) => Replaced { before, ..replaced },
+            // The agent still has its old configuration, so restore all groups.
+            Err(failure) => return Err(append_error(failure, self.fail_back(|_, _| true))),
+        };
         self.socket.clone_from(&replaced.socket);
         let (new, _) = agent_config::load(config)?;
         match replaced.wait_until_healthy(config) {
@@ -148,12 +148,12 @@ impl Switchover<'_> {
         Ok(Exit::Done)
     }
 
-    fn switch_over(&self, origin: Option<Origin>) -> Result<(), Failure> {
+    fn switch_over(&self) -> Result<(), Failure> {
         self.groups.iter().try_for_each(|GroupStatus { name, .. }| {
             print::err(&format!("{name} leaves this node for this change\n"));
             let switchover =
                 crate::switchover::Switchover::new(self.config, self.socket.as_deref(), Some(name.clone()));
-            self.execute(&Request::Standby { group: Some(name.clone()), origin })?;
+            self.execute(&Request::Standby { group: Some(name.clone()), origin: Some(Origin::Reload) })?;
             switchover.wait_for_drains()
         })
     }
@@ -162,7 +162,7 @@ impl Switchover<'_> {
     /// `belongs_here` gets a group's previous status and its current holder.
     fn fail_back(&self, belongs_here: impl Fn(&GroupStatus, Option<&str>) -> bool) -> Result<(), Failure> {
         let status = Agent::connect(self.config, self.socket.clone())?.status()?;
-        let origin = Origin::Reload.for_agent(&status.version);
+        let origin = Some(Origin::Reload);
         let mut outcome = Ok(());
         for previous in &self.groups {
             // The new configuration may have removed the group.

@@ -9,7 +9,6 @@ use std::time::Duration;
 use agent_api::request::Request;
 use agent_api::states::Word::Known;
 use agent_api::status::{GroupStatus, Status};
-use agent_api::version;
 use agent_core::{GroupState, Instant, Refusal};
 use agent_kernel::clock;
 
@@ -177,6 +176,7 @@ fn planned_moves<'a>(
     only: Option<&str>,
     to: Option<&'a str>,
 ) -> Result<Vec<(&'a str, &'a str)>, Failure> {
+    status.require_supported()?;
     let refuse = |text: String| Err(Failure::new(Exit::Failed, text));
     let is_here = |group: &GroupStatus| group.holder.as_ref() == Some(&status.node);
     let groups: Vec<&GroupStatus> = match only.map(|name| (name, status.find_group(name))) {
@@ -201,12 +201,6 @@ fn planned_moves<'a>(
         if standby.iter().any(|node| node == successor) {
             return refuse(format!(
                 "{successor} is only a last resort for {name}: to move it anyway, run `xbeat takeover {name}` there"
-            ));
-        }
-        let version = status.find_node(successor).and_then(|node| node.version.as_deref());
-        if let Some(version) = version.filter(|version| !version::is_at_least(version, [0, 6])) {
-            return refuse(format!(
-                "{successor} runs xbeat {version}, which cannot be asked: run `xbeat takeover {name}` there"
             ));
         }
         moves.push((name.as_str(), successor));

@@ -153,7 +153,7 @@ fn check_with_services(services: &str) -> (Option<i32>, String) {
     (output.status.code(), printed)
 }
 
-/// 0.2.0 accepted this health check, so it must stay valid.
+/// Users' files have this health check, so it must stay valid.
 #[test]
 fn an_argument_that_looks_like_shell_syntax_is_only_a_warning() {
     let (code, printed) = check_with_services(

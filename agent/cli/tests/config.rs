@@ -193,12 +193,11 @@ fn check_transition_refuses_a_new_key_and_bad_input_without_printing_secrets() {
     let links = json!([{ "link": "mcast:lo", "state": "up", "rtt_us": null, "loss": 0, "port": 16940 }]);
     let peers = json!([{ "name": "alpha", "state": "up", "links": links }]);
     let files = json!({ "config": CONFIG, "keys": KEYS });
-    let status = json!({ "node": "gamma", "cluster": "changed", "nodes": peers });
+    let status =
+        json!({ "node": "gamma", "version": agent_api::VERSION, "cluster": "changed", "nodes": peers });
     let valid = json!([{ "status": status, "old": files, "new": files }]);
-    assert_eq!(
-        node.run("check-transition", &valid),
-        Ok(json!({ "changed": false, "plan": { "groups": [], "last": [] } }))
-    );
+    let plan = json!({ "groups": [], "last": [], "preparation": { "holders": {}, "initdead_us": null } });
+    assert_eq!(node.run("check-transition", &valid), Ok(json!({ "changed": false, "plan": plan })));
     for (pointer, value, expected, words) in [
         ("/0/new/keys", json!(KEYS.replace("leSB", "AAAA")), 1, "separate gamma from alpha"),
         ("/0/new/keys", json!(KEYS.replace("leSB", "?")), 6, "not base64"),

@@ -1,8 +1,8 @@
 //! Hashes the parts of the configuration that must be identical on all nodes, and names those that differ.
 //! Heartbeats carry the hashes.
 //!
-//! Nodes of adjacent releases compare their hashes too, so the hashed text must stay exactly as the first
-//! release wrote it. A new setting appears in the text only if it differs from its default; an earlier
+//! Nodes of adjacent releases compare their hashes too, so the hashed text must stay exactly as the previous
+//! release writes it. A new setting appears in the text only if it differs from its default; that
 //! release rejects a file with such a setting anyway.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -73,7 +73,6 @@ fn text(part: CommonSection, settings: &Settings) -> String {
     match part {
         CommonSection::Timing => {
             let Timing { keepalive, deadtime, warntime, initdead, max_deadtime } = settings.timing;
-            // Without the key, the text is that of the releases which lack it.
             let backoff = max_deadtime.map_or_default(|longest| format!(" {longest:?}"));
             format!(
                 "Timing {{ keepalive: {keepalive:?}, deadtime: {deadtime:?}, warntime: {warntime:?}, initdead: {initdead:?} }} {:?}{backoff}",

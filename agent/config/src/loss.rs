@@ -216,7 +216,7 @@ pub struct Expectation {
     pub pair: f64,
     /// The same, summed over all pairs in both directions.
     pub cluster: f64,
-    /// The same if no node retransmits, as before release 0.5.0.
+    /// The same if no node retransmits.
     pub without_retransmission: f64,
     /// Upper bound for the leases lost per day; `None` if no majority is needed.
     pub leases: Option<f64>,

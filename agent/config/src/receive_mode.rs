@@ -18,8 +18,6 @@ const NATIVE_DRIVERS: &str = "veth virtio_net tun ixgbe ixgbevf i40e iavf ice ig
 pub enum ModeReason {
     #[default]
     Configured,
-    /// Reported only by agents of 0.4.0.
-    Veth,
     Default,
     Inherited,
     Occupied,
@@ -34,7 +32,6 @@ impl ModeReason {
     pub const fn label(self) -> &'static str {
         match self {
             Self::Configured => "configured",
-            Self::Veth => "veth",
             Self::Default => "default",
             Self::Inherited => "inherited",
             Self::Occupied => "occupied",
@@ -48,7 +45,6 @@ impl ModeReason {
     pub const fn text(self) -> &'static str {
         match self {
             Self::Configured => "as configured",
-            Self::Veth => "XDP does not reset a veth",
             Self::Default => "the default: XDP could reset or slow the link",
             Self::Inherited => "kept until the next boot: detaching could reset the link",
             Self::Occupied => "another XDP program is attached",
@@ -62,7 +58,6 @@ impl ModeReason {
     pub fn from_label(label: &str) -> Option<Self> {
         let all = [
             Self::Configured,
-            Self::Veth,
             Self::Default,
             Self::Inherited,
             Self::Occupied,
@@ -123,10 +118,9 @@ pub fn choose(setting: XdpSetting, nic: Nic<'_>) -> (ReceiveMode, ModeReason) {
         XdpSetting::Generic => (ReceiveMode::Generic, ModeReason::Configured),
         XdpSetting::Native if delegates => (ReceiveMode::Tcx, ModeReason::Refused),
         XdpSetting::Native => (ReceiveMode::Native, ModeReason::Configured),
-        XdpSetting::Auto => match (nic.driver, nic.attached) {
-            // 0.4.0 chose native XDP for a veth. Detaching it resets nothing, and restores the peer's offloads.
-            (_, None) | (Some("veth"), Some(ReceiveMode::Native)) => (ReceiveMode::Tcx, ModeReason::Default),
-            (_, Some(mode)) => (mode, ModeReason::Inherited),
+        XdpSetting::Auto => match nic.attached {
+            None => (ReceiveMode::Tcx, ModeReason::Default),
+            Some(mode) => (mode, ModeReason::Inherited),
         },
     }
 }
@@ -140,7 +134,6 @@ mod tests {
     fn only_an_explicit_setting_gets_new_xdp() {
         for (setting, driver, attached, expected) in [
             (XdpSetting::Auto, "veth", None, (Tcx, ModeReason::Default)),
-            (XdpSetting::Auto, "veth", Some(Native), (Tcx, ModeReason::Default)),
             (XdpSetting::Native, "veth", None, (Native, ModeReason::Configured)),
             (XdpSetting::Auto, "veth", Some(Generic), (Generic, ModeReason::Inherited)),
             (XdpSetting::Auto, "igb", None, (Tcx, ModeReason::Default)),

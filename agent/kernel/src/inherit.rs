@@ -20,12 +20,10 @@ pub fn across_exec(sockets: &[BorrowedFd<'_>]) -> io::Result<Vec<OwnedFd>> {
 
 /// Has systemd keep the sockets for the unit's next process. The unit needs `FileDescriptorStoreMax=`.
 pub fn through_systemd(sockets: &[BorrowedFd<'_>]) -> io::Result<()> {
-    // A release before 0.6.0 would leave a socket that is only bound in the store, and never get its port.
-    let is_same_release = std::env::current_exe().is_ok_and(|program| program.exists());
     sockets.iter().try_for_each(|socket| {
         let mut states = vec![NotifyState::FdStore, NotifyState::FdName(STORE_NAME)];
         let reference = SockRef::from(socket);
-        if is_same_release && !reference.is_listener()? && reference.peer_addr().is_err() {
+        if !reference.is_listener()? && reference.peer_addr().is_err() {
             // Such a socket polls as hung up, so systemd would close it.
             states.push(NotifyState::Custom("FDPOLL=0"));
         }

@@ -19,11 +19,10 @@ use serde_json::Value;
 const POLL: Duration = Duration::from_millis(200);
 /// Responses further apart than this do not belong to the same healthy interval.
 const GAP_MAX: Duration = Duration::from_secs(1);
-/// Fragments of the log lines that mark the start of a promotion, a rewind and a clone. "takes back what" and "gets a
-/// copy" are the wording of 0.3.0.
+/// Fragments of the log lines that mark the start of a promotion, a rewind and a clone.
 const PROMOTIONS: [&str; 1] = ["they are to run"];
-const REWINDS: [&str; 2] = ["is rewinding", "takes back what"];
-const CLONES: [&str; 3] = ["is being cloned from", "gets a copy", "Master replied to PING"];
+const REWINDS: [&str; 1] = ["is rewinding"];
+const CLONES: [&str; 2] = ["is being cloned from", "Master replied to PING"];
 /// The problems that announce the loss of a failover slot.
 const SLOT_REPORTS: [&str; 2] = ["postgresql_slot_syncing", "postgresql_slot_unready"];
 /// The problems that ask an operator to choose between two copies.

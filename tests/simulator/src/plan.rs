@@ -186,8 +186,8 @@ pub struct Plan {
     /// The stop timeout of services, and the timeout of the watchdogs.
     pub(super) stop_deadtimes: u8,
     pub(super) watchdog_deadtimes: u8,
-    /// Bitmask of the nodes that run an earlier release. They take over exclusive groups as soon as the
-    /// holder is dead, without a grace period.
+    /// Bitmask of the nodes that campaign for exclusive groups as soon as the holder is dead. Only their voters then
+    /// enforce the grace period.
     pub(super) without_grace: u32,
     /// Whether the groups have replicated databases.
     pub(super) has_databases: bool,

@@ -45,7 +45,7 @@ struct Arguments {
     /// Debian image with databases and balancers; without it, the parts that need it are skipped
     #[arg(long)]
     debian: Option<PathBuf>,
-    /// Agent binary of release 0.3.0, for the host's architecture; without it, upgrades and NICs are not
+    /// Agent binary of the last release, for the host's architecture; without it, upgrades and NICs are not
     /// tested
     #[arg(long)]
     old_release: Option<PathBuf>,

@@ -1,6 +1,6 @@
 //! Provides other versions of the daemon for upgrade tests.
 //!
-//! Some are earlier releases. Another is the current binary with two independent instructions of its XDP
+//! One is the last release. Another is the current binary with two independent instructions of its XDP
 //! program swapped. It behaves the same, but the kernel computes another tag for it.
 
 use std::fs;
@@ -30,20 +30,7 @@ const LAST_RELEASE: &str = include_str!("../../../agent/tests/releases/last");
 
 /// Returns the binary of the last release, which `cargo xtask test` builds from the history.
 pub fn last_release() -> Result<PathBuf> {
-    release(LAST_RELEASE.get(..7).context("the last release has no commit")?)
-}
-
-/// Returns the binary of 0.4.0, the last one without reports, retransmission, drains and the detection of clones.
-pub fn release_0_4() -> Result<PathBuf> {
-    release("a50c5f0")
-}
-
-/// Returns the binary of 0.3.0, for which the product still has migrations and fallbacks.
-pub fn release_0_3() -> Result<PathBuf> {
-    release("1da74b5")
-}
-
-fn release(commit: &str) -> Result<PathBuf> {
+    let commit = LAST_RELEASE.get(..7).context("the last release has no commit")?;
     find_artifact(&format!("releases/{commit}/xbeat"), "cargo xtask release build")
 }
 

@@ -63,7 +63,7 @@ pub const OBJECTS: [&str; 2] = ["xbeat.bpf.o", "xbeat-selftest.bpf.o"];
 pub const TESTS: &str = "integration";
 /// Host programs that the checks run in the guest, from `/bin`.
 const TOOLS: [&str; 3] = ["ip", "tc", "ethtool"];
-/// The agent of release 0.3.0, and a second copy of the current one.
+/// The agent of the last release, and a second copy of the current one.
 pub const RELEASES: [&str; 2] = ["/bin/xbeat-last", "/bin/xbeat-this"];
 /// The name of the key file in the guest.
 pub const KEYS: &str = "keys.toml";
@@ -85,7 +85,7 @@ pub struct Inputs<'a> {
     pub debian: Option<&'a Path>,
     /// Further arguments of a kernel that boots Debian.
     pub kernel_arguments: &'a str,
-    /// The agent of release 0.3.0. With it, guests also get NICs with other drivers.
+    /// The agent of the last release. With it, guests also get NICs with other drivers.
     pub old_release: Option<&'a Path>,
 }
 

@@ -136,7 +136,7 @@ fn load_programs(pair: &mut Pair, node: Node) -> Result<Duration> {
     Ok(Duration::from_nanos(clock::now_ns() - began_ns))
 }
 
-/// Upgrades from release 0.3.0, which attaches XDP by default. Returns a summary with the mode that is kept.
+/// Upgrades from the last release. Returns a summary with the mode that is kept.
 fn upgrade(pair: &mut Pair) -> Result<String> {
     let node = Node::Alpha;
     let [last, this] = RELEASES.map(|path| GuestCommand::Install { path: path.to_owned() });
@@ -144,23 +144,19 @@ fn upgrade(pair: &mut Pair) -> Result<String> {
     let started = pair.start(node, DEFAULTS);
     pair.on(node).run(this)?;
     started?;
-    poll_until("release 0.3.0 to serve", TIMEOUT, || Ok(pair.status(node)?.serves().then_some(())))?;
+    poll_until("the last release to serve", TIMEOUT, || Ok(pair.status(node)?.serves().then_some(())))?;
     pair.start(node.peer(), DEFAULTS)?;
-    ensure!(pair.wait_holder()? == node, "the group left release 0.3.0");
+    ensure!(pair.wait_holder()? == node, "the group left the last release");
     let mode = pair.status(node)?.receive_mode().to_owned();
     let before = nic_state(pair, node)?;
     let load_time = load_programs(pair, node)?;
     restart(pair, node)?;
     let status = pair.status(node)?;
     ensure!(status.receive_mode() == mode, "{mode} became {}", status.receive_mode());
-    ensure!(status.receives_reason() == "inherited", "the old process still runs");
+    ensure!(status.version() == env!("CARGO_PKG_VERSION"), "the old process still runs");
     expect_unchanged(pair, node, &before, "upgrade")?;
     stop_both(pair)?;
     expect_unchanged(pair, node, &before, "stop after the upgrade")?;
-    pair.on(node).run(GuestCommand::Unpin)?;
-    poll_until("XDP to be detached", TIMEOUT, || {
-        Ok((!exec(pair, node, "ip link show eth0")?.contains("xdp")).then_some(()))
-    })?;
     Ok(format!("{mode}, loaded in {load_time:.1?}"))
 }
 

@@ -117,8 +117,8 @@ impl Status {
         self.receive_mode_on(INTERFACE)
     }
 
-    pub fn receives_reason(&self) -> &str {
-        self.0["interfaces"][0]["receives_reason"].as_str().unwrap_or_default()
+    pub fn version(&self) -> &str {
+        self.0["version"].as_str().unwrap_or_default()
     }
 
     pub fn receive_mode_on(&self, interface: &str) -> &str {

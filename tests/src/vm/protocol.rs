@@ -117,8 +117,6 @@ pub enum GuestCommand {
     Install {
         path: String,
     },
-    /// Removes all pins, as a reboot does.
-    Unpin,
     /// Starts inserting rows into a database, through the psql that this command line starts.
     Write {
         psql: String,

@@ -51,6 +51,9 @@ pub fn release_samples(name: &str) -> Vec<(String, String)> {
     samples
 }
 
+/// The problem codes that the last release knows, but raises only beside a release that is no longer supported.
+pub const RETIRED_CODES: [&str; 3] = ["probe_failed", "report_unavailable", "service_warning"];
+
 /// Returns the path of the first field of `old` that `new` lacks or has changed. Additional fields are
 /// allowed, since formats only grow.
 pub fn lost_field(old: &Value, new: &Value) -> Option<String> {

@@ -6,9 +6,7 @@ mod manual;
 
 use std::process::Command;
 
-use agent_tests::lab::agent::xbeat_binary;
 use agent_tests::lab::installation::{package, wait_for_group};
-use agent_tests::lab::upgrade::release_0_4;
 use agent_tests::lab::{TIMEOUT, clock};
 use agent_tests::privileged;
 use anyhow::{Context as _, Result, ensure};
@@ -290,6 +288,9 @@ fn the_oldest_ansible_writes_values_as_given_and_refuses_a_play_that_would_split
     Ok(())
 }
 
+const OLD_PROGRAM: &str =
+    "#!/bin/sh\ncase \"$*\" in *--version) echo xbeat 0.5.0 ;; *) exec /usr/sbin/xbeat.real \"$@\" ;; esac\n";
+
 #[test]
 fn the_role_refuses_a_change_that_would_separate_the_nodes_half_way() -> Result<()> {
     if privileged::skip() {
@@ -307,14 +308,13 @@ fn the_role_refuses_a_change_that_would_separate_the_nodes_half_way() -> Result<
     expect_one_server(&observer, start_ns)?;
     run.expect_error("xbeat rotate-key")?;
 
-    // 0.4.0 cannot check the change, so the control node's xbeat does.
-    for machine in &lab.machines {
-        machine.copy(&release_0_4()?, "/usr/sbin/xbeat.new")?;
-        machine.exec(&["sh", "-ec", "mv /usr/sbin/xbeat.new /usr/sbin/xbeat; xbeat restart"])?;
-    }
-    lab.shell(&format!("mkdir bin; ln -s '{}' bin/xbeat", xbeat_binary()?.display()))?.expect_success()?;
-    lab.shell("PATH=$PWD/bin:$PATH ansible-playbook -i inventory.json site.yml --check -vvv")?
-        .expect_error("xbeat rotate-key")?;
+    // Only its version tells the role that a program is too old.
+    let beta = lab.machine("beta")?;
+    beta.exec(&["cp", "/usr/sbin/xbeat", "/usr/sbin/xbeat.real"])?;
+    beta.write("/usr/sbin/xbeat.new", OLD_PROGRAM)?;
+    beta.exec(&["sh", "-ec", "cd /usr/sbin; chmod +x xbeat.new; mv xbeat.new xbeat"])?;
+    lab.play(2, None, &["--check"])?.expect_error("beta has xbeat 0.5.0, and this role works only with")?;
+    lab.machine("beta")?.exec(&["mv", "/usr/sbin/xbeat.real", "/usr/sbin/xbeat"])?;
     ensure!(lab.files()? == before, "a node has other files: {:?}", lab.files()?);
 
     let keys = lab.keep_in_vault(&[1, 2])?;

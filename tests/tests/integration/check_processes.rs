@@ -1,7 +1,5 @@
 //! Tests the processes that health checks start and watch, under the packaged units.
 
-use std::path::Path;
-
 use agent_tests::lab::agent::xbeat_binary;
 use agent_tests::lab::executor::Executor;
 use agent_tests::lab::installation::{ALONE, WEB, install};
@@ -170,19 +168,30 @@ fn executors_of_one_shell_leave_each_others_checks_alone() -> Result<()> {
 
 #[test]
 fn an_executor_of_a_shell_finds_the_processes_of_its_predecessor() -> Result<()> {
-    replace_executor(&upgrade::last_release()?)?;
-    replace_executor(&xbeat_binary()?)
+    replace_executor(|machine| machine.copy(&upgrade::last_release()?, PROGRAM))?;
+    replace_executor(|machine| machine.copy(&xbeat_binary()?, PROGRAM))
 }
 
+/// A host that was upgraded in place may have its services there. An executor that runs as a unit uses that layout.
+#[test]
+fn an_executor_of_a_shell_finds_processes_in_the_cgroup_of_that_shell() -> Result<()> {
+    replace_executor(|machine| {
+        machine.write(PROGRAM, &format!("#!/bin/sh\nNOTIFY_SOCKET=/nowhere exec {PROGRAM}.new \"$@\"\n"))?;
+        machine.exec(&["chmod", "+x", PROGRAM]).map(drop)
+    })
+}
+
+const PROGRAM: &str = "/usr/sbin/xbeat";
+
 /// Replaces an executor that was started by hand, while it runs a check.
-fn replace_executor(predecessor: &Path) -> Result<()> {
+fn replace_executor(install_predecessor: impl FnOnce(&Systemd) -> Result<()>) -> Result<()> {
     if privileged::skip() {
         return Ok(());
     }
     let machine = Systemd::boot()?;
     install(&machine, &[ALONE, WEB].concat())?;
     machine.exec(&["mv", "/usr/sbin/xbeat", "/usr/sbin/xbeat.new"])?;
-    machine.copy(predecessor, "/usr/sbin/xbeat")?;
+    install_predecessor(&machine)?;
     start_by_hand(&machine, "only")?;
     let (_executor, process) = start_slow_check(&machine, "only")?;
     clock::wait_until("the state file", || Ok(machine.exec(&["grep", "web", "/run/only.services"]).is_ok()))?;
@@ -191,13 +200,4 @@ fn replace_executor(predecessor: &Path) -> Result<()> {
     clock::wait_until("the unfinished check to be killed", || {
         Ok(!machine.path(&format!("/proc/{process}")).exists())
     })
-}
-
-mod v0_4 {
-    use super::*;
-
-    #[test]
-    fn processes_are_found_in_the_cgroup_of_the_shell() -> Result<()> {
-        replace_executor(&upgrade::release_0_4()?)
-    }
 }

@@ -183,38 +183,3 @@ fn replays_of_two_incarnations_are_no_clone() -> Result<()> {
         cluster.client().expect_no_loss(from_ns)
     })
 }
-
-/// With 0.4.0 on all hosts, the split brain recurs whenever an ARP entry moves.
-mod mixed {
-    use agent_tests::lab::upgrade::release_0_4;
-
-    use super::*;
-
-    #[test]
-    fn new_voters_never_let_two_old_hosts_serve() -> Result<()> {
-        scenario(spec(Cast::Unicast), |cluster| {
-            cluster.agent_mut(ORIGINAL)?.set_binary(&release_0_4()?);
-            let mut twin = Twin::boot(cluster, &release_0_4()?)?;
-            (0..2).try_for_each(|_| twin.run(cluster).map(drop))?;
-            ensure!(twin.split_brain(0).is_zero(), "two hosts served for {:?}", twin.split_brain(0));
-            ensure!(twin.observer.tenures(0).len() > 1, "the clone had no effect");
-            Ok(())
-        })
-    }
-
-    #[test]
-    fn old_voters_let_two_new_hosts_serve_only_at_first() -> Result<()> {
-        scenario(spec(Cast::Unicast), |cluster| {
-            for voter in VOTERS {
-                cluster.agent_mut(voter)?.set_binary(&release_0_4()?);
-            }
-            let mut twin = Twin::boot(cluster, &xbeat_binary()?)?;
-            twin.run(cluster)?;
-            let settled_ns = twin.run(cluster)?;
-            println!("two hosts served for {:?}", twin.split_brain(0));
-            ensure!(twin.split_brain(settled_ns).is_zero(), "the split brain recurs");
-            ensure!(!twin.observer.tenures(settled_ns).is_empty(), "no host serves");
-            Ok(())
-        })
-    }
-}

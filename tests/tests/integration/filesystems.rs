@@ -268,7 +268,7 @@ fn unmounting_also_releases_bind_and_overlay_mounts() -> Result<()> {
     let container = machine.user("/srv/root")?;
     machine.free("layers", &disks[3], &[container], &unrelated)?;
 
-    // An executor of an earlier release did not record its mounts.
+    // The record of the mounts is lost.
     machine
         .shell("systemctl stop xbeat-executor; rm /run/xbeat/xbeat.mounts; systemctl start xbeat-executor")?;
     machine.configure(&groups)?;

@@ -1,7 +1,6 @@
 //! Tests that hooks learn the true state of a group, through crashes and restarts of the packaged units.
 
 use std::fs;
-use std::path::Path;
 use std::time::Duration;
 
 use agent_tests::lab::agent::xbeat_binary;
@@ -260,16 +259,12 @@ fn roles_follow_checks_the_carrier_and_the_agent() -> Result<()> {
 
 #[test]
 fn agent_and_executor_change_their_release_separately() -> Result<()> {
-    change_releases_separately(&upgrade::last_release()?)
-}
-
-fn change_releases_separately(old: &Path) -> Result<()> {
     with_pair(HOOK, |machines| {
         wait_for_holder(machines, 0)?;
         let before = received(machines, 0, "group")?;
         let alpha = machines.get(0)?;
         let restart = "mv /usr/sbin/xbeat.new /usr/sbin/xbeat; xbeat restart";
-        alpha.copy(old, "/usr/sbin/xbeat.new")?;
+        alpha.copy(&upgrade::last_release()?, "/usr/sbin/xbeat.new")?;
         machines.sh(0, restart)?;
         clock::pause(BEYOND_EXPIRY)?;
         ensure!(received(machines, 0, "group")? == before, "a level has expired under the old agent");
@@ -282,20 +277,11 @@ fn change_releases_separately(old: &Path) -> Result<()> {
         let log = machines.sh(0, "journalctl -u xbeat -u xbeat-executor")?;
         ensure!(!log.contains("after an upgrade"), "{log}");
 
-        // A first upgrade finds no state.
+        // The executor does without the state of its predecessor.
         machines.sh(0, "rm /run/xbeat/*.hooks")?;
         change_release(alpha, &xbeat_binary()?)?;
         clock::pause(BEYOND_EXPIRY / 3)?;
         alpha.signal("xbeat", SIGSTOP)?;
         wait_for_holder(machines, 1)
     })
-}
-
-mod v0_4 {
-    use super::*;
-
-    #[test]
-    fn hooks_run_with_an_agent_that_renews_no_levels() -> Result<()> {
-        change_releases_separately(&upgrade::release_0_4()?)
-    }
 }

@@ -71,6 +71,30 @@ pub(crate) fn use_macvlan(cluster: &Cluster, node: usize) -> Result<()> {
     ))
 }
 
+/// Detaching XDP resets most NICs, so a program that an earlier agent has left stays.
+#[test]
+fn an_inherited_xdp_program_stays_attached_even_across_a_stop() -> Result<()> {
+    const PLAIN: &str = "interface = \"eth0\"\n";
+    const GENERIC: &str = "xdp = \"generic\"\ninterface = \"eth0\"\n";
+    scenario(unwatched(), |cluster| {
+        use_macvlan(cluster, ALPHA)?;
+        cluster.edit_config(ALPHA, |text| text.replacen(PLAIN, GENERIC, 1))?;
+        cluster.start()?;
+        cluster.kill_agent(ALPHA)?;
+        cluster.edit_config(ALPHA, |text| text.replace(GENERIC, PLAIN))?;
+        for _ in 0..2 {
+            cluster.start_agent(ALPHA)?;
+            cluster.wait_healthy()?;
+            let interface = cluster.interface(ALPHA, "eth0")?;
+            assert_eq!([&interface["receives"], &interface["receives_reason"]], ["generic", "inherited"]);
+            cluster.agent_mut(ALPHA)?.stop(TIMEOUT)?;
+            let link = cluster.host(ALPHA)?.ip_output(&["link", "show", "eth0"])?;
+            ensure!(link.contains("xdp"), "the stop detached XDP");
+        }
+        Ok(())
+    })
+}
+
 #[test]
 fn by_default_no_interface_gets_xdp_and_a_link_may_choose_otherwise() -> Result<()> {
     scenario(Spec { links: LinkSpec::on(&[0, 1, 2]), ..unwatched() }, |cluster| {

@@ -82,7 +82,7 @@ fn restart_without_dns(cluster: &Cluster, unit: &str) -> Result<()> {
     Ok(())
 }
 
-/// The manual of 0.3.0 did not have the setting.
+/// Servers that were set up by an earlier guide lack the setting.
 #[test]
 fn the_first_primary_logs_what_it_replicates_and_purges_it() -> Result<()> {
     run(Server::Mariadb, "log_slave_updates = OFF\nbinlog_expire_logs_seconds = 2", |cluster| {

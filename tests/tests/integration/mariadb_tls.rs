@@ -46,7 +46,7 @@ fn all_connections_use_tls_and_check_reports_the_required_certificate() -> Resul
     );
     cluster.wait_for_problem(2, Code::MysqlCertificateUnusable)?;
 
-    // Such a certificate worked in 0.3.0.
+    // Users' servers have such certificates.
     replace_certificate(&cluster, FOR_A_HOST_NAME)?;
     cluster.wait_healthy(Some(0))?;
     let writers = cluster.writers()?;

@@ -1,6 +1,4 @@
-//! Tests a rolling upgrade of a MariaDB pair from an earlier release under writes, and the downgrade.
-
-use std::path::Path;
+//! Tests a rolling upgrade of a MariaDB pair from the last release under writes, and the downgrade.
 
 use agent_tests::lab::agent::xbeat_binary;
 use agent_tests::lab::installation::change_release;
@@ -13,14 +11,9 @@ use anyhow::{Result, ensure};
 const SERVER_ID: &str = "my_print_defaults --mysqld | grep server_id";
 
 #[test]
-fn a_pair_of_mariadb_loses_no_row_in_an_upgrade_and_clones_from_the_last_release() -> Result<()> {
-    upgrade_and_downgrade(&last_release()?)
-}
-
-#[test]
 fn a_clone_that_the_last_release_began_is_replaced() -> Result<()> {
     const INTERRUPT: &str =
-        "timeout 60 sh -c 'until [ -e /var/lib/mysql.xbeat-copy/shop ]; do sleep 0.005; done'";
+        "timeout 60 sh -c 'until [ -e /var/lib/mysql/xbeat-copy/shop ]; do sleep 0.005; done'";
     if privileged::skip() {
         return Ok(());
     }
@@ -31,9 +24,10 @@ fn a_clone_that_the_last_release_began_is_replaced() -> Result<()> {
     cluster.machines.cut_power(1)?;
     cluster.machines.boot(1)?;
     cluster.machines.get(1)?.copy(&xbeat_binary()?, "/usr/sbin/xbeat")?;
-    cluster.sh(1, "test -e /var/lib/mysql.xbeat-copy; systemctl start xbeat")?;
+    // Earlier releases may have left a copy beside the data directory.
+    cluster.sh(1, "cd /var/lib; cp -a mysql/xbeat-copy mysql.xbeat-copy; systemctl start xbeat")?;
     cluster.expect_nothing_lost(&cluster.writers()?)?;
-    cluster.sh(1, "test ! -e /var/lib/mysql.xbeat-copy").map(drop)
+    cluster.sh(1, "test ! -e /var/lib/mysql/xbeat-copy; test ! -e /var/lib/mysql.xbeat-copy").map(drop)
 }
 
 #[test]
@@ -59,11 +53,12 @@ fn no_write_fails_in_an_upgrade_and_a_rollback() -> Result<()> {
     Ok(())
 }
 
-fn upgrade_and_downgrade(old: &Path) -> Result<()> {
+#[test]
+fn a_pair_of_mariadb_loses_no_row_in_an_upgrade_and_clones_from_the_last_release() -> Result<()> {
     if privileged::skip() {
         return Ok(());
     }
-    let this = xbeat_binary()?;
+    let (old, this) = (&last_release()?, xbeat_binary()?);
     let mut cluster = Cluster::prepared(Server::Mariadb)?;
     (0..3).try_for_each(|node| cluster.machines.get(node)?.copy(old, "/usr/sbin/xbeat"))?;
     cluster.join()?;
@@ -74,9 +69,6 @@ fn upgrade_and_downgrade(old: &Path) -> Result<()> {
         let before = cluster.sh(node, SERVER_ID)?;
         writers.speed_up()?;
         change_release(cluster.machines.get(node)?, &this)?;
-        cluster.wait("the option file to be split", || {
-            Ok(cluster.sh(node, "grep -q xbeat-node.cnf /etc/mysql/*/zz-xbeat.cnf").is_ok())
-        })?;
         assert_eq!(cluster.sh(node, SERVER_ID)?, before);
         if node == 1 {
             cluster.discard_data(node)?;
@@ -95,15 +87,4 @@ fn upgrade_and_downgrade(old: &Path) -> Result<()> {
         cluster.expect_nothing_lost(&writers)?;
     }
     Ok(())
-}
-
-mod v0_3 {
-    use agent_tests::lab::upgrade::release_0_3;
-
-    use super::*;
-
-    #[test]
-    fn the_single_option_file_is_split_and_no_row_is_lost() -> Result<()> {
-        upgrade_and_downgrade(&release_0_3()?)
-    }
 }

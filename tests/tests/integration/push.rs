@@ -1,6 +1,7 @@
 //! Tests `xbeat push` to machines with a real sshd, under continuous client requests.
 
 mod changes;
+mod mocked;
 pub(crate) mod transitions;
 
 use agent_tests::lab::TIMEOUT;
@@ -320,19 +321,13 @@ mod tie_breaks {
 
 /// Nodes that differ from the one that pushes.
 mod mixed {
-    use std::path::Path;
 
     use agent_tests::lab::upgrade::last_release;
 
     use super::*;
 
     #[test]
-    fn a_push_changes_and_rolls_back_a_node_with_the_last_release() -> Result<()> {
-        change_and_roll_back(&last_release()?)
-    }
-
-    #[test]
-    fn a_kept_standby_outlasts_a_reboot_and_the_last_release_ignores_it() -> Result<()> {
+    fn a_kept_standby_outlasts_a_reboot_and_a_rollback() -> Result<()> {
         if privileged::skip() {
             return Ok(());
         }
@@ -360,14 +355,15 @@ mod mixed {
         let restart = "systemctl stop xbeat xbeat-executor; systemctl start xbeat";
         machines.get(0)?.copy(&last_release()?, "/usr/sbin/xbeat.old")?;
         machines.sh(0, &format!("cd /usr/sbin; cp xbeat xbeat.new; mv xbeat.old xbeat; {restart}"))?;
-        wait_for_holder(&machines, "alpha")?;
+        wait_for_holder(&machines, "beta")?;
         machines.sh(0, &format!("mv /usr/sbin/xbeat.new /usr/sbin/xbeat; {restart}"))?;
         wait_for_holder(&machines, "beta")?;
         machines.sh(0, "xbeat standby --off")?;
         wait_for_holder(&machines, "alpha")
     }
 
-    pub(super) fn change_and_roll_back(old: &Path) -> Result<()> {
+    #[test]
+    fn a_push_changes_and_rolls_back_a_node_with_the_last_release() -> Result<()> {
         if privileged::skip() {
             return Ok(());
         }
@@ -375,7 +371,7 @@ mod mixed {
         let [alpha, beta, _] = machines.all()?;
         let is_whole = |group: &Value| group["state"] == "serving" && group["ready"][0] == "beta";
         wait_for_group(alpha, "alpha to serve", is_whole)?;
-        beta.copy(old, "/usr/sbin/xbeat.new")?;
+        beta.copy(&last_release()?, "/usr/sbin/xbeat.new")?;
         beta.exec(&[
             "sh",
             "-ec",
@@ -440,16 +436,5 @@ mod mixed {
             "xbeat token | ssh pi@gamma '/usr/sbin/xbeat join --dir \"my witness\"'",
         ])?;
         client.expect_no_loss(start_ns)
-    }
-}
-
-mod v0_3 {
-    use agent_tests::lab::upgrade::release_0_3;
-
-    use super::*;
-
-    #[test]
-    fn a_push_changes_and_rolls_back_a_node_without_the_config_command() -> Result<()> {
-        mixed::change_and_roll_back(&release_0_3()?)
     }
 }

@@ -15,7 +15,6 @@ use agent_tests::lab::client::MEDIUM;
 use agent_tests::lab::connections::{IdleClient, Service};
 use agent_tests::lab::executor::ExecutorGuard;
 use agent_tests::lab::failover::{Kill, inject, recover};
-use agent_tests::lab::foreign_bpf::classifiers;
 use agent_tests::lab::observer::Observer;
 use agent_tests::lab::scratch::Scratch;
 use agent_tests::lab::upgrade::{last_release, replace_binary, replace_heartbeat_maps};
@@ -57,16 +56,8 @@ struct Releases {
 
 /// Runs `body` with a cluster that has the last release on each node, and does not run yet.
 fn released(spec: Spec, body: impl FnOnce(&mut Cluster, &Releases) -> Result<()>) -> Result<()> {
-    with_release(&last_release()?, spec, body)
-}
-
-fn with_release(
-    old: &Path,
-    spec: Spec,
-    body: impl FnOnce(&mut Cluster, &Releases) -> Result<()>,
-) -> Result<()> {
     scenario(Spec { probe_interval: MEDIUM, ..spec }, |cluster| {
-        let releases = Releases { last: old.to_owned(), this: xbeat_binary()? };
+        let releases = Releases { last: last_release()?, this: xbeat_binary()? };
         for node in 0..cluster.spec().nodes {
             install(cluster, node, &releases.last)?;
         }
@@ -161,12 +152,8 @@ fn upgrade_and_downgrade(
     watch.observe(cluster, "between")?;
     change_all(cluster, &releases.last)?;
     let down = watch.observe(cluster, "downgrade")?;
-    // A downgrade to an older release may cause a switchover.
-    ensure!(down.responders.len() <= 1 + cluster.spec().nodes, "two nodes answered: {:?}", down.responders);
-    if releases.last == last_release()? {
-        ensure!(down.requests > 0 && down.lost == 0, "the downgrade lost {} of {}", down.lost, down.requests);
-        ensure!(down.responders == [holder], "the downgrade moved the group: {:?}", down.responders);
-    }
+    ensure!(down.requests > 0 && down.lost == 0, "the downgrade lost {} of {}", down.lost, down.requests);
+    ensure!(down.responders == [holder], "the downgrade moved the group: {:?}", down.responders);
     Ok(())
 }
 
@@ -178,7 +165,6 @@ fn three_nodes_are_upgraded_without_downtime_and_downgraded() -> Result<()> {
     })
 }
 
-/// The last release takes no part in an inquiry, so the heartbeats decide.
 #[test]
 fn a_holder_that_is_cut_off_hands_over_to_the_other_release() -> Result<()> {
     for holder in [0, 1] {
@@ -373,104 +359,4 @@ fn exit_codes(release: &Path, directory: &Path) -> Result<Vec<(&'static str, &'s
         }
     }
     Ok(codes)
-}
-
-mod v0_4 {
-    use agent_tests::lab::upgrade::release_0_4;
-    use agent_tests::lab::{Code, Nodes as _};
-
-    use super::*;
-
-    #[test]
-    fn an_unsupported_peer_is_safe_and_is_to_be_upgraded() -> Result<()> {
-        const OLD: usize = 0;
-        const NEW: [usize; 2] = [1, 2];
-        with_release(&release_0_4()?, Spec::with_witness(), |cluster, releases| {
-            NEW.into_iter().try_for_each(|node| install(cluster, node, &releases.this))?;
-            let mut holder = cluster.start()?;
-            let observer = cluster.observer()?;
-            let wait_warned = |cluster: &Cluster| {
-                NEW.into_iter()
-                    .try_for_each(|node| cluster.wait_problem(node, Code::ReleaseUnsupported).map(drop))
-            };
-            wait_warned(cluster)?;
-            let text = cluster.agent(NEW[0])?.cli(&["status"])?;
-            ensure!(text.contains("Upgrade alpha to 0.5.0 or later"), "{text}");
-
-            let from_ns = clock::now_ns();
-            for kill in [Kill::Agent, Kill::Agent, Kill::Link, Kill::Link] {
-                let next = cluster.other(holder);
-                cluster.wait_ready(NEW[0], next)?;
-                inject(cluster, holder, kill)?;
-                cluster.wait_service_from(next, TIMEOUT)?;
-                recover(cluster, holder, kill)?;
-                ensure!(cluster.wait_healthy()? == next, "unexpected failback");
-                wait_warned(cluster)?;
-                holder = next;
-            }
-            cluster.wait_ready(NEW[0], cluster.other(holder))?;
-            let served_by = observer.tenures(from_ns);
-            ensure!(served_by.len() == 5, "each node serves in turn: {served_by:?}");
-            for node in NEW {
-                let rejected = cluster.status(node)?.rejected;
-                ensure!(rejected.is_empty(), "heartbeats were rejected: {rejected:?}");
-            }
-
-            let mut watch = Watch::begin(cluster)?;
-            let last = last_release()?;
-            install(cluster, OLD, &last)?;
-            run_ok(&last, cluster.agent(OLD)?, "restart --wait")?;
-            ensure!(cluster.wait_healthy()? == holder, "the upgrade moved the group");
-            ensure!(watch.observe(cluster, "upgrade")?.lost == 0, "the upgrade lost requests");
-            (0..cluster.spec().nodes).try_for_each(|node| {
-                cluster.wait_status(node, "all to be well", |status| {
-                    (status.problems.is_empty() && !status.has_problem(Code::ReportPending, None))
-                        .then_some(())
-                })
-            })
-        })
-    }
-
-    /// 0.4.0 attaches native XDP to a veth, which costs its peer the segmentation offload.
-    #[test]
-    fn an_upgrade_detaches_xdp_from_a_veth() -> Result<()> {
-        with_release(&release_0_4()?, Spec::with_witness(), |cluster, releases| {
-            let holder = cluster.start()?;
-            upgrade_and_downgrade(cluster, releases, holder, |cluster| {
-                assert_eq!(cluster.interface(holder, "eth0")?["receives"], "tcx");
-                let link = cluster.host(holder)?.ip_output(&["link", "show", "eth0"])?;
-                ensure!(!link.contains("xdp"), "XDP is still attached: {link}");
-                Ok(())
-            })
-        })
-    }
-}
-
-mod v0_3 {
-    use agent_tests::lab::upgrade::release_0_3;
-
-    use super::*;
-
-    /// 0.3.0 attaches XDP by default, and detaching it resets most NICs.
-    #[test]
-    fn an_upgrade_keeps_xdp_attached_even_across_a_stop() -> Result<()> {
-        with_release(&release_0_3()?, Spec { monitored: false, ..Spec::default() }, |cluster, releases| {
-            crate::hosts::use_macvlan(cluster, 0)?;
-            cluster.start_on(0)?;
-            let gates = classifiers(cluster.host(0)?, "eth0")?;
-            change_all(cluster, &releases.this)?;
-            ensure!(cluster.wait_healthy()? == 0, "the group moved");
-            ensure!(classifiers(cluster.host(0)?, "eth0")? != gates, "the gate is still that of 0.3.0");
-            cluster.agent_mut(0)?.stop(TIMEOUT)?;
-            ensure!(
-                cluster.host(0)?.ip_output(&["link", "show", "eth0"])?.contains("xdp"),
-                "the stop detached XDP"
-            );
-            cluster.start_agent(0)?;
-            cluster.wait_healthy()?;
-            let interface = cluster.interface(0, "eth0")?;
-            assert_eq!([&interface["receives"], &interface["receives_reason"]], ["generic", "inherited"]);
-            Ok(())
-        })
-    }
 }

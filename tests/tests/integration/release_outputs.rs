@@ -1,4 +1,4 @@
-//! Takes a cluster of an earlier release and one of this release through the same states, and compares what
+//! Takes a cluster of the last release and one of this release through the same states, and compares what
 //! programs read from each node: every series of `/metrics`, and every field of `status --json`.
 //!
 //! This release must have all of them, with the same values. Measurements and texts need only the same type.
@@ -180,6 +180,10 @@ fn add_series(text: &str, outputs: &mut Outputs) {
     for (series, value) in
         text.lines().filter(|line| !line.starts_with('#')).filter_map(|line| line.rsplit_once(' '))
     {
+        let is_retired = |code: &&str| series.contains(&format!("code=\"{code}\""));
+        if value == "0.0" && test_support::RETIRED_CODES.iter().any(is_retired) {
+            continue;
+        }
         let (name, _) = series.split_once('{').unwrap_or((series, ""));
         let is_measured = MEASURED_SERIES.iter().any(|ending| name.ends_with(ending));
         // The last labels of the `_info` series name the release.
@@ -231,13 +235,14 @@ fn differences(old: &Outputs, new: &Outputs) -> Vec<String> {
     changed.map(|(key, value)| format!("{key} was {value}, is {:?}", new.get(key))).collect()
 }
 
-/// Checks that this release has each output of `old` for which `is_compared` holds.
-fn compare_with(old: &Path, is_compared: fn(&str) -> bool) -> Result<()> {
+#[test]
+fn series_and_fields_keep_the_values_of_the_last_release() -> Result<()> {
+    if privileged::skip() {
+        return Ok(());
+    }
     let mut expected = Vec::new();
-    run_states(old, |cluster, index| {
-        let mut outputs = settled_outputs(cluster, &STATES[index])?;
-        outputs.retain(|key, _| is_compared(key));
-        expected.push(outputs);
+    run_states(&last_release()?, |cluster, index| {
+        expected.push(settled_outputs(cluster, &STATES[index])?);
         Ok(())
     })?;
     let mut changes = Vec::new();
@@ -250,27 +255,4 @@ fn compare_with(old: &Path, is_compared: fn(&str) -> bool) -> Result<()> {
     })?;
     ensure!(changes.is_empty(), "{}", changes.join("\n"));
     Ok(())
-}
-
-#[test]
-fn series_and_fields_keep_the_values_of_the_last_release() -> Result<()> {
-    if privileged::skip() {
-        return Ok(());
-    }
-    compare_with(&last_release()?, |_| true)
-}
-
-mod v0_3 {
-    use agent_tests::lab::upgrade::release_0_3;
-
-    use super::*;
-
-    /// 0.4.0 omitted `xbeat_group_served` in maintenance mode. Later releases know causes that 0.3.0 did not.
-    #[test]
-    fn series_keep_their_values() -> Result<()> {
-        if privileged::skip() {
-            return Ok(());
-        }
-        compare_with(&release_0_3()?, |key| key.starts_with("xbeat_") && !key.contains(r#"cause="unknown""#))
-    }
 }

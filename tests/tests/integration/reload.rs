@@ -24,7 +24,8 @@ fn hang_at_restart(cluster: &mut Cluster) -> Result<()> {
     let binary = cluster.scratch().root().join("xbeat");
     copy_binary(&binary.with_extension("copy"))?;
     let script = format!(
-        "#!/bin/sh\ncase \"$*\" in *--awaits-state*) exit 2 ;; *--carried*) kill -STOP $(cat {0}.gamma) ;; esac\nexec {0}.copy \"$@\"\n",
+        "#!/bin/sh\ncase \"$*\" in *--awaits-state*) echo ready; read line; kill -STOP $(cat {0}.gamma); exit ;; esac\n\
+         exec {0}.copy \"$@\"\n",
         binary.display()
     );
     replace_binary(&binary, script.as_bytes())?;

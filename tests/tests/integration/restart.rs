@@ -39,7 +39,7 @@ impl<'a> Baseline<'a> {
         let incarnation = cluster.agent(replaced)?.status()?["incarnation"].clone();
         wait_stable_epoch(cluster)?;
         let epoch = cluster.agent(holder)?.status()?["groups"][0]["epoch"].clone();
-        let steady = cluster.check_stability(holder, &others)?;
+        let steady = StabilityCheck::start(cluster, holder, &others)?;
         Ok(Self { cluster, holder, replaced, steady, incarnation, epoch })
     }
 
@@ -344,6 +344,11 @@ fn an_unsupported_reload_is_rejected_with_all_reasons() -> Result<()> {
     })
 }
 
+/// Returns a program that accepts everything, and runs `script` when it is to check the handover state.
+fn checks_state_with(script: &str) -> String {
+    format!("#!/bin/sh\ncase \"$*\" in *--awaits-state*) echo ready; read line; {script};; esac\nexit 0\n")
+}
+
 /// If the new binary fails before it runs, the old process continues.
 #[test]
 fn a_restart_into_a_broken_binary_is_rejected_or_aborted() -> Result<()> {
@@ -355,7 +360,7 @@ fn a_restart_into_a_broken_binary_is_rejected_or_aborted() -> Result<()> {
         let refused = baseline.refused("restart")?;
         ensure!(refused.contains("this one is broken"), "{refused}");
         // The binary validates the state during the pause, and is deleted before the exec.
-        replace_binary(&binary, b"#!/bin/sh\ncase \"$*\" in *--carried*) rm -- \"$0\";; esac\nexit 0\n")?;
+        replace_binary(&binary, checks_state_with("rm -- \"$0\"").as_bytes())?;
         let given_up = baseline.refused("restart")?;
         ensure!(given_up.contains("cannot be run"), "{given_up}");
         baseline.expect()?;
@@ -374,22 +379,10 @@ fn a_binary_that_cannot_read_the_state_is_rejected() -> Result<()> {
         let (binary, holder) = start_copies(cluster)?;
         let mut baseline = Baseline::begin(cluster, holder, holder)?;
         let started = baseline.process()?["started_ns"].clone();
-        // It is started either during the pause, as releases up to 0.2.0 are, or in advance.
-        let reads = |with: &str| format!("#!/bin/sh\ncase \"$*\" in *--carried*) {with};; esac\nexit 0\n");
-        let waits = |with: &str| {
-            let with = format!("echo ready; read line; {with}");
-            reads(&with).replace("--carried", "--awaits-state")
-        };
-        let failing = [
-            reads("echo carried is damaged; exit 1"),
-            reads("kill -SEGV $$"),
-            reads("exec sleep 60"),
-            waits("echo carried is damaged; exit 1"),
-            waits("kill -SEGV $$"),
-            waits("exec sleep 60"),
-        ];
+        let failing =
+            ["echo carried is damaged; exit 1", "kill -SEGV $$", "exec sleep 60"].map(checks_state_with);
         let reasons = ["carried is damaged", "signal: 11", "has not answered within"];
-        for ((failures, script), reason) in (1..).zip(failing).zip(reasons.into_iter().cycle()) {
+        for ((failures, script), reason) in (1..).zip(failing).zip(reasons) {
             replace_binary(&binary, script.as_bytes())?;
             let given_up = baseline.refused("restart")?;
             ensure!(given_up.contains(reason) && given_up.contains("standby --all"), "{given_up}");
@@ -401,12 +394,15 @@ fn a_binary_that_cannot_read_the_state_is_rejected() -> Result<()> {
                 "{status}"
             );
         }
+        // A binary that cannot even wait for the state is refused before the pause.
+        replace_binary(
+            &binary,
+            b"#!/bin/sh\ncase \"$*\" in *--awaits-state*) echo no such option; exit 2;; esac\n",
+        )?;
+        let refused = baseline.refused("restart")?;
+        ensure!(refused.contains("no such option"), "{refused}");
         baseline.expect()?;
-        // The first release does not know the option, so its earlier answer applies.
-        let first = binary.with_extension("first");
-        copy_binary(&first)?;
-        let first = format!("exec {} \"$@\"\n", first.display());
-        replace_binary(&binary, reads("exit 2").replace("exit 0\n", &first).as_bytes())?;
+        copy_binary(&binary)?;
         baseline.cluster.agent(holder)?.cli(&["restart"])?;
         baseline.expect()?;
         ensure!(baseline.process()?["begun"] == "carried", "the new process did not resume");

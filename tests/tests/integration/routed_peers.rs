@@ -1,12 +1,10 @@
 //! Tests other kinds of BGP peering than the guide's first, and changes of it.
 
-use std::fs;
 use std::net::IpAddr;
 
 use agent_tests::lab::routed::{
-    Fault, Racks, Routing, Software, VIP, VIP_6, for_rack, node_address, scenario, section_block,
+    Fault, Racks, Routing, Software, VIP, VIP_6, for_rack, scenario, section_block,
 };
-use agent_tests::lab::upgrade::{copy_binary, release_0_3, replace_binary};
 use agent_tests::lab::{Code, Nodes as _, Spec, clock};
 use anyhow::{Result, ensure};
 
@@ -36,26 +34,6 @@ fn the_router_receives_end_of_rib_for_both_families() -> Result<()> {
             clock::wait_until(&line, || Ok(racks.fabric.routers[0].log().contains(&line)))?;
         }
         Ok(())
-    })
-}
-
-#[test]
-fn a_rollback_to_a_release_without_bgp_closes_the_session() -> Result<()> {
-    scenario(spec(), bird(), |racks| {
-        let binary = racks.cluster.scratch().root().join("xbeat");
-        copy_binary(&binary)?;
-        for node in 0..2 {
-            racks.cluster.agent_mut(node)?.set_binary(&binary);
-        }
-        let standby = 1 - racks.start()?;
-        racks.cluster.edit_config(standby, |text| {
-            replace_bgp(&text, "").replace("routed = true", "interface = 'lo'")
-        })?;
-        replace_binary(&binary, &fs::read(release_0_3()?)?)?;
-        racks.cluster.agent(standby)?.cli(&["restart"])?;
-        clock::wait_until("the session to close", || {
-            Ok(racks.fabric.routers[standby].connection(node_address(standby))?.is_none())
-        })
     })
 }
 

@@ -436,7 +436,7 @@ fn checks_hooks_and_programs_run_beside_the_services() -> Result<()> {
     assert_eq!(down["checks"][0]["failure"]["reason"], "connection refused");
     machine.shell("systemctl start nginx")?;
     let up = machine.executor.wait("api", "a check that passes", |report| until(report) > 0)?;
-    machine.executor.wait("api", "more time", |report| until(report) > until(&up))?;
+    machine.executor.receive("more time", |report| report["passes"]["until"].as_u64() > Some(until(&up)))?;
     machine.shell("systemctl stop nginx")?;
     machine.executor.wait("api", "a node that may not serve", |report| report["passes_until"] == 0)?;
 

@@ -18,12 +18,8 @@ use super::service::{Interference, Phase};
 use crate::problem::Problem;
 use crate::sentence::{Command, Sentence};
 
-/// The protocol version, which determines the reports that a daemon understands. The first release has 0.
+/// The protocol version. Each side announces it, because the previous release uses a part of the protocol only then.
 pub const PROTOCOL: u32 = 2;
-/// The first protocol version with [`Report::Alive`] and [`Report::Healthy`].
-pub const PROTOCOL_WITH_ALIVE: u32 = 1;
-/// The first protocol version with [`Report::Protocol`] and [`Request::Levels`].
-pub const PROTOCOL_WITH_LEVELS: u32 = 2;
 /// Interval between two [`Report::Alive`] messages.
 pub const ALIVE_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -101,10 +97,10 @@ pub struct ClusterState {
     /// Whether a switchover is pending, and waits only until the local services are prepared.
     #[serde(rename = "is_departing")]
     pub is_switchover_pending: bool,
-    /// The file with the cluster's keys, which authenticate clones between the nodes. Absent before 0.4.0.
+    /// The file with the cluster's keys, which authenticate clones between the nodes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub key_file: Option<PathBuf>,
-    /// What the voters remember about an SQL database. Absent before 0.5.0.
+    /// What the voters remember about an SQL database.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub watermarks: Option<Box<Watermarks>>,
 }
@@ -133,7 +129,7 @@ pub struct Configuration {
     pub is_shutting_down: bool,
     /// The daemon's [`PROTOCOL`] version.
     pub protocol: u32,
-    /// The paths to report in [`Report::Compared`]. Absent before 0.6.0.
+    /// The paths to report in [`Report::Compared`].
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub compared: BTreeSet<ComparedPath>,
 }
@@ -154,7 +150,7 @@ impl Configuration {
 pub enum Report {
     /// The version of the executor. It is the first message on each connection.
     Version(String),
-    /// The executor's [`PROTOCOL`] version, which determines the requests that it understands.
+    /// The executor's [`PROTOCOL`] version.
     Protocol(u32),
     /// A liveness signal, sent every [`ALIVE_INTERVAL`].
     Alive,
@@ -223,43 +219,38 @@ pub struct GroupReport {
     #[serde(rename = "successors")]
     pub in_sync_replicas: BTreeSet<String>,
     /// The nodes that commits wait for, according to the primary itself. One leaves only after it has left the
-    /// committed sync set. Absent before 0.5.0.
+    /// committed sync set.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub synchronous_standbys: BTreeSet<String>,
     /// Whether a switchover must wait until the services are prepared ([`ClusterState::is_switchover_pending`]).
-    #[serde(default)]
     pub must_prepare: bool,
-    /// Whether a comparison since the server's start found newer data on the in-sync replicas. Absent before
-    /// 0.4.0.
+    /// Whether a comparison since the server's start found newer data on the in-sync replicas.
     pub is_outdated: bool,
     /// The commands in each of the report's sentences, in the order of `sentences()`.
     pub commands: Vec<Vec<Command>>,
-    /// `blocker_text` with its code, if it has one. Absent before 0.4.0.
+    /// `blocker_text` with its code, if it has one.
     pub blocker: Option<Problem>,
-    /// `warning_texts` with their codes. Absent before 0.4.0.
+    /// `warning_texts` with their codes.
     pub warnings: Vec<Problem>,
-    /// The watermark that the database proposes. Absent before 0.5.0.
+    /// The watermark that the database proposes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub watermark: Option<Watermark>,
-    /// The failing checks, if they are the only reason for `is_last_resort`. Absent before 0.5.0.
+    /// The failing checks, if they are the only reason for `is_last_resort`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub failed_checks: Option<agent_core::FailedChecks>,
-    /// Set if a `prefer` check has no state yet, or its latest result contradicts its state.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub has_unsettled_check: bool,
-    /// The weights of those checks. Absent before 0.6.0.
+    /// The weights of the `prefer` checks that have no state yet, or whose latest result contradicts their state.
     #[serde(skip_serializing_if = "agent_core::UnsettledChecks::is_none")]
     pub unsettled_checks: agent_core::UnsettledChecks,
-    /// Set if the only reason for `is_last_resort` is a failure in an earlier tenure. Absent before 0.6.0.
+    /// Set if the only reason for `is_last_resort` is a failure in an earlier tenure.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_only_failed_before: bool,
-    /// The `monitor` checks that have never passed, so that their failures do not count here. Absent before 0.6.0.
+    /// The `monitor` checks that have never passed, so that their failures do not count here.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub unproven_checks: Vec<String>,
-    /// While the services run, their listeners; while they are stopped, those of others. Absent before 0.6.0.
+    /// While the services run, their listeners; while they are stopped, those of others.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub listeners: Vec<Listener>,
-    /// What a promotion needs and replication does not carry, by name. Absent before 0.6.0.
+    /// What a promotion needs and replication does not carry, by name.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub database_items: BTreeMap<String, Content>,
 }
@@ -290,14 +281,12 @@ impl GroupReport {
 pub struct ServiceReport {
     pub name: String,
     pub phase: Phase,
-    #[serde(default)]
     pub interference: Option<Interference>,
     /// The shared storage on which a non-exclusive unit keeps its data.
     #[serde(rename = "shares", default)]
     pub shared_storage: Option<String>,
     pub failure: Option<Failure>,
     /// For DRBD: when all nodes were last seen to have the same data.
-    #[serde(default)]
     pub synced_at: Option<Instant>,
     /// The cgroups of the service's processes. Once they are empty, the service is certainly dead. The list
     /// is empty for a service without processes.
@@ -308,7 +297,6 @@ pub struct ServiceReport {
     #[serde(rename = "ignored_at", default)]
     pub stalled_listener: Option<String>,
     /// Present for a replicated database.
-    #[serde(default)]
     pub replication: Option<Replication>,
 }
 
@@ -319,14 +307,13 @@ pub struct Replication {
     /// The problem that keeps the service from taking its role, with the remedy.
     #[serde(rename = "obstacle", default)]
     pub problem: Option<String>,
-    /// The word of that problem's [`crate::problem::DatabaseCause`]. Absent before 0.5.0.
+    /// The word of that problem's [`crate::problem::DatabaseCause`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cause: Option<String>,
     /// Whether that problem blocks writes on a primary.
     #[serde(default)]
     pub is_unwritable: bool,
     /// Age of the newest local write, on a disconnected replica.
-    #[serde(default)]
     pub newest_age: Option<Duration>,
 }
 
@@ -411,7 +398,6 @@ pub struct CheckReport {
     pub passes: Option<bool>,
     pub failure: Option<Failure>,
     /// A warning about the check itself, with the remedy.
-    #[serde(default)]
     pub warning: Option<Sentence>,
 }
 
@@ -450,7 +436,7 @@ pub struct FenceReport {
     /// Why the node cannot rejoin by itself, if its devices report a reason.
     #[serde(rename = "left_off", default)]
     pub remains_off: Option<OffState>,
-    /// Maximum duration of a fence operation. Zero if the executor does not report it.
+    /// Maximum duration of a fence operation.
     #[serde(rename = "takes", default)]
     pub max_duration: Duration,
 }
@@ -514,19 +500,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn commands_survive_serialization_and_older_releases_read_the_text() {
+    fn commands_survive_serialization() {
         let restart = || Sentence::from("run ") + Command::new("systemctl restart xbeat-executor");
         let sent = GroupReport { blocker_text: Some(restart()), ..GroupReport::default() };
         let serialized = serde_json::to_value(sent.clone().with_commands()).unwrap();
         assert_eq!(serialized["obstacle"], "run `systemctl restart xbeat-executor`");
-        let received: GroupReport = serde_json::from_value(serialized.clone()).unwrap();
+        let received: GroupReport = serde_json::from_value(serialized).unwrap();
         assert_eq!(received.with_restored_commands(), sent);
-
-        let mut legacy = serialized;
-        legacy.as_object_mut().unwrap().remove("commands");
-        let received: GroupReport = serde_json::from_value(legacy).unwrap();
-        let obstacle = received.with_restored_commands().blocker_text.unwrap();
-        assert_eq!((&*obstacle, obstacle.commands().len()), (&*restart(), 0));
     }
 
     /// Released daemons and executors read these field names.

@@ -315,12 +315,12 @@ problems! {
         warning("The configuration of {node} differs from this node's: {parts}.< It {effects}.>")
         .remedy("Run $(xbeat push) on the node that has the right file.");
 
-    /// A release was skipped. The node still votes and takes over safely, but the nodes exchange neither their
-    /// problems nor the causes of failovers.
+    /// A release was skipped. Only adjacent releases are tested together, so commands such as `xbeat push` refuse
+    /// to run.
     ReleaseUnsupported = "release_unsupported" { version: String, oldest: String } =>
-        warning("{node} runs xbeat {version}, which is too old for this cluster, so its problems are unknown here.")
-        .remedy("Upgrade {node} to {oldest} or later. Until then, see $(xbeat status) on {node}.")
-        .explains(&[&[Code::ReleaseOutdated, Code::ReportUnavailable]]);
+        warning("{node} runs xbeat {version}, which is too old for this cluster.")
+        .remedy("Upgrade {node} to {oldest}, one release at a time. Until then, also see $(xbeat status) on {node}.")
+        .explains(&[&[Code::ReleaseOutdated, Code::ReportMissing]]);
 
     /// A rolling upgrade has been incomplete for a day.
     ReleaseOutdated = "release_outdated" { version: String, newest: String } =>
@@ -867,10 +867,6 @@ problems! {
     CheckSuspect = "check_suspect" { checks: Vec<String>, reason: Sentence } =>
         warning("Check {checks} of {group} on {node}: {reason}.").shared();
 
-    /// An executor or a peer sent a warning without a code.
-    ServiceWarning = "service_warning" { text: Sentence } =>
-        warning("{group} on {node}: {text}.").shared();
-
     // Replication
 
     /// Commits hang until a majority has stored that the replica is out of sync.
@@ -997,10 +993,6 @@ problems! {
         .remedy("Check the firewall of {node}, or switch over: $(xbeat standby {group}) on {node}.").shared().notifies()
         .explains(&[&[Code::GroupUnreachable]]);
 
-    /// A reachability probe has failed, according to an agent of release 0.3.0, which has no codes.
-    ProbeFailed = "probe_failed" { text: Sentence } =>
-        warning("As seen from {reporters}, {text}.").notifies();
-
     // The state of a group. These are shown only while their cause is unknown.
 
     /// All other nodes' probes fail, and the holder has seen no TCP client for 30 s.
@@ -1063,8 +1055,7 @@ problems! {
         warning("{node} is on standby for {group}, and serves it only as a last resort.")
         .remedy("To end that, run $(xbeat standby --off) on {node}. To fail back as well, run $(xbeat takeover {group}) on {node}.");
 
-    /// The node ranks lower, and is not known to be on standby. It reports the cause itself, unless it runs a
-    /// release before 0.5.0.
+    /// The node ranks lower, and is not known to be on standby. It reports the cause itself.
     GroupLastResort = "group_last_resort" {} =>
         warning("{node} serves {group} only as a last resort.").remedy("See $(xbeat status) on {node}.");
 
@@ -1092,7 +1083,7 @@ problems! {
         warning("{node} cannot compare {items} of {group}: {reason}.")
         .remedy("Fix that, or change `compare`.").shared().notifies();
 
-    /// It is unknown whether two nodes are equal, for example while one runs an earlier release.
+    /// It is unknown whether two nodes are equal, for example if one cannot read a file.
     CompareUnknown = "compare_unknown" { items: Vec<String>, reason: String } =>
         info("Not compared on {node}: {items} of {group}, because {reason}.").shared();
 
@@ -1124,10 +1115,6 @@ problems! {
     /// nodes and 63 groups.
     ReportMissing = "report_missing" {} =>
         warning("The report of {node} does not arrive, so its problems are unknown.").remedy("See $(xbeat status) on {node}.");
-
-    /// The peer sends no reports. It comes with `release_unsupported`.
-    ReportUnavailable = "report_unavailable" {} =>
-        info("{node} runs an earlier release, and its problems are unknown here.").remedy("See $(xbeat status) on {node}.");
 
     /// Heartbeats carry about 4 kB of problems per node, the most severe first.
     ProblemsOmitted = "problems_omitted" { count: u64 } =>

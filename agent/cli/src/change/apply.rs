@@ -54,7 +54,7 @@ impl Change<'_> {
     fn back_up(&self) -> io::Result<()> {
         if let Some(config) = self.config.as_ref().filter(|_| self.had_secrets) {
             let old = files::open(&config.path)?;
-            // The role of 0.3.0 left passwords readable, and the backup would have the same permissions.
+            // The backup would have the same permissions.
             if old.metadata()?.mode() & WORLD_READABLE != 0 {
                 files::make_private(&old)?;
             }
@@ -73,9 +73,9 @@ impl Node {
     /// Returns whether there was a change to commit.
     pub(super) fn commit(&self) -> Result<bool, Failure> {
         let had_backups = self.drop_backups()?;
-        // An agent that is stopped, or too old, is not prepared. What a hung one keeps only makes it wait longer.
+        // A stopped agent is not prepared. What a hung one keeps only makes it wait longer.
         let status = Agent::connect(&self.config, self.socket.clone()).and_then(|mut agent| agent.status());
-        if status.is_ok_and(|status| status.plans_changes())
+        if status.is_ok()
             && let Err(failure) = client::execute(&self.config, self.socket.clone(), &Request::Commit)
         {
             print::err(&format!("Note: {}\n", &*failure.text));
@@ -130,10 +130,12 @@ impl Node {
     fn reload(&self, mode: ReloadMode) -> Result<(), Failure> {
         let socket = self.socket.clone();
         let message = match mode {
-            ReloadMode::Move { waits } => {
-                let disruptive = Agent::connect(&self.config, socket.clone())?.status()?.plans_changes();
-                reload::reload_with_switchover(&self.config, socket, &Request::Reload { disruptive }, waits)?
-            }
+            ReloadMode::Move { waits } => reload::reload_with_switchover(
+                &self.config,
+                socket,
+                &Request::Reload { disruptive: true },
+                waits,
+            )?,
             ReloadMode::Plain => match restart::replace(&self.config, socket, &reload::PLAIN) {
                 Ok(replaced) if replaced.has_restarted => replaced.message,
                 Ok(_) => "reloaded the keys".to_owned(),

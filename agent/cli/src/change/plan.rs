@@ -41,12 +41,11 @@ pub(crate) struct Plan {
     has_secrets: bool,
     pub(crate) removed_groups: BTreeSet<String>,
     pub(crate) removed_nodes: BTreeSet<String>,
-    /// A hash of each part that must be the same on all nodes. Empty for a node with 0.3.0.
-    #[serde(default)]
+    /// A hash of each part that must be the same on all nodes.
     digests: BTreeMap<String, u32>,
     #[serde(default, skip_serializing_if = "Roles::is_empty")]
     pub(crate) roles: Roles,
-    /// The verdict of a running agent of 0.6.0 or later.
+    /// The verdict of a running agent.
     #[serde(flatten)]
     pub(crate) precheck: Precheck,
 }
@@ -129,13 +128,15 @@ impl<'a> Change<'a> {
         let old = old.map(|(settings, _)| settings);
         let mode =
             config_mode(existing.as_ref().map(|file| file.mode), &new) & request.mode.unwrap_or(PERMISSIONS);
+        let status = node.status(old.as_ref().unwrap_or(&new))?;
+        status.iter().try_for_each(|status| status.require_supported())?;
         Ok(Self {
             node,
             request,
             config: Replacement::new(&node.config, existing.as_ref(), &request.config, mode)?,
             keys: new_keys(node, request, &new.key_file)?,
             had_secrets: old.as_ref().map_or(existing.is_some(), passwords::may_contain_secrets),
-            status: node.status(old.as_ref().unwrap_or(&new))?,
+            status,
             new,
             old,
             warnings,
@@ -190,15 +191,15 @@ impl<'a> Change<'a> {
         roles.collect()
     }
 
-    /// Returns the agent's socket, if it knows the requests for a planned change.
-    fn planning_agent(&self) -> Option<PathBuf> {
+    /// Returns the agent's socket, if it runs.
+    fn agent_socket(&self) -> Option<PathBuf> {
         let settings = self.old.as_ref().unwrap_or(&self.new);
         let socket = self.node.socket.as_ref().unwrap_or(&settings.control_socket);
-        self.status.as_ref().is_some_and(|status| status.plans_changes()).then(|| socket.clone())
+        self.status.is_some().then(|| socket.clone())
     }
 
     fn precheck(&self, allow_in_use: bool) -> Result<Precheck, Failure> {
-        let Some(socket) = self.planning_agent() else { return Ok(Precheck::default()) };
+        let Some(socket) = self.agent_socket() else { return Ok(Precheck::default()) };
         let request = AgentRequest::Precheck { config: decode(self.request.config.as_bytes()).to_string() };
         let Response::Precheck(precheck) = Agent::connect(&self.node.config, Some(socket))?.call(&request)?
         else {
@@ -213,7 +214,7 @@ impl<'a> Change<'a> {
 
     /// Describes an address or a port that the change adds to a running node, and that is in use.
     pub(super) fn conflict(&self, allow_in_use: bool) -> Option<String> {
-        let socket = self.planning_agent().filter(|_| !allow_in_use)?;
+        let socket = self.agent_socket().filter(|_| !allow_in_use)?;
         let conflict = outage_warning::conflict(&self.new, &self.node.config, socket, self.status.as_ref()?)?;
         Some(conflict + ". To add it anyway, pass --allow-in-use")
     }

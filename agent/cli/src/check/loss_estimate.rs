@@ -47,7 +47,7 @@ pub(super) fn table(settings: &Settings, loss: Loss) -> String {
     }
     rows.push(("the same with all links, for the worst pair".to_owned(), expected.pair));
     rows.push(("any node declares any other dead".to_owned(), expected.cluster));
-    rows.push(("the same without retransmission (before 0.5.0)".to_owned(), expected.without_retransmission));
+    rows.push(("the same without retransmission".to_owned(), expected.without_retransmission));
     let width = rows.iter().map(|(what, _)| what.chars().count()).max().unwrap_or(0);
     let _ = writeln!(text, "          false alarms expected, at most");
     for (what, per_day) in &rows {

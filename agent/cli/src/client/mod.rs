@@ -8,7 +8,7 @@ use std::sync::Once;
 use std::time::Duration;
 
 use agent_api::event::Event;
-use agent_api::request::{RESULT_TIMEOUT, Request, RequestError, Response, set_fields};
+use agent_api::request::{RESULT_TIMEOUT, Request, Response};
 use agent_api::sentence::{Command, Sentence};
 use agent_api::status::Status;
 use agent_config::reader::SOCKET;
@@ -17,7 +17,6 @@ use agent_kernel::command_socket;
 use agent_kernel::instance;
 use clap::Args;
 use serde::Serialize;
-use serde_json::Value;
 
 use crate::CONFIG;
 use crate::print::{self, Exit, Failure};
@@ -37,23 +36,6 @@ pub(super) mod why;
 const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Prints the note about an unusable configuration only once, since some commands connect twice.
 static CONFIG_NOTE: Once = Once::new();
-/// The version that silently ignores unknown options. Later versions reject them.
-const LENIENT_VERSION: &str = "0.1.0";
-/// The commands of [`LENIENT_VERSION`], each with the options that it knows. It rejects other commands.
-const LENIENT_VERSION_OPTIONS: [(&str, &[&str]); 12] = [
-    ("status", &[]),
-    ("events", &["follow", "lines"]),
-    ("restart", &[]),
-    ("reload", &[]),
-    ("standby", &["group"]),
-    ("takeover", &["group"]),
-    ("cleanup", &["group"]),
-    ("maintenance", &["on", "without"]),
-    ("reserve", &["group"]),
-    ("confirm_down", &["node"]),
-    ("node_add", &["name", "id", "addresses"]),
-    ("node_remove", &["name", "force"]),
-];
 
 #[derive(Debug, Args)]
 pub struct EventsArgs {
@@ -106,7 +88,7 @@ pub(super) fn execute(config: &Path, socket: Option<PathBuf>, request: &Request)
     Ok(())
 }
 
-/// Returns the text of the configuration that an agent of 0.6.0 or later runs with.
+/// Returns the text of the configuration that the agent runs with.
 pub(super) fn loaded_config(config: &Path, socket: Option<PathBuf>) -> Result<String, Failure> {
     let Response::Config { text } = Agent::connect(config, socket)?.call(&Request::LoadedConfig)? else {
         return Err(version_mismatch());
@@ -138,13 +120,6 @@ fn refused(error: &str) -> Failure {
 
 fn denied(error: &str) -> Failure {
     Failure::new(Exit::NotPermitted, format!("not permitted: {error}"))
-}
-
-/// Returns an option of the request that [`LENIENT_VERSION`] does not know.
-fn newer_option(request: &Value) -> Option<&str> {
-    let command = request.get("command")?.as_str()?;
-    let (_, known) = LENIENT_VERSION_OPTIONS.iter().find(|(name, _)| *name == command)?;
-    set_fields(request).find(|field| *field != "command" && !known.contains(field))
 }
 
 /// Returns the path of the control socket, and the settings if they had to be read to find it.
@@ -231,10 +206,9 @@ impl Agent {
     }
 
     pub(super) fn status(&mut self) -> Result<Box<Status>, Failure> {
-        let Response::Status { mut status } = self.call(&Request::Status)? else {
+        let Response::Status { status } = self.call(&Request::Status)? else {
             return Err(version_mismatch());
         };
-        status.derive_problem_details();
         Ok(status)
     }
 
@@ -265,18 +239,7 @@ impl Agent {
 
     /// Sends a request and returns the reply, even if that is a refusal.
     fn send(&mut self, request: &Request) -> Result<Response, Failure> {
-        self.send_json(&serde_json::to_value(request).map_err(|error| Failure::from_error(&error))?)
-    }
-
-    fn send_json(&mut self, request: &Value) -> Result<Response, Failure> {
-        if let Some(option) = newer_option(request) {
-            let mut other = Self::connect(Path::new(""), Some(self.path.clone()))?;
-            let version = other.status()?.version;
-            if version == LENIENT_VERSION {
-                let error = RequestError::UnknownOption { version, field: option.to_string() };
-                return Err(Failure::from_error(&error));
-            }
-        }
+        let request = serde_json::to_string(request).map_err(|error| Failure::from_error(&error))?;
         let written = self.stream.get_mut().write_all(format!("{request}\n").as_bytes());
         written.map_err(|error| self.io_failure(&error))?;
         let line = self.read_line()?.filter(|line| line.ends_with('\n'));
@@ -324,39 +287,7 @@ mod tests {
 
     use std::os::unix::net::UnixListener;
 
-    use serde_json::json;
-
     use super::*;
-
-    /// Sends `request` to a mock agent of this version. Returns the requests that the mock received, and the
-    /// result.
-    fn exchange(version: &str, request: &Value) -> (Vec<Value>, Result<Response, String>) {
-        let directory = tempfile::tempdir().unwrap();
-        let path = directory.path().join("socket");
-        let listener = UnixListener::bind(&path).unwrap();
-        let mut agent = Agent::connect(Path::new(""), Some(path)).unwrap();
-        std::thread::scope(|scope| {
-            let command =
-                scope.spawn(move || agent.send_json(request).map_err(|failure| failure.text.into()));
-            let (mut command_line, _) = listener.accept().unwrap();
-            let mut received = Vec::new();
-            if newer_option(request).is_some() {
-                received.extend(reply_with_status(&mut listener.accept().unwrap().0, version));
-            }
-            received.extend(reply_with_status(&mut command_line, version));
-            (received, command.join().unwrap())
-        })
-    }
-
-    /// Replies to one request, and returns that request. Returns `None` if the client has disconnected.
-    fn reply_with_status(stream: &mut UnixStream, version: &str) -> Option<Value> {
-        let mut line = String::new();
-        BufReader::new(&*stream).read_line(&mut line).unwrap();
-        let request: Value = serde_json::from_str(&line).ok()?;
-        let answer = json!({ "answer": "status", "status": { "version": version } });
-        stream.write_all(format!("{answer}\n").as_bytes()).unwrap();
-        Some(request)
-    }
 
     #[test]
     fn an_agent_that_exits_at_any_point_of_a_request_counts_as_gone() {
@@ -384,19 +315,5 @@ mod tests {
             assert!(failure.is_agent_gone() && failure.exit == Exit::Failed, "{failure:?}");
             assert!(failure.text.contains("exited or restarted before it answered"), "{failure:?}");
         }
-    }
-
-    #[test]
-    fn a_request_is_not_sent_to_an_agent_that_would_ignore_an_option() {
-        let status = json!({ "command": "status" });
-        let known = json!({ "command": "maintenance", "on": false, "without": "beta", "later": null });
-        let newer = json!({ "command": "maintenance", "on": false, "until_healthy": true });
-        let (received, answer) = exchange("0.1.0", &newer);
-        assert_eq!(received, std::slice::from_ref(&status));
-        assert!(answer.unwrap_err().contains("(version 0.1.0) does not know --until-healthy"));
-        let (received, answer) = exchange("0.1.0", &known);
-        assert!(received == [known] && answer.is_ok());
-        let (received, answer) = exchange("0.2.0 (5e75c87c1a)", &newer);
-        assert!(received == [status, newer] && answer.is_ok(), "it refuses by itself what it does not know");
     }
 }

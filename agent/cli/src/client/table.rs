@@ -532,6 +532,9 @@ mod tests {
         database_row, served_by, write_databases, write_services,
     };
 
+    const SERVING: Option<agent_api::states::Word<agent_common::Progress>> =
+        Some(Known(agent_common::Progress::Serving));
+
     /// alpha serves `db`, and gamma is a witness.
     #[test]
     fn each_node_shows_its_view_of_replication() {
@@ -565,6 +568,7 @@ mod tests {
             let db = GroupStatus {
                 name: "db".to_owned(),
                 holder: alpha.clone(),
+                progress: SERVING,
                 reserved_for: alpha.filter(|_| reserved),
                 databases: vec![database],
                 ..GroupStatus::default()
@@ -585,7 +589,8 @@ mod tests {
                 InstanceStatus { node: node.to_owned(), state: Known(state), ..InstanceStatus::default() }
             });
         let status = Status { quorum: true, ..Status::default() };
-        let group = GroupStatus { holder: Some("alpha".to_owned()), ..GroupStatus::default() };
+        let group =
+            GroupStatus { holder: Some("alpha".to_owned()), progress: SERVING, ..GroupStatus::default() };
         for (count, expected) in [(1, "none"), (2, "none is reachable")] {
             let database = DatabaseStatus { nodes: instances[..count].to_vec(), ..DatabaseStatus::default() };
             assert_eq!(database_row(&status, &group, &database)[2], expected);
@@ -648,7 +653,7 @@ mod tests {
             (Some(812), "alpha (812 connections)"),
         ] {
             let holder = Some("alpha".to_owned());
-            let group = GroupStatus { holder, connections, ..GroupStatus::default() };
+            let group = GroupStatus { holder, progress: SERVING, connections, ..GroupStatus::default() };
             assert_eq!(served_by(&Status::default(), &group), expected);
         }
     }

@@ -152,12 +152,10 @@ fn advice(tuning: &Tuning) -> String {
         return out
             + "Keep the deadtime until this node has measured for a week: backups and snapshots may not have run yet.\n";
     }
-    out += match (proposal.lines.is_empty(), proposal.needs_stop) {
-        (true, _) => "Leave the deadtime as it is.\n",
-        (false, false) => "Write this into [timing], and run `xbeat push`:\n\n",
-        (false, true) => {
-            "Write this into [timing] on all nodes. Since initdead changes, stop all, then start them:\n\n"
-        }
+    out += if proposal.lines.is_empty() {
+        "Leave the deadtime as it is.\n"
+    } else {
+        "Write this into [timing], and run `xbeat push`:\n\n"
     };
     for line in &proposal.lines {
         let _ = writeln!(out, "{line}");
@@ -217,7 +215,6 @@ mod tests {
                 deadtime_us: 100_000,
                 reason: "twice the longest heartbeat gap".to_owned(),
                 lines: vec!["deadtime = \"100ms\"".to_owned(), "warntime = \"50ms\"".to_owned()],
-                needs_stop: false,
             },
             max_deadtime_us: None,
         }

@@ -58,7 +58,7 @@ pub(super) enum Agent {
     Unresponsive(String),
     Running {
         version: String,
-        /// The receive mode of each interface, with its reason. An agent of 0.3.0 reports no reason.
+        /// The receive mode of each interface, with its reason.
         modes: BTreeMap<String, (String, Option<ModeReason>)>,
         /// The gate's implementation: kernel or userspace.
         gate: Word<GateKind>,

@@ -4,9 +4,8 @@
 use agent_api::event::wall_time;
 use agent_api::notifications::{Alarm, AlarmKind};
 use agent_api::states::Word::Known;
-use agent_api::status::{NodeStatus, Status};
+use agent_api::status::Status;
 use agent_api::transitions::GroupTransition;
-use agent_common::Release;
 use agent_core::Instant;
 use agent_core::PeerState::{Late, Up};
 use jiff::Timestamp;
@@ -18,10 +17,8 @@ pub(super) const RESUMED: &str = "carried";
 
 /// Returns the observation that all nodes share. Only one of them notifies about it.
 pub(super) fn cluster(status: &Status, moves: &[GroupTransition], now: Timestamp) -> Observation {
-    // The first release cannot send notifications, and a joined node may have a different configuration.
-    let can_send =
-        |node: &&NodeStatus| !node.joined && node.version.as_ref() != Some(&Release::FIRST.to_string());
-    let nodes = status.nodes.iter().filter(can_send).map(|node| Node {
+    // A joined node may have a different configuration.
+    let nodes = status.nodes.iter().filter(|node| !node.joined).map(|node| Node {
         name: node.name.clone(),
         incarnation: node.incarnation,
         // A node that receives no heartbeats delays its notifications for a long time.
@@ -89,16 +86,16 @@ fn connectivity(status: &Status) -> Connectivity {
 #[cfg(test)]
 mod tests {
     use agent_api::status::GroupStatus;
+    use agent_api::status::NodeStatus;
     use agent_common::Cause;
     use agent_core::PeerState;
 
     use super::*;
 
     fn status(me: &str) -> Status {
-        let node = |name: &str, state, version: &str| NodeStatus {
+        let node = |name: &str, state| NodeStatus {
             name: name.to_owned(),
             state: Known(state),
-            version: Some(version.to_owned()),
             ..NodeStatus::default()
         };
         let alarm = |kind, name: &str| Alarm { kind: Known(kind), name: name.to_owned() };
@@ -106,10 +103,9 @@ mod tests {
             node: me.to_owned(),
             quorum: true,
             nodes: vec![
-                node("alpha", PeerState::Up, "0.2.0"),
-                node("beta", PeerState::Dead, "0.2.0"),
-                node("gamma", PeerState::Up, "0.1.0"),
-                NodeStatus { joined: true, ..node("delta", PeerState::Up, "0.2.0") },
+                node("alpha", PeerState::Up),
+                node("beta", PeerState::Dead),
+                NodeStatus { joined: true, ..node("delta", PeerState::Up) },
             ],
             alarms: vec![alarm(AlarmKind::Node, "beta"), alarm(AlarmKind::Here, "disks")],
             ..Status::default()
@@ -122,7 +118,7 @@ mod tests {
         let moves = [transition(Cause::Standby), transition(Cause::Silent)];
         let cluster = cluster(&status("alpha"), &moves, Timestamp::UNIX_EPOCH);
         let nodes: Vec<_> = cluster.nodes.iter().map(|node| (node.name.as_str(), node.is_up)).collect();
-        assert_eq!(nodes, [("alpha", true), ("beta", false)], "the others cannot send");
+        assert_eq!(nodes, [("alpha", true), ("beta", false)], "a joined node does not send");
         assert_eq!((cluster.alarms[0].name.as_str(), cluster.alarms.len()), ("beta", 1));
         assert_eq!(cluster.failovers, moves[1..]);
         let own = local(&status("alpha"), Timestamp::UNIX_EPOCH);

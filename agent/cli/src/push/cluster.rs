@@ -199,7 +199,7 @@ fn address(link: &LinkSettings, id: NodeId) -> Option<IpAddr> {
     }
 }
 
-/// Connects to all nodes, and locks them against concurrent pushes.
+/// Connects to all nodes, checks their releases, and locks them against concurrent pushes.
 pub(super) fn lock_all(
     config: &Path,
     socket: Option<PathBuf>,
@@ -222,9 +222,16 @@ pub(super) fn lock_all(
         };
         return Err(Failure::new(Exit::Failed, format!("nothing was changed{advice}")));
     }
+    for machine in others.iter_mut().chain([&mut source.here]) {
+        machine.require_supported().map_err(unchanged)?;
+    }
     source.here.lock()?;
     others.iter_mut().try_for_each(Machine::lock)?;
     Ok((source, others))
+}
+
+pub(super) fn unchanged(Failure { exit, text, .. }: Failure) -> Failure {
+    Failure::new(exit, text + "\nnothing was changed")
 }
 
 pub(super) fn split(machines: Vec<Result<Machine, Failure>>) -> (Vec<Machine>, Vec<Failure>) {

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use agent_api::request::Preparation;
 use agent_api::sentence::{Command, Sentence};
 use agent_api::status::Status;
+use agent_api::version;
 use agent_config::comparison::ComparedPath;
-use agent_config::keys::KEY_MODE;
 use agent_config::shell::shell_word;
 use agent_config::{encoding, reader};
 use base64::Engine as _;
@@ -24,8 +24,6 @@ use crate::{CONFIG, user_directory};
 /// The shell's exit code for a missing program.
 const NOT_FOUND: i32 = 127;
 const MISSING_REMEDY: &str = "fix that, or push with --allow-missing";
-/// A replacement for `xbeat config` on a node with 0.3.0.
-const CONFIG_0_3: &str = include_str!("../../../../ansible/roles/xbeat/files/config-0.3.sh");
 
 /// The guards that the operator has overridden.
 #[derive(Clone, Copy, Debug, Default)]
@@ -48,10 +46,6 @@ pub(super) struct Machine {
     pub(super) before: Option<Box<Status>>,
     /// Set for a witness that runs as the login user.
     pub(super) is_unprivileged: bool,
-    /// Cleared for a node with 0.3.0.
-    has_config_command: bool,
-    /// Set if the installed release is 0.6.0 or later.
-    has_prepare_command: bool,
     /// The files that it has validated and is about to get.
     pub(super) request: Option<Request>,
     /// The roles of its data in the databases that those files add.
@@ -72,8 +66,6 @@ impl Machine {
             key_file: String::new(),
             text: None,
             before: None,
-            has_config_command: true,
-            has_prepare_command: false,
             request: None,
             roles: Roles::new(),
             can_roll_back: false,
@@ -174,10 +166,10 @@ impl Machine {
         }))
     }
 
-    /// Returns the configuration that the agent runs with, if its file was edited since and it can tell.
+    /// Returns the configuration that the agent runs with, if its file was edited since.
     pub(super) fn loaded_config(&mut self, status: &Status) -> Result<Option<String>, Failure> {
         let is_invalid = status.process.modified_files.iter().any(|file| file.error.is_some());
-        if !self.has_prepare_command || !status.plans_changes() || !is_config_edited(status) && !is_invalid {
+        if !is_config_edited(status) && !is_invalid {
             return Ok(None);
         }
         let output = self.run_checked(&self.command("loaded"))?;
@@ -192,7 +184,7 @@ impl Machine {
         let output = String::from_utf8_lossy(&text);
         let listing = serde_json::from_str(output.lines().last().unwrap_or_default());
         Ok(listing.unwrap_or_else(|_| {
-            Err(format!("`xbeat config list` has failed with exit code {code}; it needs 0.6.0"))
+            Err(format!("`xbeat config list` has failed with exit code {code}"))
         }))
     }
 
@@ -233,6 +225,13 @@ impl Machine {
             .map_err(|_| self.failure(String::from_utf8_lossy(last).trim_start_matches("xbeat: ")))
     }
 
+    /// Refuses a node whose installed program, agent or peers have an unsupported release.
+    pub(super) fn require_supported(&mut self) -> Result<(), Failure> {
+        let printed = self.run_checked(&format!("{} --version", self.program))?;
+        version::require_supported(&self.name, version::parts(printed.trim_prefix("xbeat ")).0)?;
+        Ok(self.before.iter().try_for_each(|status| status.require_supported())?)
+    }
+
     /// Locks this node against other pushes until the connection ends. Only root can open the lock file, so
     /// no other user can hold it.
     pub(super) fn lock(&mut self) -> Result<(), Failure> {
@@ -249,16 +248,11 @@ impl Machine {
 
     /// Has the node validate the new files.
     pub(super) fn plan(&mut self, request: Request, allowed: Allowances) -> Result<Plan, Failure> {
-        let help = self.run(&format!("{} config --help", self.program))?;
-        self.has_config_command = help.code == 0 && !help.text.is_empty();
-        self.has_prepare_command = String::from_utf8_lossy(&help.text).contains("prepare");
-        if !self.has_config_command {
-            self.run_checked(&format!("config_0_3=$({})", *print_command(CONFIG_0_3)))?;
-        } else if self.is_unprivileged && self.text.is_none() {
+        if self.is_unprivileged && self.text.is_none() {
             self.run_checked(&self.command("setup-user"))?;
         }
         let missing = if allowed.missing { " --allow-missing" } else { "" };
-        let in_use = if allowed.in_use && self.has_prepare_command { " --allow-in-use" } else { "" };
+        let in_use = if allowed.in_use { " --allow-in-use" } else { "" };
         let command = self.with_input(&format!("plan{missing}{in_use}"), &request)?;
         self.request = Some(request);
         let CommandOutput { code, text } = self.run(&command)?;
@@ -295,8 +289,8 @@ impl Machine {
         self.can_roll_back = request.previous.is_some();
         let moves = if moves { " --move" } else { "" };
         // `plan` has checked the new addresses, and the caller checks the health.
-        let checked = if self.has_prepare_command { " --allow-in-use --no-wait" } else { "" };
-        let output = self.run_checked(&self.with_input(&format!("apply{moves}{checked}"), &request)?)?;
+        let verb = format!("apply{moves} --allow-in-use --no-wait");
+        let output = self.run_checked(&self.with_input(&verb, &request)?)?;
         self.show_messages(&output);
         Ok(())
     }
@@ -337,22 +331,12 @@ impl Machine {
 
     /// Returns the command line for a verb of `xbeat config`.
     fn command(&self, verb: &str) -> String {
-        let program = &self.program;
-        let config = shell_word(&self.config);
-        if self.has_config_command {
-            format!("{program} config {verb} --locked --config {config}")
-        } else {
-            format!("sh -c \"$config_0_3\" {program} {config} {} {verb}", shell_word(&self.key_file))
-        }
+        format!("{} config {verb} --locked --config {}", self.program, shell_word(&self.config))
     }
 
     fn with_input(&self, verb: &str, request: &Request) -> Result<Zeroizing<String>, Failure> {
-        let input = Zeroizing::new(if self.has_config_command {
-            serde_json::to_string(request).map_err(|error| Failure::from_error(&error))?
-        } else {
-            let keys = Zeroizing::new(STANDARD.encode(request.keys.as_deref().unwrap_or_default()));
-            format!("{:o} {} {}\n", request.mode.unwrap_or(KEY_MODE), STANDARD.encode(&request.config), *keys)
-        });
+        let input =
+            Zeroizing::new(serde_json::to_string(request).map_err(|error| Failure::from_error(&error))?);
         Ok(Zeroizing::new(format!("{} | {}", *print_command(&input), self.command(verb))))
     }
 

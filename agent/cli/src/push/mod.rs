@@ -21,7 +21,6 @@ use std::collections::BTreeSet;
 use std::io::{self, IsTerminal as _};
 use std::path::{Path, PathBuf};
 
-use agent_api::problem::Code;
 use agent_api::status::Status;
 use agent_config::encoding;
 use agent_config::shell::shell_word;
@@ -33,7 +32,7 @@ use crate::change::{self, Request};
 use crate::outage_warning;
 use crate::print::{self, Exit, Failure};
 pub(super) use crate::push::cluster::SshArgs;
-use crate::push::cluster::{Source, lock_all, split};
+use crate::push::cluster::{Source, lock_all, split, unchanged};
 use crate::push::machine::{Allowances, Machine};
 use crate::push::rollout::Rollout;
 pub(super) use crate::push::rotate::rotate_key;
@@ -150,10 +149,6 @@ struct DryRun<'a> {
     plan: &'a ChangePlan,
 }
 
-fn unchanged(Failure { exit, text, .. }: Failure) -> Failure {
-    Failure::new(exit, text + "\nnothing was changed")
-}
-
 /// Returns the holder of a group that loses its name, if that is another node and gets the file.
 fn removed_elsewhere<'a>(group: &'a GroupPlan, me: &str) -> Option<&'a str> {
     let is_removed = group.old_name.is_some() && group.old_name != group.new_name;
@@ -207,12 +202,9 @@ fn are_up_to_date(
         return Ok(false);
     }
     let names: Vec<String> = others.iter().map(|other| other.name.clone()).collect();
-    let release = agent_core::RELEASE.to_string();
     let is_loaded = |status: &Status| {
         let mut reached = status.nodes.iter().filter(|node| names.contains(&node.name));
-        // An earlier release does not report files that it has not loaded.
-        status.version == release
-            && status.process.modified_files.is_empty()
+        status.process.modified_files.is_empty()
             && reached.all(|node| node.differs.is_empty())
     };
     for other in others {
@@ -325,29 +317,9 @@ fn plan(source: &mut Source, others: &mut [Machine]) -> Result<ChangePlan, Failu
     let mut machines: Vec<&mut Machine> = std::iter::once(&mut source.here).chain(others).collect();
     let mut plan = cluster::check_transition(&mut machines)?;
     for group in &mut plan.groups {
-        // Earlier releases refuse this, so a script must ask for it.
+        // The operator may not see its clients from this node, so a script must ask for this.
         group.needs_move |= removed_elsewhere(group, &source.here.name).is_some();
-    }
-    if plan.preparation.is_none() {
-        check_for_old_agents(&plan, &mut source.here)?;
     }
     Ok(plan)
 }
 
-/// Refuses what fails half way among agents before 0.6.0, which can be neither asked nor prepared.
-fn check_for_old_agents(plan: &ChangePlan, here: &mut Machine) -> Result<(), Failure> {
-    // The other nodes would take the group over again unless its holder goes last, as this node does.
-    if let Some((group, holder)) =
-        plan.groups.iter().find_map(|group| group.old_name.as_ref().zip(removed_elsewhere(group, &here.name)))
-    {
-        let text = format!(
-            "{holder} serves {group}, and the new configuration does not have it: run `xbeat takeover {group}` here first"
-        );
-        return Err(Failure::new(Exit::Failed, text));
-    }
-    let Some(status) = here.status()?.filter(|status| !status.plans_changes()) else { return Ok(()) };
-    let mut problems = status.problem_details.into_iter();
-    let refusal = problems
-        .find(|problem| problem.is(Code::ReloadRefused) && problem.subject.node.as_ref() == Some(&here.name));
-    refusal.map_or(Ok(()), |problem| Err(Failure::new(Exit::Failed, problem.message)))
-}

@@ -60,9 +60,7 @@ impl Rollout<'_> {
         // Standbys go first. This node goes late, since the operator's file is set aside if it rolls back.
         machines.sort_by_key(|machine| (self.is_last(machine), machine.name == me, held_groups(machine)));
         machines.iter_mut().try_for_each(|machine| machine.begin())?;
-        if let Some(preparation) = &self.plan.preparation {
-            machines.iter_mut().try_for_each(|machine| machine.prepare(preparation))?;
-        }
+        machines.iter_mut().try_for_each(|machine| machine.prepare(&self.plan.preparation))?;
         let first_last = machines.iter().filter(|machine| !self.is_last(machine)).count();
         for index in 0..machines.len() {
             if index <= first_last {

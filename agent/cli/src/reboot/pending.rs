@@ -3,9 +3,8 @@
 //! line.
 
 use std::collections::BTreeSet;
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, Read as _, Seek as _, Write as _};
-use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::thread::park_timeout;
 use std::time::Duration;
@@ -15,7 +14,7 @@ use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, fcntl};
 use nix::libc;
 use nix::sys::signal::{Signal, kill};
-use nix::unistd::{Pid, geteuid};
+use nix::unistd::Pid;
 
 use crate::print::{Exit, Failure};
 
@@ -56,24 +55,11 @@ impl PendingReboot {
                 Err(error) => return Err(Failure::from_error(&io::Error::from(error))),
             }
         }
-        // Reopen it, since a legacy file was opened write-only.
-        self.open()
+        Ok(file)
     }
 
     fn open(&self) -> Result<File, Failure> {
-        if let Some(file) = self.open_legacy() {
-            return Ok(file);
-        }
         files::open_lock_file(&self.0).map_err(|error| self.failure(&error))
-    }
-
-    /// Opens the lock file of 0.2.0, which any user could lock, if an `xbeat reboot` of that release holds
-    /// it.
-    fn open_legacy(&self) -> Option<File> {
-        let file = File::options().write(true).custom_flags(libc::O_NOFOLLOW).open(&self.0).ok()?;
-        let holder = holder(&file).ok()??;
-        let user = fs::metadata(format!("/proc/{holder}")).ok()?.uid();
-        (user == geteuid().as_raw()).then_some(file)
     }
 
     fn failure(&self, error: &io::Error) -> Failure {
@@ -125,12 +111,13 @@ fn whole_file() -> libc::flock {
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
 
-    use std::fs::Permissions;
+    use std::fs::{self, Permissions};
     use std::io::{BufRead as _, BufReader};
     use std::os::unix::fs::PermissionsExt as _;
     use std::process::{Child, Command, Stdio};
 
     use agent_kernel::account;
+    use nix::unistd::geteuid;
 
     use super::*;
 
@@ -162,7 +149,7 @@ time.sleep(1000)";
         holder
     }
 
-    /// 0.2.0 made the file world-readable, so any user could lock it.
+    /// Any user can lock a file that is world-readable.
     #[test]
     fn only_a_root_process_counts_as_a_pending_reboot() {
         if !geteuid().is_root() {
@@ -182,7 +169,6 @@ time.sleep(1000)";
         assert!(other_user.0.try_wait().unwrap().is_none(), "it is not a pending reboot");
         drop(other_user);
 
-        expose();
         let mut earlier = holder_as("root", &pending.0, "r+");
         assert!(pending.acquire().unwrap_err().text.contains("a reboot of this node is already pending"));
         // The child stays a zombie until it is reaped below, but has already lost its lock.

@@ -18,7 +18,7 @@ const OUTAGE_MISSES: u8 = 7;
 /// The consecutive misses after which the gateway is silent. They span just over a second.
 const SILENT_MISSES: u8 = 10;
 /// The answers after an outage until this node is a reference again. They span five seconds, since a switch
-/// that restarts may bring a peer's port up later. A peer of release 0.5.0 relies on that.
+/// that restarts may bring a peer's port up later.
 const SETTLE_ANSWERS: u8 = 20;
 /// Limits for the misses among the last 64 probes. They are so far apart that equal loss practically never makes
 /// one node lossy and another lossless, or one silent and another steady.

@@ -50,7 +50,6 @@ pub(crate) use advice::{Advice, CampaignRank, Role};
 pub(crate) use config::{
     CommonSection, Fencing, GateKind, GroupConfig, Policy, SharedItem, SharedSubject, Start, TieBreak,
 };
-pub(crate) use fence::Fence;
 pub(crate) use handover::{
     Baseline, HandoverGroup, HandoverHeartbeat, HandoverPromise, HandoverServices, OperatorOverride,
     PeerRecord, TieBreakState,

@@ -116,7 +116,7 @@ pub(crate) struct Holder {
 impl Holder {
     fn from_claim(node: NodeId, claim: &Claim) -> Self {
         let intent = Intent::from_claim(claim);
-        // Release 0.1.0 does not send its progress, so a failure shows only in the intent.
+        // A full heartbeat omits the progress, and a failure then shows only in the intent.
         let lacks_progress = claim.progress == Progress::Serving && intent == Intent::CannotServe;
         Self {
             node,

@@ -359,7 +359,7 @@ mod tests {
     use super::*;
     use crate::base::test_config;
 
-    /// The expected hash is that of release 0.1.0 (commit cf490c1). The order of the items does not matter.
+    /// Peers with the previous release compute the same hash. The order of the items does not matter.
     #[test]
     fn configuration_hash_is_stable_across_releases() {
         let group = GroupId::FIRST;

@@ -145,7 +145,7 @@ impl Paths {
     }
 
     /// Returns whether a group's clients reach this node through `links`. There is no verdict while a live
-    /// `eligible` peer sends no report, as before release 0.5.0, since that peer may be no better off.
+    /// `eligible` peer sends no report, since that peer may be no better off.
     pub(crate) fn reachability(&self, links: LinkSet, eligible: NodeSet) -> Reachability {
         let mut found = Reachability::default();
         if !self.is_active {

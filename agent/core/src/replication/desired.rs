@@ -60,7 +60,6 @@ pub struct DesiredState {
     pub max_lag: Option<u64>,
     /// `None` until an agent has connected.
     pub cluster: Option<ClusterView>,
-    /// Empty if the agent is older than 0.5.0.
     pub watermarks: Watermarks,
 }
 

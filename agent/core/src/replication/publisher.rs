@@ -106,8 +106,7 @@ impl Publisher {
         Some((WatermarkKind::Acknowledged, confirmed?.tip))
     }
 
-    /// Clears a watermark that does not describe the primary from which a resync begins. A primary of release
-    /// 0.4.0 would never replace it.
+    /// Clears a watermark that does not describe the primary from which a resync begins.
     pub(super) fn resync_begins(&mut self, from: &str, position: Option<&Position>, desired: &DesiredState) {
         let newest = self.newest(desired);
         let is_stale = match newest.kind {

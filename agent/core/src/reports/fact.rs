@@ -157,7 +157,7 @@ pub struct Reached {
 /// The holder's own account of how it lost the lease.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Released {
-    /// Unset only if a node with release 0.5.0 relays the account of an older peer.
+    /// Always set. The field keeps the place of the others on the wire.
     pub is_first_hand: bool,
     pub at: Instant,
     /// `None` retracts an earlier account: late votes have restored the lease.

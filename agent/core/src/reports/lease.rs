@@ -190,8 +190,7 @@ impl<'a> Lease<'a> {
         if derived == Cause::Unknown {
             true
         } else if derived == recorded {
-            // A second-hand account has truncated details.
-            self.released().is_some_and(|released| !released.is_first_hand)
+            false
         } else if matches!(derived, Cause::Silent | Cause::Crashed) {
             !is_vague
         } else if derived == Cause::Reset {

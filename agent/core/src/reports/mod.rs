@@ -57,12 +57,10 @@ pub struct NodeReport {
     pub problems: Vec<String>,
     /// The groups about which there is anything to say.
     pub readiness: Vec<Readiness>,
-    /// Empty before 0.6.0.
-    #[serde(default)]
     pub inventory: Inventory,
 }
 
-/// What other nodes compare with their own state. It follows the report's item, where release 0.5.0 ignores it.
+/// What other nodes compare with their own state. On the wire, it follows the report's item.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Inventory {
     /// Identifies the key of the digests. Those of different keys cannot be compared.

@@ -256,7 +256,7 @@ impl Recorder {
                 loss: None,
             })),
             (true, false) => (!self.is_resumed).then_some(FactKind::Acquired),
-            // A peer of an unsupported release does not report that itself.
+            // The peer may die again before its own report of that arrives.
             (false, false) => (last.is_some() && has_restarted).then_some(FactKind::Acquired),
             (false, true) => None,
         };

@@ -1,4 +1,4 @@
-//! Converts the watermarks to their wire format, and back. Their lags follow the item, where release 0.5.0 ignores them.
+//! Converts the watermarks to their wire format, and back. Their lags follow the item.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;

@@ -73,7 +73,7 @@ impl Voters {
         let is_no_pair = membership.pair == PairMode::Yes
             && !is_fixed
             && !pair::grows(membership.voter_config.voters, listed);
-        // Release 0.2.0 could mistake the empty list of a pair for the voters.
+        // Release 0.2.0 could store the empty list of a pair as the voters.
         if membership.voter_config.voters.is_empty() || is_no_pair {
             membership = Membership::default();
         }

@@ -480,7 +480,7 @@ fn pair_counts_only_its_own_votes_at_any_membership_version() {
     }
 }
 
-/// A process of release 0.2.0 may hand over an empty list of voters.
+/// A stored list of voters may be empty.
 #[test]
 fn empty_voter_list_counts_as_no_membership() {
     let mut cluster = Cluster::new(&[(0b111, (1, 0)), (0b111, (1, 0)), (0b111, NEW)]);

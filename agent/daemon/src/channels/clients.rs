@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use agent_api::states::ClientState;
 use agent_common::ids::{MAX_GROUPS, MAX_NODES};
-use agent_common::{GroupId, GroupSet, LinkId, LinkSet, NodeId, NodeSet, Release};
+use agent_common::{GroupId, GroupSet, LinkId, LinkSet, NodeId, NodeSet};
 use agent_config::keys::Keyring;
 use agent_core::{GroupState, GroupView, Instant, LinkState, NodeView, PeerState, Snapshot};
 use agent_kernel::waker::Waker;
@@ -65,11 +65,8 @@ pub struct Leases {
     pub dead: NodeSet,
     /// A hash that changes when a peer may have missed or forgotten this node's lists.
     pub audience: u64,
-    /// The nodes whose release does not understand connection messages. An unknown one counts as capable: learning it
-    /// can take 64 heartbeats, for which a drain cannot wait.
-    too_old: NodeSet,
     /// Set while this node sends nothing, during `xbeat drill`.
-    is_muted: bool,
+    pub is_muted: bool,
     /// This node's incarnation.
     pub incarnation: u64,
 }
@@ -118,11 +115,6 @@ impl Leases {
         self.links[node.index()]
     }
 
-    /// Returns whether connection messages may be sent to a node.
-    pub const fn accepts_messages(&self, node: NodeId) -> bool {
-        !self.is_muted && !self.too_old.contains(node)
-    }
-
     fn set(&mut self, group: GroupId, lease: LeaseState, now: Instant) {
         if std::mem::replace(&mut self.groups[group.index()], lease).passes() != lease.passes() {
             let times = if lease.passes() { &mut self.opened_at } else { &mut self.closed_at };
@@ -146,7 +138,6 @@ pub fn ends(clients: &Waker) -> (RtEnd, Reader<Leases>) {
         links: [LinkSet::EMPTY; MAX_NODES],
         dead: NodeSet::EMPTY,
         audience: audience(&Snapshot::default()),
-        too_old: NodeSet::EMPTY,
         is_muted: false,
         incarnation: 0,
     };
@@ -176,17 +167,6 @@ impl RtEnd {
             leases.incarnation = view.incarnation;
             lease_states(view, open).for_each(|(id, lease)| leases.set(id, lease, now));
             links.zip(&mut leases.links).for_each(|(live, slot)| *slot = live);
-        });
-    }
-
-    /// Records the release of a peer. Release 0.1.0 would count connection messages as rejected heartbeats.
-    pub fn record_release(&mut self, node: NodeId, release: Release) {
-        self.leases.update(|leases| {
-            if release > Release::FIRST {
-                leases.too_old.remove(node);
-            } else {
-                leases.too_old.insert(node);
-            }
         });
     }
 
@@ -274,14 +254,9 @@ mod tests {
         let view = Snapshot { nodes: vec![NodeView::default(), node], ..Snapshot::default() };
         rt.publish(&view, GroupSet::EMPTY, NOW);
         assert_eq!(leases.read().links(beta), LinkSet(0b100));
-        assert!(leases.read().accepts_messages(beta), "its release is unknown");
-        rt.record_release(beta, agent_core::RELEASE);
-        assert!(leases.read().accepts_messages(beta));
         for is_muted in [true, false] {
             rt.set_muted(is_muted);
-            assert_eq!(leases.read().accepts_messages(beta), !is_muted);
+            assert_eq!(leases.read().is_muted, is_muted);
         }
-        rt.record_release(beta, Release::FIRST);
-        assert!(!leases.read().accepts_messages(beta), "it was downgraded to the first release");
     }
 }

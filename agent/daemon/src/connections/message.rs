@@ -63,13 +63,12 @@ pub enum MessageKind {
         is_first: bool,
         is_last: bool,
     },
-    /// A chunk of the list of clients that should reconnect after a failover or switchover. Release 0.2.0
-    /// skips it.
+    /// A chunk of the list of clients that should reconnect after a failover or switchover.
     ExpectedClients {
         is_first: bool,
         is_last: bool,
     },
-    /// A step of a drain. Releases before 0.5.0 skip it.
+    /// A step of a drain.
     Drain,
 }
 

@@ -65,8 +65,8 @@ impl Messenger {
         now: Instant,
     ) -> usize {
         let nodes = self.groups.get(&id).into_iter().flat_map(|group| &group.nodes).copied();
-        let readers: Vec<NodeId> = nodes.filter(|node| leases.accepts_messages(*node)).collect();
-        if readers.is_empty() {
+        let readers: Vec<NodeId> = nodes.collect();
+        if readers.is_empty() || leases.is_muted {
             return 0;
         }
         let frame = self.write(id, kind, content, leases.incarnation, now);

@@ -52,7 +52,7 @@ impl MessageSockets {
         for link in &mut self.links {
             let id = link.id;
             let is_reachable = |node: &NodeId| leases.links(*node).contains(id);
-            if !pending.iter().any(is_reachable) || !is_understood(id, &self.settings, leases) {
+            if !pending.iter().any(is_reachable) {
                 continue;
             }
             let Some(socket) = link.socket(&self.settings, now) else { continue };
@@ -69,19 +69,6 @@ impl MessageSockets {
                 link.open_at = now.after(RETRY_AFTER);
             }
         }
-    }
-}
-
-/// Returns whether all nodes that would receive a broadcast or multicast on `link` accept connection
-/// messages.
-fn is_understood(link: LinkId, settings: &Settings, leases: &Leases) -> bool {
-    let cast = settings.links.get(link.index()).and_then(|link| link.network()).map(|network| &network.cast);
-    let mut reachable = settings.known_nodes().filter(|(node, _)| leases.links(*node).contains(link));
-    match cast {
-        Some(Cast::Broadcast | Cast::Multicast { .. }) => {
-            reachable.all(|(node, _)| node == settings.me || leases.accepts_messages(node))
-        }
-        Some(Cast::Unicast { .. }) | None => true,
     }
 }
 

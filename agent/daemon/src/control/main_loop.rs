@@ -282,7 +282,7 @@ impl MainLoop {
             ThreadEvent::PeerIdentified { at, node, name, release } => {
                 let AgentInfo { releases, reports, .. } = &mut self.context.agent;
                 releases.record(*node, *release, *at);
-                reports.record_release(*node, *release, *at);
+                reports.expect(*node, *at);
                 self.handle_peer_name(*node, *name);
             }
             ThreadEvent::NotAddable { address, failure, .. }
@@ -313,7 +313,7 @@ impl MainLoop {
             ThreadEvent::Answer { ticket, answer, .. } => self.handle_command_result(*ticket, *answer),
             ThreadEvent::Datagram { at, node, datagram } => {
                 let reports = &mut self.context.agent.reports;
-                reports.confirm(*node, *at);
+                reports.expect(*node, *at);
                 self.watermarks.merge(&reports.exchange.receive(*node, datagram).unwrap_or_default());
             }
             ThreadEvent::DatagramSent { .. } => self.outbox.has_datagram = false,

@@ -1,14 +1,13 @@
 //! Keeps the reports of this node and its peers, and knows which are missing.
 //!
 //! A report has the problems that a node's peers cannot observe, and whether it is ready for each group. A
-//! missing report is a problem itself. A peer on a release before 0.5.0 sends none, and is reported as
-//! `release_unsupported`.
+//! missing report is a problem itself.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use agent_api::problem::Details;
-use agent_common::{NodeId, NodeSet, Release};
+use agent_common::NodeId;
 use agent_config::keys::DigestKey;
 use agent_config::settings::Settings;
 use agent_core::reports::{NodeReport, Reports};
@@ -17,8 +16,6 @@ use agent_core::{Change, Instant, PeerState};
 use crate::control::comparison::Comparer;
 use crate::handover::Inequalities;
 
-/// The oldest release that is supported as a peer. Earlier ones vote and serve safely, but send no reports.
-pub(super) const OLDEST_PEER: Release = Release { major: 0, minor: 5, patch: 0 };
 /// Time after which a report is overdue, plus [`REPORT_KEEPALIVES`].
 const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Enough for the longest report on a serial line.
@@ -35,8 +32,6 @@ pub struct CarriedReports {
 pub struct PeerReports {
     pub exchange: Reports,
     pub comparer: Comparer,
-    /// The nodes that are known to run a release before [`OLDEST_PEER`].
-    unsupported: NodeSet,
     /// When each peer last had a reason to send its report.
     expected_since: BTreeMap<NodeId, Instant>,
 }
@@ -53,7 +48,7 @@ impl PeerReports {
         }
         let key = DigestKey::load(&settings.key_file);
         let comparer = Comparer { key, inequalities: carried.inequalities, problems: Vec::new() };
-        Self { exchange, comparer, unsupported: NodeSet::EMPTY, expected_since: BTreeMap::new() }
+        Self { exchange, comparer, expected_since: BTreeMap::new() }
     }
 
     pub(super) fn to_carried(&self, settings: &Settings) -> CarriedReports {
@@ -63,24 +58,8 @@ impl PeerReports {
         CarriedReports { peers: peers.collect(), inequalities: self.comparer.inequalities.clone() }
     }
 
-    /// Returns whether a node may understand datagrams.
-    pub(super) const fn may_exchange(&self, node: NodeId) -> bool {
-        !self.unsupported.contains(node)
-    }
-
-    pub(super) fn record_release(&mut self, node: NodeId, release: Release, at: Instant) {
-        if release >= OLDEST_PEER {
-            self.confirm(node, at);
-        } else {
-            self.unsupported.insert(node);
-            // Nothing would replace a report from before a rollback, or one that the previous process has carried.
-            self.exchange.set_report(node, None);
-        }
-    }
-
-    /// Records that a peer sends datagrams.
-    pub(super) fn confirm(&mut self, node: NodeId, at: Instant) {
-        self.unsupported.remove(node);
+    /// Starts the wait for a peer's report, unless it has begun.
+    pub(super) fn expect(&mut self, node: NodeId, at: Instant) {
         self.expected_since.entry(node).or_insert(at);
     }
 
@@ -103,8 +82,7 @@ impl PeerReports {
 
     /// Returns since when the watermarks of a peer have been expected, if they have not arrived.
     pub(super) fn lacks_watermarks_since(&self, node: NodeId) -> Option<Instant> {
-        let is_missing = self.may_exchange(node) && !self.exchange.has_watermarks(node);
-        self.expected_since.get(&node).copied().filter(|_| is_missing)
+        self.expected_since.get(&node).copied().filter(|_| !self.exchange.has_watermarks(node))
     }
 
     /// Returns the problem of a peer whose report is unknown.
@@ -115,7 +93,6 @@ impl PeerReports {
         let is_due = self.expected_since.get(&node).is_some_and(|since| now.since(*since) < timeout);
         match self.exchange.report(node) {
             Some(_) => None,
-            None if !self.may_exchange(node) => Some(Details::ReportUnavailable {}),
             None if is_due => Some(Details::ReportPending {}),
             None => Some(Details::ReportMissing {}),
         }

@@ -16,8 +16,8 @@ pub(super) struct Levels {
     groups: Vec<(String, bool)>,
     deadtime: Duration,
     grace_period: Duration,
-    /// The time of the levels that this executor has. `None` unless it is known to understand them.
-    pub(super) sent_at: Option<Instant>,
+    /// The time of the levels that this executor has.
+    pub(super) sent_at: Instant,
 }
 
 /// Returns this node's id, if it has hooks that need the groups' states.
@@ -34,7 +34,7 @@ impl Levels {
             groups: groups.collect(),
             deadtime: settings.timing.deadtime,
             grace_period: settings.grace_period(me),
-            sent_at: None,
+            sent_at: Instant::ZERO,
         }
     }
 
@@ -45,8 +45,10 @@ impl Levels {
         nodes: &[String],
     ) -> Option<BTreeMap<String, GroupLevel>> {
         let at = states.at;
-        self.sent_at.filter(|sent_at| *sent_at < at)?;
-        self.sent_at = Some(at);
+        if at <= self.sent_at {
+            return None;
+        }
+        self.sent_at = at;
         let levels = self.groups.iter().zip(&states.groups).map(|((name, is_eligible), local)| {
             // Even without a lease, the next renewal may take a keepalive longer.
             let lease = local.held_until.since(at).max(self.deadtime);

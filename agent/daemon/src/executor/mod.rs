@@ -67,8 +67,6 @@ const REPORT_VALIDITY: Duration = Duration::from_secs(10);
 /// Time without a message after which the status shows the executor as unresponsive. It sends a keepalive
 /// every second.
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(4);
-/// Version prefix of the first release, whose executor sends no keepalives.
-const FIRST_RELEASE: &str = "0.1.";
 /// Time without an executor after which a group whose services are certainly dead is released.
 const RELEASE_DELAY: Duration = Duration::from_secs(30);
 /// Interval at which the services' processes are polled after that.
@@ -203,8 +201,6 @@ struct ExecutorClient {
     launcher: Option<Launcher>,
     /// Earliest time for the next connection attempt.
     connect_at: Instant,
-    /// Set if this executor sends a keepalive every second, as all but the first release do.
-    sends_keepalives: bool,
     last_report_at: Instant,
     /// Time at which the executor counts as unresponsive, unless it sends something.
     unresponsive_at: Instant,
@@ -253,7 +249,6 @@ impl ExecutorClient {
             executor: None,
             launcher: None,
             connect_at: Instant::ZERO,
-            sends_keepalives: false,
             last_report_at: now,
             unresponsive_at: Instant::NEVER,
             reports_expire_at: now.after(REPORT_VALIDITY),
@@ -311,8 +306,7 @@ impl ExecutorClient {
                 target.cancelled = 0;
             }
             self.etcd_vote_until = Instant::ZERO;
-            self.sends_keepalives = false;
-            self.levels.sent_at = None;
+            self.levels.sent_at = Instant::ZERO;
         }
         if self.executor.is_none() {
             return Ok(false);
@@ -339,9 +333,6 @@ impl ExecutorClient {
 
     /// Sends changes of the cluster state to the replicated groups. A database whose replica has died blocks
     /// commits until this tells it to continue.
-    ///
-    /// An executor of the first release never gets this far: it knows no replicated services, and has
-    /// rejected the whole configuration.
     fn send_cluster_state(&mut self) -> io::Result<()> {
         let Some(executor) = &mut self.executor else { return Ok(()) };
         let name = |node: NodeId| self.nodes.get(node.index()).cloned();
@@ -423,28 +414,17 @@ impl ExecutorClient {
     }
 
     fn handle_report(&mut self, report: Report, now: Instant) {
-        if let Report::Version(version) = &report {
-            self.sends_keepalives = !version.starts_with(FIRST_RELEASE);
-        }
         self.last_report_at = now;
         self.next_poll = Instant::NEVER;
-        if self.sends_keepalives {
-            self.unresponsive_at = now.after(KEEPALIVE_TIMEOUT);
-            self.reports_expire_at = now.after(REPORT_VALIDITY);
-        } else {
-            self.unresponsive_at = Instant::NEVER;
-            self.reports_expire_at = Instant::NEVER;
-        }
+        self.unresponsive_at = now.after(KEEPALIVE_TIMEOUT);
+        self.reports_expire_at = now.after(REPORT_VALIDITY);
         self.set_problem(None, now);
         match report {
             Report::Version(version) => {
                 self.view.version = Some(version);
                 self.view.background.clear();
             }
-            Report::Alive => {}
-            Report::Protocol(version) => {
-                self.levels.sent_at = (version >= protocol::PROTOCOL_WITH_LEVELS).then_some(Instant::ZERO);
-            }
+            Report::Alive | Report::Protocol(_) => {}
             Report::Healthy { group, until } => self.handle_checks_passed(&group, until),
             Report::Group(report) => self.handle_group_report(report.with_restored_commands(), now),
             Report::Program(mut report) => {
@@ -495,14 +475,13 @@ impl ExecutorClient {
         let is_used_externally = report.external_use.is_some();
         let is_in_sync = |(_, name): &(NodeId, &String)| report.in_sync_replicas.contains(*name);
         let sync_set = NodeId::all().zip(&self.nodes).filter(is_in_sync).map(|(node, _)| node).collect();
-        let lacks_weights = report.has_unsettled_check && report.unsettled_checks.is_none();
         let summary = ServicesReport {
             number,
             state,
             is_last_resort,
             has_only_failed_before: report.has_only_failed_before,
             failed_checks: report.failed_checks,
-            unsettled_checks: if lacks_weights { UnsettledChecks::UNKNOWN } else { report.unsettled_checks },
+            unsettled_checks: report.unsettled_checks,
             is_used_externally,
             healthy_until,
             unresponsive_since: report.unresponsive_since,

@@ -134,7 +134,6 @@ fn report(phase: Phase, failure: Option<(&str, u64)>) -> GroupReport {
         healthy_until: None,
         failed_checks: None,
         has_only_failed_before: false,
-        has_unsettled_check: false,
         unsettled_checks: agent_core::UnsettledChecks::NONE,
         unresponsive_since: None,
         blocker_text: None,
@@ -469,11 +468,11 @@ fn reports_survive_an_executor_restart_but_expire_if_it_stays_down() {
     assert_eq!(services.view.unreachable_reason, None);
 
     drop((executor, listener));
-    for at_s in [20, 29] {
+    for at_s in [20, 23] {
         run_until_idle(&mut services, at_s);
         assert_eq!(others.reported(), last_report);
     }
-    run_until_idle(&mut services, 30);
+    run_until_idle(&mut services, 24);
     let unknown = ServicesReport { state: ServicesState::Unknown, ..last_report };
     assert_eq!(others.reported(), unknown, "the check's last result keeps its expiry");
     let problem = services.view.unreachable_reason.as_deref().unwrap();
@@ -496,37 +495,29 @@ fn an_unresponsive_executor_releases_only_groups_with_dead_services() {
     populated(1);
     let mut running = report(Phase::Running, None);
     running.services[0].processes = vec![directory.path().to_owned()];
-    for version in ["0.1.0", "0.2.0"] {
-        let _ = std::fs::remove_file(settings.executor_socket());
-        let listener = UnixListener::bind(settings.executor_socket()).unwrap();
-        let (queues, mut others) = queues();
-        let mut services = ExecutorClient::new(&settings, queues, Arc::default(), Instant::ZERO);
-        others.mailbox.post_command(web(), 4, ServicesCommand::Run);
-        run_until_idle(&mut services, 1);
-        let mut executor = FakeExecutor::accept(&listener);
-        executor.report(&Report::Version(version.to_owned()));
-        executor.report(&Report::Group(Box::new(running.clone())));
-        run_until_idle(&mut services, 2);
-        let last_report = others.reported();
-        run_until_idle(&mut services, 5);
-        assert_eq!(services.view.unreachable_reason, None);
-        // The first release sends nothing while nothing changes.
-        run_until_idle(&mut services, 60);
-        if version == "0.1.0" {
-            assert_eq!((others.reported(), services.view.unreachable_reason.as_deref()), (last_report, None));
-            continue;
-        }
-        assert!(services.view.unreachable_reason.as_deref().unwrap().contains("it is unresponsive"));
-        let unknown = ServicesReport { state: ServicesState::Unknown, ..last_report };
-        assert_eq!(others.reported(), unknown, "a process of the service is alive");
-        populated(0);
-        run_until_idle(&mut services, 61);
-        let dead = ServicesReport { state: ServicesState::Failed, is_last_resort: true, ..last_report };
-        assert_eq!(others.reported(), dead);
-        others.mailbox.post_command(web(), 5, ServicesCommand::Stop);
-        run_until_idle(&mut services, 62);
-        assert_eq!(others.reported().state, ServicesState::Unknown, "no executor can stop it");
-    }
+    let listener = UnixListener::bind(settings.executor_socket()).unwrap();
+    let (queues, mut others) = queues();
+    let mut services = ExecutorClient::new(&settings, queues, Arc::default(), Instant::ZERO);
+    others.mailbox.post_command(web(), 4, ServicesCommand::Run);
+    run_until_idle(&mut services, 1);
+    let mut executor = FakeExecutor::accept(&listener);
+    executor.report(&Report::Version(agent_api::VERSION.to_owned()));
+    executor.report(&Report::Group(Box::new(running.clone())));
+    run_until_idle(&mut services, 2);
+    let last_report = others.reported();
+    run_until_idle(&mut services, 5);
+    assert_eq!(services.view.unreachable_reason, None);
+    run_until_idle(&mut services, 60);
+    assert!(services.view.unreachable_reason.as_deref().unwrap().contains("it is unresponsive"));
+    let unknown = ServicesReport { state: ServicesState::Unknown, ..last_report };
+    assert_eq!(others.reported(), unknown, "a process of the service is alive");
+    populated(0);
+    run_until_idle(&mut services, 61);
+    let dead = ServicesReport { state: ServicesState::Failed, is_last_resort: true, ..last_report };
+    assert_eq!(others.reported(), dead);
+    others.mailbox.post_command(web(), 5, ServicesCommand::Stop);
+    run_until_idle(&mut services, 62);
+    assert_eq!(others.reported().state, ServicesState::Unknown, "no executor can stop it");
 }
 
 #[test]
@@ -557,9 +548,9 @@ fn invalid_lines_are_skipped_and_a_flooding_or_unresponsive_executor_is_disconne
 
     run_until_idle(&mut services, 3);
     let idle = FakeExecutor::accept(&listener);
-    run_until_idle(&mut services, 11);
+    run_until_idle(&mut services, 10);
     assert_eq!(others.reported().state, ServicesState::Running);
-    run_until_idle(&mut services, 12);
+    run_until_idle(&mut services, 11);
     assert_eq!(others.reported().state, ServicesState::Unknown);
     assert!(services.view.unreachable_reason.as_deref().unwrap().contains("it is unresponsive"));
     drop(idle);

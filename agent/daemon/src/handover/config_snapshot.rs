@@ -31,7 +31,7 @@ pub struct ConfigSnapshot {
     pub groups: Vec<GroupSnapshot>,
 }
 
-/// The settings that cannot change across a reload. Release 0.1.0 accepts only strings here.
+/// The settings that cannot change across a reload.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct FixedSettings {
@@ -95,7 +95,7 @@ pub struct GroupSnapshot {
     pub addresses: Vec<AddressSettings>,
     /// Set if only one node at a time may run its services.
     pub exclusive: bool,
-    /// The eligible nodes, most preferred first. Release 0.1.0 does not write it.
+    /// The eligible nodes, most preferred first.
     pub prefer: Vec<NodeId>,
     /// Set if the group was removed from the configuration file.
     #[serde(skip_serializing_if = "std::ops::Not::not")]

@@ -16,7 +16,7 @@ use agent_core::config::PairMode;
 use serde::{Deserialize, Serialize};
 use sha2::Digest as _;
 
-use crate::handover::config_snapshot::{ConfigSnapshot, StoredPolicy};
+use crate::handover::config_snapshot::ConfigSnapshot;
 use crate::handover::prepared::Prepared;
 use crate::handover::{FORMAT, Handover, OLDEST_FORMAT, config_changes, generation};
 
@@ -141,8 +141,7 @@ fn validate(handover: &Handover, settings: &Settings, gate: Option<u64>) -> Resu
     if is_consumed || stored.is_some_and(|stored| stored > handover.state.incarnation) {
         return Err(ResumeError::Stale);
     }
-    let stored_gate = handover.gate.or(handover.layout);
-    if stored_gate.is_some() && stored_gate != gate {
+    if handover.gate.is_some() && handover.gate != gate {
         return Err(ResumeError::Maps);
     }
     // The configuration may have changed since the previous process compared it.
@@ -179,12 +178,7 @@ fn read(path: &Path) -> Result<Handover, ResumeError> {
     if !(OLDEST_FORMAT..=FORMAT).contains(&head.format) {
         return Err(ResumeError::Format(head.format));
     }
-    let mut handover: Handover = serde_json::from_str(content).map_err(|_| damaged())?;
-    // Release 0.2.0 does not store the `pair` flag, only the tie-break.
-    if handover.config.fixed.policy != StoredPolicy::Majority {
-        handover.state.membership.pair = PairMode::Yes;
-    }
-    Ok(handover)
+    serde_json::from_str(content).map_err(|_| damaged())
 }
 
 /// Prefixes the content with its SHA-256 digest, which detects a truncated or damaged file.

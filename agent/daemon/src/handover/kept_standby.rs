@@ -1,5 +1,4 @@
-//! Stores the groups for which `xbeat standby --keep` has put this node on standby. Releases before 0.6.0 ignore
-//! the file.
+//! Stores the groups for which `xbeat standby --keep` has put this node on standby.
 
 use std::collections::BTreeSet;
 use std::io;

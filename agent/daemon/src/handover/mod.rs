@@ -63,11 +63,8 @@ pub struct Handover {
     /// The kernel's boot id. After a reboot, CLOCK_MONOTONIC times are meaningless and the eBPF maps are
     /// gone.
     pub boot: String,
-    /// The layout hash of the gate's pinned maps, `None` if the process had none. Release 0.1.0 does not
-    /// write it.
+    /// The layout hash of the gate's pinned maps, `None` if the process had none.
     pub gate: Option<u64>,
-    /// The same for release 0.1.0, which resumes only if the heartbeat maps are in the same directory as the gate's.
-    pub layout: Option<u64>,
     /// The configuration that the state depends on.
     #[serde(rename = "basis")]
     pub config: ConfigSnapshot,
@@ -91,12 +88,10 @@ pub type Inequalities = BTreeMap<String, BTreeMap<u32, (Instant, Instant)>>;
 
 impl Handover {
     pub fn new(settings: &Settings, restarts: u64, now: Instant, state: HandoverState) -> Self {
-        let bpffs = &settings.runtime.bpffs;
         Self {
             format: FORMAT,
             boot: boot_id(),
-            gate: pins::gate_layout(bpffs),
-            layout: pins::first_release_layout(bpffs),
+            gate: pins::gate_layout(&settings.runtime.bpffs),
             config: ConfigSnapshot::from_settings(&with_current_interface_names(settings)),
             paused_at: now,
             restarts,

@@ -17,6 +17,25 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 pub const READY: &str = "ready\n";
 /// Maximum number of output bytes that are kept.
 const OUTPUT_MAX: usize = 8_000;
+/// Maximum length of the binary's output in an error message, in characters.
+const MESSAGE_MAX: usize = 2_000;
+
+/// The reason why the binary cannot take over.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum CheckError {
+    #[error("cannot be run: {0}")]
+    NotRun(#[from] io::Error),
+    #[error("has not answered within {} ms", .0.as_millis())]
+    TimedOut(Duration),
+    #[error("cannot take over ({0}): {1}")]
+    Failed(ExitStatus, String),
+}
+
+impl CheckError {
+    pub(super) fn failed(status: ExitStatus, output: &[u8]) -> Self {
+        Self::Failed(status, String::from_utf8_lossy(output).trim().chars().take(MESSAGE_MAX).collect())
+    }
+}
 
 #[derive(Debug)]
 pub struct StateChecker {
@@ -25,8 +44,8 @@ pub struct StateChecker {
 }
 
 impl StateChecker {
-    /// Starts the child. Returns `None` if the binary does not support waiting, as before release 0.3.0.
-    pub fn start(program: &Path, config: &Path, max_wait: Duration) -> io::Result<Option<Self>> {
+    /// Starts the child, and waits until it is ready.
+    pub(super) fn start(program: &Path, config: &Path, max_wait: Duration) -> Result<Self, CheckError> {
         let (output, writer) = io::pipe()?;
         let mut command = Command::new(program);
         command.arg("check").arg("--config").arg(config).arg("--awaits-state");
@@ -37,35 +56,35 @@ impl StateChecker {
         let mut checker = Self { process, output };
         let is_ready = |text: &[u8]| text.starts_with(READY.as_bytes());
         let text = checker.read_output(max_wait, is_ready)?;
-        Ok(text.is_some_and(|text| is_ready(&text)).then_some(checker))
+        if is_ready(&text) { Ok(checker) } else { Err(CheckError::failed(checker.process.wait()?, &text)) }
     }
 
-    /// Has the child check the stored state. Returns `None` on timeout.
-    pub fn check(mut self, max_wait: Duration) -> io::Result<Option<(ExitStatus, String)>> {
+    /// Has the child check the stored state.
+    pub(super) fn check(mut self, max_wait: Duration) -> Result<(), CheckError> {
         if let Some(mut input) = self.process.stdin.take() {
             // If the child has already exited, its output explains why.
             let _ = input.write_all(READY.as_bytes());
         }
-        let Some(text) = self.read_output(max_wait, |_| false)? else { return Ok(None) };
+        let text = self.read_output(max_wait, |_| false)?;
         let status = self.process.wait()?;
-        Ok(Some((status, String::from_utf8_lossy(&text).trim().to_owned())))
+        if status.success() { Ok(()) } else { Err(CheckError::failed(status, &text)) }
     }
 
-    /// Reads the child's output until `is_complete` or EOF. Returns `None` on timeout.
+    /// Reads the child's output until `is_complete` or EOF.
     fn read_output(
         &mut self,
         max_wait: Duration,
         is_complete: fn(&[u8]) -> bool,
-    ) -> io::Result<Option<Vec<u8>>> {
+    ) -> Result<Vec<u8>, CheckError> {
         let until = clock::now().after(max_wait);
         let mut text = Vec::new();
         while !is_complete(&text) {
             let remaining = until.since(clock::now());
             let timeout = PollTimeout::try_from(remaining).unwrap_or(PollTimeout::MAX);
             match poll(&mut [PollFd::new(self.output.as_fd(), PollFlags::POLLIN)], timeout) {
-                Ok(0) => return Ok(None),
+                Ok(0) => return Err(CheckError::TimedOut(max_wait)),
                 Err(Errno::EINTR) => continue,
-                ready => ready?,
+                ready => ready.map_err(io::Error::from)?,
             };
             let mut bytes = [0; 1024];
             let length = self.output.read(&mut bytes)?;
@@ -75,7 +94,7 @@ impl StateChecker {
             text.extend_from_slice(&bytes[..length]);
             text.truncate(OUTPUT_MAX);
         }
-        Ok(Some(text))
+        Ok(text)
     }
 }
 
@@ -92,8 +111,8 @@ impl Drop for StateChecker {
 pub struct SharedChecker(Arc<Mutex<Option<StateChecker>>>);
 
 impl SharedChecker {
-    pub fn put(&self, checker: Option<StateChecker>) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = checker;
+    pub fn put(&self, checker: StateChecker) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(checker);
     }
 
     pub fn take(&self) -> Option<StateChecker> {

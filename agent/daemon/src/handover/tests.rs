@@ -145,11 +145,6 @@ fn damaged_or_foreign_state_is_rejected_and_deleted() {
     assert_matches!(rejection(&settings, |state| state.format += 1), ResumeError::Format(5));
     assert_matches!(rejection(&settings, |state| state.boot = "another".to_owned()), ResumeError::Boot);
     assert_matches!(rejection(&settings, |state| state.gate = Some(6)), ResumeError::Maps);
-    let first_release = rejection(&settings, |state| {
-        state.gate = None;
-        state.layout = Some(6);
-    });
-    assert_matches!(first_release, ResumeError::Maps, "the first release's");
     let other = parsed(&CONFIG.replace("name = \"web\"\nnode", "name = \"mail\"\nnode"));
     assert_matches!(
         rejection(&settings, |state| state.config = ConfigSnapshot::from_settings(&other)),

@@ -42,8 +42,8 @@ pub struct Attachments {
 }
 
 impl Attachments {
-    /// Derives the instance number from the agent's bpffs directory. The default directory is instance 0, for
-    /// compatibility with 0.3.0.
+    /// Derives the instance number from the agent's bpffs directory. It must not change, since filters
+    /// outlive an upgrade.
     pub fn new(bpffs: &Path) -> Self {
         let [high, low, ..]: [u8; 32] = Sha256::digest(bpffs.as_os_str().as_encoded_bytes()).into();
         let instance = if bpffs == Path::new(BPFFS) { 0 } else { u16::from_be_bytes([high, low]).max(1) };
@@ -69,9 +69,7 @@ impl Attachments {
                 return clsact;
             }
             anyhow::anyhow!("{}: no TCX ({tcx:#}), and no clsact ({clsact:#})", device.name)
-        })?;
-        self.remove_legacy_filter(hook, device);
-        Ok(())
+        })
     }
 
     /// Like [`Self::attach`], and moves the classifier to the front if another one precedes it. Neither TCX
@@ -137,16 +135,6 @@ impl Attachments {
         drop(filter(regular, hook, device));
         if Hook::GATE.contains(&hook) {
             drop(filter(stand_in, hook, device));
-        }
-    }
-
-    /// Removes the filter of an earlier agent that used instance 0, as all agents up to 0.3.0 do.
-    fn remove_legacy_filter(&self, hook: Hook, device: &Device) {
-        let Some(pins) = self.pins.as_ref().filter(|_| self.instance != 0) else { return };
-        let filters = qdisc::filters(device.index, hook == Hook::GateOut).unwrap_or_default();
-        let legacy = filters.iter().find(|filter| filter.handle == u32::from(handle(0, hook)));
-        if legacy.and_then(|filter| filter.program).is_some_and(|id| pins.is_earlier_program(id)) {
-            drop(filter(handle(0, hook), hook, device));
         }
     }
 

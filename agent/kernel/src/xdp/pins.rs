@@ -34,7 +34,7 @@ use agent_core::Instant;
 use anyhow::Context as _;
 use aya::maps::{Array, HashMap, Map, MapData, MapError};
 use aya::programs::links::{FdLink, LinkError, PinnedLink};
-use aya::programs::{Program, ProgramError, ProgramInfo, SchedClassifier, Xdp};
+use aya::programs::{Program, ProgramError, SchedClassifier, Xdp};
 use aya::{Ebpf, EbpfLoader, Pod};
 use aya_obj::programs::XdpAttachType;
 use nix::errno::Errno;
@@ -68,12 +68,11 @@ const HEARTBEAT_MAPS: [&str; 12] = [
 ];
 const MAPS_PREFIX: &str = "maps-";
 const PROGRAMS_PREFIX: &str = "programs-";
-/// The layout of the heartbeat maps in the first release. The name of the gate's directory is a hash that
-/// includes it, and must not change.
-const FIRST_RELEASE_HEARTBEAT_LAYOUT: u64 = 0xc1d5_58ae_15a9_d099;
+/// The seed of [`GATE_LAYOUT`]. With another one, an upgraded agent would not find the gate that is pinned.
+const GATE_LAYOUT_SEED: u64 = 0xc1d5_58ae_15a9_d099;
 /// The number in the name of the gate's map directory. If it changes, an agent cannot be upgraded in place,
 /// and each group needs a switchover.
-pub const GATE_LAYOUT: u64 = directory_number(FIRST_RELEASE_HEARTBEAT_LAYOUT);
+pub const GATE_LAYOUT: u64 = directory_number(GATE_LAYOUT_SEED);
 /// Number and interval of the attempts to take the lock. A killed predecessor holds it until its last thread
 /// exits.
 const LOCK_ATTEMPTS: u32 = 50;
@@ -98,8 +97,6 @@ pub struct Pins {
     until_reboot: Vec<PathBuf>,
     /// Set if the programs that are attached write the heartbeat maps that this process reads.
     shares_heartbeat_maps: bool,
-    /// The ids of the programs that earlier agents pinned here.
-    earlier_programs: Vec<u32>,
     held_maps: Vec<(PathBuf, MapData)>,
     lock: Option<Flock<File>>,
 }
@@ -136,17 +133,12 @@ impl Pins {
         let ours = [heartbeat_layout(), GATE_LAYOUT].map(|layout| maps_directory(directory, layout));
         let has_other_layout =
             found.iter().any(|path| has_name_prefix(path, MAPS_PREFIX) && !ours.contains(path));
-        let programs =
-            found.iter().filter(|path| has_name_prefix(path, PROGRAMS_PREFIX)).flat_map(|path| files(path));
         Ok(Self {
             directory: directory.to_owned(),
             has_drains: false,
             links: BTreeMap::new(),
             until_reboot: Vec::new(),
             shares_heartbeat_maps: !has_other_layout && map_path(directory, name::SLOTS).exists(),
-            earlier_programs: programs
-                .filter_map(|path| Some(ProgramInfo::from_pin(path).ok()?.id()))
-                .collect(),
             held_maps: Vec::new(),
             lock: Some(lock),
         })
@@ -245,10 +237,6 @@ impl Pins {
 
     pub const fn shares_heartbeat_maps(&self) -> bool {
         self.shares_heartbeat_maps
-    }
-
-    pub fn is_earlier_program(&self, id: u32) -> bool {
-        self.earlier_programs.contains(&id)
     }
 
     pub fn pin(&mut self, hook: Hook, device: &Device, link: FdLink) -> Result<(), aya::pin::PinError> {
@@ -458,13 +446,6 @@ pub fn gate_layout(directory: &Path) -> Option<u64> {
     GATE_MAPS.iter().all(|map| map_path(directory, map).exists()).then_some(GATE_LAYOUT)
 }
 
-/// Returns the layout number that the first release needs to take over from this process: [`GATE_LAYOUT`],
-/// but only if the heartbeat maps are in that directory too.
-pub fn first_release_layout(directory: &Path) -> Option<u64> {
-    let maps = maps_directory(directory, GATE_LAYOUT);
-    pinned_maps(false).all(|map| maps.join(map).exists()).then_some(GATE_LAYOUT)
-}
-
 /// Returns the number in the name of the heartbeat maps' directory.
 fn heartbeat_layout() -> u64 {
     directory_number(agent_common::layout::layout())
@@ -551,9 +532,7 @@ pub fn pin_programs(ebpf: &mut Ebpf, directory: &Path) {
 
 #[cfg(test)]
 mod tests {
-    use super::{
-        GATE_LAYOUT, Pins, first_release_layout, gate_layout, heartbeat_layout, map_path, open_without_expiry,
-    };
+    use super::{GATE_LAYOUT, Pins, gate_layout, map_path, open_without_expiry};
     use std::fs;
     use std::path::Path;
 
@@ -626,11 +605,8 @@ mod tests {
         numbers.insert(&names.groups[1], &3, 0).expect("written");
         let open_groups: Vec<u8> = open_without_expiry(&path, &names).iter().map(GroupId::raw).collect();
         assert_eq!(open_groups, [1], "by its name, whatever its number was");
-        // This is `Some` only while the heartbeat maps have the layout of the first release.
-        let all = (heartbeat_layout() == GATE_LAYOUT).then_some(GATE_LAYOUT);
-        assert_eq!(first_release_layout(&path), all);
         pins.reset().expect("a start without state");
-        assert_eq!(first_release_layout(&path), None, "the heartbeat maps are gone");
+        assert!(!map_path(&path, name::SLOTS).exists(), "the heartbeat maps are gone");
         assert_eq!(gates(&pins).get(&3, 0).expect("read"), Gate::default(), "closed before anything else");
         let mut loader = EbpfLoader::new();
         pins.pin_maps(&mut loader).expect("the directory is there");

@@ -109,7 +109,7 @@ pub(super) struct Context<S> {
     /// The name of this node. Empty until an agent has connected, as is `group`.
     pub(super) node: String,
     pub(super) group: String,
-    /// The cluster key file. `None` if the agent is older than 0.4.0.
+    /// The cluster key file. `None` until an agent has connected.
     pub(super) key_file: Option<PathBuf>,
     /// The other nodes that run a server of this database.
     pub(super) peers: BTreeSet<String>,

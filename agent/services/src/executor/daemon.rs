@@ -11,7 +11,7 @@ use tokio::sync::mpsc::UnboundedSender;
 use tracing::{debug, error, warn};
 
 use crate::group::unknown_settings::{self, UnknownSettings};
-use agent_api::executor::protocol::{PROTOCOL_WITH_ALIVE, Report, Request};
+use agent_api::executor::protocol::{Report, Request};
 
 /// A request, with the connection that it came from.
 pub(crate) struct IncomingRequest {
@@ -51,17 +51,13 @@ pub(crate) async fn read(stream: UnixStream, connection: u64, requests: Unbounde
 /// The daemon that receives the reports.
 pub(crate) struct Daemon {
     pub(crate) connection: u64,
-    /// Set if the daemon understands the reports that the first release lacks, such as keepalives.
-    pub(crate) supports_keepalives: bool,
     writer: OwnedWriteHalf,
     unsent: Vec<u8>,
 }
 
 impl Daemon {
-    /// `protocol` is the version that the daemon understands.
-    pub(crate) const fn new(connection: u64, writer: OwnedWriteHalf, protocol: u32) -> Self {
-        let supports_keepalives = protocol >= PROTOCOL_WITH_ALIVE;
-        Self { connection, supports_keepalives, writer, unsent: Vec::new() }
+    pub(crate) const fn new(connection: u64, writer: OwnedWriteHalf) -> Self {
+        Self { connection, writer, unsent: Vec::new() }
     }
 
     /// Returns whether all queued reports were sent. Until then no new ones are queued, since only the latest

@@ -46,9 +46,7 @@ use crate::util::background::Background;
 use crate::util::blocking::THREADS_MAX;
 use crate::util::program;
 use crate::{compared, databases};
-use agent_api::executor::protocol::{
-    ALIVE_INTERVAL, Configuration, GroupReport, PROTOCOL, PROTOCOL_WITH_LEVELS, Report, Request,
-};
+use agent_api::executor::protocol::{ALIVE_INTERVAL, Configuration, GroupReport, PROTOCOL, Report, Request};
 
 use daemon::{Daemon, IncomingRequest};
 use report_cache::ReportCache;
@@ -341,14 +339,11 @@ impl Executor {
         IncomingRequest { connection, writer, request, mut unknown }: IncomingRequest,
     ) {
         let is_newest = self.daemon.as_ref().is_none_or(|daemon| daemon.connection <= connection);
-        if let (Some(writer), Request::Configure(configuration), true) = (writer, &request, is_newest) {
-            let mut daemon = Daemon::new(connection, writer, configuration.protocol);
+        if let (Some(writer), Request::Configure(_), true) = (writer, &request, is_newest) {
+            let mut daemon = Daemon::new(connection, writer);
             daemon.queue(&Report::Version(self.version.to_owned()));
-            let sends_levels = configuration.protocol >= PROTOCOL_WITH_LEVELS;
-            if sends_levels {
-                daemon.queue(&Report::Protocol(PROTOCOL));
-            }
-            self.hooks.agent_connected(sends_levels);
+            daemon.queue(&Report::Protocol(PROTOCOL));
+            self.hooks.agent_connected();
             self.daemon = Some(daemon);
             self.groups.values_mut().for_each(Group::forget_commands);
             self.fences.forget_commands();
@@ -538,9 +533,7 @@ impl Executor {
         for name in std::mem::take(&mut self.dirty_groups) {
             let Some(group) = self.groups.get(&name).filter(|group| !group.is_removed()) else { continue };
             let Some(report) = group.report(now) else { continue };
-            if let Some(update) =
-                self.sent.update_group(report, group.passes_step(), daemon.supports_keepalives)
-            {
+            if let Some(update) = self.sent.update_group(report, group.passes_step()) {
                 daemon.queue(&update);
             }
         }
@@ -560,7 +553,6 @@ impl Executor {
     /// Queues a keepalive, unless earlier reports are still unsent.
     fn send_keepalive(&mut self) {
         if let Some(daemon) = &mut self.daemon
-            && daemon.supports_keepalives
             && daemon.is_ready()
         {
             daemon.queue(&Report::Alive);

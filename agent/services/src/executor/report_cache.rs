@@ -17,24 +17,17 @@ pub(crate) struct ReportCache {
 impl ReportCache {
     /// Returns the report to send for a group, if it has changed. Each passed `require` check extends the
     /// time until which this node may serve. Such an extension is reported only once it reaches `step`, and
-    /// as a short report if the daemon `supports_keepalives`.
-    pub(crate) fn update_group(
-        &mut self,
-        report: GroupReport,
-        step: Duration,
-        supports_keepalives: bool,
-    ) -> Option<Report> {
+    /// as a short report.
+    pub(crate) fn update_group(&mut self, report: GroupReport, step: Duration) -> Option<Report> {
         let update = match self.groups.get(&report.group).map(|known| compare(known, &report)) {
             Some(Difference::Unchanged) => return None,
             Some(Difference::PassesUntil { extension, .. }) if !extension.is_zero() && extension < step => {
                 return None;
             }
-            Some(Difference::PassesUntil { until, .. }) if supports_keepalives => {
+            Some(Difference::PassesUntil { until, .. }) => {
                 Report::Healthy { group: report.group.clone(), until }
             }
-            Some(Difference::PassesUntil { .. } | Difference::Other) | None => {
-                Report::Group(Box::new(report.clone()))
-            }
+            Some(Difference::Other) | None => Report::Group(Box::new(report.clone())),
         };
         self.groups.insert(report.group.clone(), report);
         Some(update)
@@ -89,17 +82,16 @@ mod tests {
         let whole = |restarts_left, until| Some(Report::Group(Box::new(report(restarts_left, until))));
         let passes = |until| Some(Report::Healthy { group: "web".to_owned(), until: Instant(until) });
         let mut cache = ReportCache::default();
-        for (update, supports_keepalives, expected) in [
-            (report(3, 100), true, whole(3, 100)),
-            (report(3, 100), true, None),
-            (report(3, 105), true, None),
-            (report(3, 110), true, passes(110)),
-            (report(3, 120), false, whole(3, 120)),
-            (report(2, 121), true, whole(2, 121)),
-            (report(2, 0), true, passes(0)),
+        for (update, expected) in [
+            (report(3, 100), whole(3, 100)),
+            (report(3, 100), None),
+            (report(3, 105), None),
+            (report(3, 110), passes(110)),
+            (report(2, 121), whole(2, 121)),
+            (report(2, 0), passes(0)),
         ] {
             let step = Duration::from_nanos(10);
-            assert_eq!(cache.update_group(update.clone(), step, supports_keepalives), expected, "{update:?}");
+            assert_eq!(cache.update_group(update.clone(), step), expected, "{update:?}");
         }
     }
 }

@@ -645,7 +645,6 @@ impl Group {
             sync_set_version: database.sync_set.version,
             in_sync_replicas: database.sync_set.nodes,
             synchronous_standbys: database.synchronous_standbys,
-            has_unsettled_check: !self.checks.unsettled().is_none(),
             unsettled_checks: self.checks.unsettled(),
             must_prepare: database.must_prepare,
             is_outdated: database.is_outdated,

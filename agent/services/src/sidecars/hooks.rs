@@ -183,13 +183,8 @@ impl Hooks {
         Hook { progress, queued, jobs, failures: self.failures.clone(), has_overflowed: false }
     }
 
-    /// Handles a new agent. Nothing expires under one of a release that sends no levels.
-    pub(crate) fn agent_connected(&mut self, sends_levels: bool) {
-        if sends_levels {
-            self.groups.values_mut().for_each(ObservedGroup::agent_connected);
-        } else {
-            self.groups.clear();
-        }
+    pub(crate) fn agent_connected(&mut self) {
+        self.groups.values_mut().for_each(ObservedGroup::agent_connected);
     }
 
     pub(crate) fn set_levels(&mut self, mut levels: BTreeMap<String, GroupLevel>, now: Instant) {

@@ -78,7 +78,7 @@ fn the_saved_state_of_earlier_releases_is_read_whole() {
 
 /// Users' hooks rely on these variables.
 #[test]
-fn variables_are_those_of_earlier_releases() {
+fn variables_are_those_of_the_last_release() {
     let releases = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/releases");
     let mut seen = 0;
     for entry in fs::read_dir(releases).unwrap() {

@@ -62,7 +62,6 @@ impl Background {
     /// Adopts the background processes from an earlier executor.
     fn adopt(self: &Rc<Self>) -> io::Result<()> {
         for name in self.parent_cgroup.child_names()? {
-            // The first release named a cgroup only by a number.
             let (number, owner) = name.split_once('-').unwrap_or((&name, "unknown"));
             self.number.set(self.number.get().max(number.parse().unwrap_or(0)));
             let run = self.parent_cgroup.child(&name);
@@ -179,7 +178,7 @@ mod tests {
         let work = async {
             let before = Background::new(test_cgroup.0.clone(), || {});
             before.detach("/x/notify", run(&before).await).unwrap();
-            // The first release used such a name.
+            // A name without an owner.
             test_cgroup.0.child("7").create().unwrap();
             let after = Background::new(test_cgroup.0.clone(), || {});
             until(|| reported(&after) == [("/x/notify".to_owned(), 1)]).await;

@@ -2,17 +2,15 @@
 # Secrets reach the node only as the standard input of xbeat, which masks them in its messages.
 - name: Run xbeat config {{ xbeat__verb }}
   ansible.builtin.command:
-    argv: "{{ (stand_in if is_old else [xbeat__program, '--config', xbeat__config, 'config']) + xbeat__verb.split() + overrides }}"
+    argv: "{{ [xbeat__program, '--config', xbeat__config, 'config'] + xbeat__verb.split() + overrides }}"
     # Input that a command does not read can fail the module with EPIPE.
     stdin: "{{ omit if xbeat__verb in ['commit', 'rollback'] else preparation if xbeat__verb == 'prepare' else input }}"
     expand_argument_vars: false
   vars:
-    is_old: "{{ xbeat__installed is match('xbeat 0[.]3[.]') }}"
     # The space keeps ansible-core 2.16 from parsing the JSON.
-    input: " {{ ['600', xbeat__new.config | b64encode, xbeat__new['keys'] | b64encode] | join(' ') if is_old else xbeat__new | to_json }}"
+    input: " {{ xbeat__new | to_json }}"
     preparation: " {{ xbeat__change.preparation | default({}) | to_json }}"
-    overrides: "{{ ['--allow-in-use'] if xbeat_allow_in_use | bool and xbeat__installed is not match('xbeat 0[.][345][.]') else [] }}"
-    stand_in: [sh, -c, "{{ lookup('ansible.builtin.file', 'config-0.3.sh') }}", "{{ xbeat__program }}", "{{ xbeat__config }}", "{{ xbeat__key_file }}"]
+    overrides: "{{ ['--allow-in-use'] if xbeat_allow_in_use | bool else [] }}"
   register: xbeat__result
   changed_when:
     - xbeat__result.rc | default(1) == 0

@@ -4,7 +4,7 @@
     is_apt: "{{ ansible_facts.pkg_mgr == 'apt' }}"
     is_file: "{{ '/' in xbeat_package }}"
     path: /var/cache/{{ xbeat_package | basename }}
-    # A series such as 0.3 matches 0.3.1, but not 0.30.0.
+    # A series such as 1.2 matches 1.2.1, but not 1.20.0.
     version: "{{ xbeat_version | string | regex_replace('^([0-9]+([.][0-9]+)?)[.]?$', '\\1.*') }}"
     # Without a package release, any one will do. apt accepts no other wildcard before a final one.
     wanted: "{{ version }}{{ '' if '-' in version or '*' in version else '-*' }}"

@@ -75,4 +75,3 @@
     xbeat__new: {}
     xbeat__transition: {}
     xbeat__result: {}
-    xbeat__local_result: {}

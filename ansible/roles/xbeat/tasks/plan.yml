@@ -41,10 +41,18 @@
 - name: Have xbeat check them
   when: xbeat__installed | length > 0
   block:
+    - name: Refuse a release that is too old
+      ansible.builtin.set_fact:
+        xbeat__error: >-
+          No configuration or key was changed. {{ inventory_hostname }} has {{ xbeat__installed }}, and this role works only with
+          {{ xbeat__oldest }} or later: first upgrade it to {{ xbeat__oldest }} with `xbeat_version`, one release at a time.
+      when: xbeat__installed.split()[1] is version(xbeat__oldest, '<')
+
     - name: Plan the change
       ansible.builtin.import_tasks: config.yml
       vars:
         xbeat__verb: plan
+      when: not xbeat__error
 
     - name: Remember the plan
       ansible.builtin.set_fact:

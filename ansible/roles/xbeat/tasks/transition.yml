@@ -31,19 +31,15 @@
   when: xbeat__plan.roles is defined
   no_log: true
 
-# Releases before 0.5.0 lack the command. If all nodes run one, the control node may have it.
 - name: Have one xbeat check the states of all nodes
   vars:
     xbeat__running: >-
       {{ xbeat__hosts | select('in', xbeat__members) | map('extract', hostvars) | selectattr('xbeat__runs') | map(attribute='inventory_hostname') | list }}
-    xbeat__checkers: >-
-      {{ xbeat__running | map('extract', hostvars) | rejectattr('xbeat__installed', 'match', 'xbeat 0[.][34][.]')
-      | map(attribute='inventory_hostname') | list }}
     # The space keeps ansible-core 2.16 from parsing the JSON.
     xbeat__input: " {{ xbeat__running | map('extract', hostvars, 'xbeat__transition') | list | to_json }}"
-  when: xbeat__is_sound and inventory_hostname == (xbeat__checkers + xbeat__running) | first
+  when: xbeat__is_sound and inventory_hostname == xbeat__running | first
   block:
-    - name: Run xbeat config check-transition on a node
+    - name: Run xbeat config check-transition
       ansible.builtin.command:
         cmd: "{{ xbeat__command }} config check-transition"
         stdin: "{{ xbeat__input }}"
@@ -52,47 +48,21 @@
       failed_when: false
       check_mode: false
       no_log: true
-      when: xbeat__checkers | length > 0
-
-    - name: Run xbeat config check-transition on the control node
-      ansible.builtin.shell:
-        cmd: >-
-          PATH=$PATH:/usr/sbin;
-          if xbeat config check-transition --help >/dev/null 2>&1; then xbeat config check-transition; else cat >/dev/null; fi
-        stdin: "{{ xbeat__input }}"
-      delegate_to: localhost
-      vars:
-        ansible_become: false
-      register: xbeat__local_result
-      changed_when: false
-      failed_when: false
-      check_mode: false
-      no_log: true
-      when: xbeat__checkers | length == 0
 
     - name: Remember a refusal
       ansible.builtin.set_fact:
-        xbeat__error: "No configuration or key was changed. {{ result.stderr | default(result.msg, true) }}"
-      vars:
-        result: "{{ xbeat__result if xbeat__checkers else xbeat__local_result }}"
-      when: result.rc | default(1) != 0
+        xbeat__error: "No configuration or key was changed. {{ xbeat__result.stderr | default(xbeat__result.msg, true) }}"
+      when: xbeat__result.rc | default(1) != 0
 
     - name: Remember the plan for the cluster
       ansible.builtin.set_fact:
-        xbeat__change: "{{ (xbeat__result.stdout | from_json).plan | default({}) }}"
-      when: xbeat__checkers | length > 0 and not xbeat__error
+        xbeat__change: "{{ (xbeat__result.stdout | from_json).plan }}"
+      when: not xbeat__error
 
     - name: Show what clients will notice
       ansible.builtin.debug:
         msg: "{{ xbeat__result.stderr_lines }}"
       when: xbeat__change | length > 0
-
-    - name: Warn of an unchecked change
-      ansible.builtin.debug:
-        msg: >-
-          WARNING: nothing checks whether this change separates the nodes half way, as a new key does.
-          Install xbeat 0.5.0 or later on one node or on the control node.
-      when: xbeat__checkers | length == 0 and xbeat__local_result.stdout | length == 0
 
 - name: Follow the plan
   ansible.builtin.set_fact:

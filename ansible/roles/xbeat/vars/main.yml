@@ -13,6 +13,9 @@ xbeat__program: "{{ xbeat__directory if xbeat__is_user else '/usr/sbin' }}/xbeat
 xbeat__command: "{{ xbeat__program | quote }} --config {{ xbeat__config | quote }}"
 xbeat__scope: "{{ 'user' if xbeat__is_user else 'system' }}"
 
+# The oldest release whose `xbeat config` the role can use.
+xbeat__oldest: 0.6.0
+
 # Standbys first, then holders, then those that the plan puts last, and the nodes whose agent does not run.
 xbeat__ranks: [1 standby, 2 holder, 2 last holder, 3 stopped]
 

@@ -161,11 +161,6 @@ impl Guest {
             GuestCommand::Install { path } => {
                 replace_binary(&xbeat_binary()?, &fs::read(path)?).map(|()| Value::Null)
             }
-            GuestCommand::Unpin => {
-                // An agent that stops removes the directory, unless a link stays.
-                let _ = fs::remove_dir_all(BPFFS);
-                Ok(Value::Null)
-            }
             GuestCommand::Write { psql } => {
                 self.writer = Some(Writer::start(psql)?);
                 Ok(Value::Null)

@@ -2,10 +2,11 @@
 
 use std::path::Path;
 
+use agent_api::version::OLDEST_SUPPORTED;
 use agent_tests::lab::agent::xbeat_binary;
 use agent_tests::lab::clock;
 use agent_tests::lab::installation::package;
-use agent_tests::lab::upgrade::{last_release, release_0_3};
+use agent_tests::lab::upgrade::last_release;
 use agent_tests::privileged;
 use anyhow::{Context as _, Result, ensure};
 
@@ -135,7 +136,7 @@ impl Site {
 }
 
 #[test]
-fn the_oldest_ansible_runs_the_examples_from_git_with_the_oldest_supported_release() -> Result<()> {
+fn the_oldest_ansible_runs_the_examples_from_git_with_a_pinned_version() -> Result<()> {
     if privileged::skip() {
         return Ok(());
     }
@@ -144,8 +145,9 @@ fn the_oldest_ansible_runs_the_examples_from_git_with_the_oldest_supported_relea
         "rm -r roles; git init -q sources; cd sources; cp -r '{COLLECTION}' .; git add .; git -c user.name=a -c user.email=a@b commit -qm a"
     );
     site.lab.shell(&format!("({sources}); {}", command("REPOSITORY")?))?.expect_success()?;
-    site.add_package("0.3.0", &release_0_3()?)?;
-    site.lab.write("group_vars/all.yml", "xbeat_version: 0.3.0")?;
+    let pinned = OLDEST_SUPPORTED.to_string();
+    site.add_package(&pinned, &last_release()?)?;
+    site.lab.write("group_vars/all.yml", &format!("xbeat_version: {pinned}"))?;
     site.run_lifecycle(VERSION)
 }
 

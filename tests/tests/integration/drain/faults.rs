@@ -5,7 +5,7 @@ use std::io::Read as _;
 use std::time::Duration;
 
 use agent_tests::lab::failover::{Kill, inject};
-use agent_tests::lab::{GROUP, Nodes as _, Spec, TIMEOUT, Xdp, clock, scenario, upgrade};
+use agent_tests::lab::{GROUP, Nodes as _, Spec, TIMEOUT, Xdp, clock, scenario};
 use anyhow::{Result, ensure};
 
 use super::fixture::{
@@ -81,9 +81,8 @@ fn an_agent_that_starts_without_state_ends_its_drain() -> Result<()> {
 }
 
 #[test]
-fn a_successor_of_release_0_4_resets_the_clients() -> Result<()> {
+fn a_successor_without_drain_resets_the_clients() -> Result<()> {
     scenario(spec(LONG), |cluster| {
-        cluster.agent_mut(BETA)?.set_binary(&upgrade::release_0_4()?);
         cluster.edit_config(BETA, |text| text.replace(&cluster.spec().group, ""))?;
         start(cluster)?;
         let old = Connections::to_node(cluster, ALPHA)?;

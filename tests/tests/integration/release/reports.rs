@@ -77,7 +77,6 @@ fn compare_nodes(spec: Spec, new: &[usize]) -> Result<()> {
         new.iter().try_for_each(|node| install(cluster, *node, &releases.this))?;
         let mut holder = cluster.start()?;
         let mut causes = Vec::new();
-        // The crashes come first: 0.5.0 takes a stop right after a crash for its cause.
         for cause in ["crashed", "crashed", "takeover", "takeover"] {
             let next = cluster.other(holder);
             if cause == "takeover" {

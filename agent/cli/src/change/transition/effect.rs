@@ -9,7 +9,7 @@ use serde::Serialize;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(tag = "effect", rename_all = "snake_case")]
 pub(crate) enum Effect {
-    /// A new group starts. The node is unknown among agents before 0.6.0, and for a database without a primary.
+    /// A new group starts. The node is unknown for a database without a primary.
     Starts {
         node: Option<String>,
     },

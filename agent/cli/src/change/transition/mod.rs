@@ -1,5 +1,4 @@
-//! Validates and plans the transition from the nodes' current files to new ones. It needs only their files and status, so
-//! the nodes may run an earlier release.
+//! Validates and plans the transition from the nodes' current files to new ones. It needs only their files and status.
 
 mod effect;
 mod plan;
@@ -89,6 +88,7 @@ pub(crate) fn is_config_edited(status: &Status) -> bool {
 /// Returns the plan for a change. Refuses one that could separate two nodes which are connected now.
 pub(crate) fn plan(nodes: &[Transition]) -> Result<ChangePlan, Failure> {
     let members = members(nodes)?;
+    nodes.iter().try_for_each(|node| node.status.require_supported())?;
     let settings = Vec::from_iter(
         nodes.iter().map(|node| (running_settings(node, nodes), node.new.settings(&node.status.node))),
     );
@@ -97,8 +97,7 @@ pub(crate) fn plan(nodes: &[Transition]) -> Result<ChangePlan, Failure> {
         Some(Participant { status: &node.status, old: old.as_ref().unwrap_or(new), new, roles: &node.roles })
     });
     let plan = plan::plan(&Vec::from_iter(participants)).map_err(|refusal| Failure::from_error(&refusal))?;
-    let accepted = plan.preparation.as_ref().and_then(|preparation| preparation.initdead);
-    rule::check(&members, accepted.unwrap_or_default())
+    rule::check(&members, plan.preparation.initdead.unwrap_or_default())
         .map_err(|separation| Failure::from_error(&separation))?;
     Ok(plan)
 }

@@ -40,9 +40,8 @@ pub(crate) struct ChangePlan {
     /// The nodes that pass an address or a service to another group. That group gets an address only once all nodes
     /// have the file, so these load it last, and without a pause between them.
     pub(crate) last: BTreeSet<String>,
-    /// The input of `xbeat config prepare`. Absent if an agent is older than 0.6.0.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) preparation: Option<Preparation>,
+    /// The input of `xbeat config prepare`.
+    pub(crate) preparation: Preparation,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
@@ -72,8 +71,7 @@ pub(super) enum Refusal {
     PrimaryElsewhere { group: String, primary: String },
     #[error(
         "{replica} has a replica of the database of {group}, which could be promoted without the last commits of its \
-         primary. Push with the primary's node, once all nodes run this release. If the primary is lost, first promote \
-         the replica by hand"
+         primary. Push with the primary's node. If the primary is lost, first promote the replica by hand"
     )]
     NoPrimary { group: String, replica: String },
     #[error(
@@ -88,10 +86,6 @@ pub(super) enum Refusal {
          skipped: repeat this when it is back"
     )]
     InitdeadWithout { node: String },
-    #[error(
-        "`initdead`, which follows `deadtime` by default, cannot change while {node} runs xbeat {version}: upgrade it first"
-    )]
-    InitdeadWithOld { node: String, version: String },
 }
 
 pub(super) fn plan(nodes: &[Participant<'_>]) -> Result<ChangePlan, Refusal> {
@@ -100,10 +94,9 @@ pub(super) fn plan(nodes: &[Participant<'_>]) -> Result<ChangePlan, Refusal> {
     let mut planner = Planner {
         nodes,
         view: nodes.iter().find(|node| node.status.quorum).unwrap_or(first),
-        is_prepared: nodes.iter().all(|node| node.status.plans_changes()),
-        preparation: Preparation { initdead: initdead(nodes)?, ..Preparation::default() },
         plan: ChangePlan::default(),
     };
+    planner.plan.preparation.initdead = initdead(nodes)?;
     let mut old_names = Vec::new();
     for group in nodes.iter().flat_map(|node| &node.old.groups) {
         if !old_names.contains(&&group.name) {
@@ -112,7 +105,7 @@ pub(super) fn plan(nodes: &[Participant<'_>]) -> Result<ChangePlan, Refusal> {
         }
     }
     first.new.groups.iter().try_for_each(|group| planner.add_if_new(group, first.new))?;
-    Ok(ChangePlan { preparation: planner.is_prepared.then_some(planner.preparation), ..planner.plan })
+    Ok(planner.plan)
 }
 
 /// Refuses to move exclusive services and databases. Their possible writers, sync set and watermark belong to a name.
@@ -144,11 +137,6 @@ fn initdead(nodes: &[Participant<'_>]) -> Result<Option<Duration>, Refusal> {
             |name: &str| status.is_node_up(name) && nodes.iter().any(|node| node.status.node == name);
         if let Some(node) = required.find(|name| !takes_part(name)) {
             return Err(Refusal::InitdeadWithout { node: node.to_owned() });
-        } else if !status.plans_changes() {
-            return Err(Refusal::InitdeadWithOld {
-                node: status.node.clone(),
-                version: status.version.clone(),
-            });
         }
     }
     Ok(nodes.iter().map(|node| node.old.timing.initdead.max(node.new.timing.initdead)).max())
@@ -171,9 +159,6 @@ struct Planner<'a> {
     nodes: &'a [Participant<'a>],
     /// The node that is asked about the cluster.
     view: &'a Participant<'a>,
-    /// Cleared if an agent is older than 0.6.0.
-    is_prepared: bool,
-    preparation: Preparation,
     plan: ChangePlan,
 }
 
@@ -231,7 +216,7 @@ impl<'a> Planner<'a> {
             return Err(Refusal::Maintenance { group: change.was.name.clone() });
         }
         if gives {
-            self.plan.last.extend(self.is_prepared.then(|| holder.to_owned()));
+            self.plan.last.insert(holder.to_owned());
             plan.effects.extend(self.blocked_addresses(change));
         }
         let next = change.now.and_then(|now| next_holder(now, change, status, self.view.status));
@@ -240,34 +225,17 @@ impl<'a> Planner<'a> {
         }
         if let Some(now) = change.now.filter(|_| !change.was.services.has_replicated_database()) {
             let first = if is_kept { (!change.leaves_holder()).then_some(holder) } else { next };
-            self.check_no_promotion(&now.name, first.filter(|_| is_kept || self.is_prepared))?;
+            self.check_no_promotion(&now.name, first)?;
         }
-        let movement = change.now.and_then(|_| self.movement(change, next, plan.needs_move));
+        let movement = change.now.and_then(|_| movement(change, next));
         plan.effects.splice(..0, movement);
         self.plan_holders(change, holder, next);
         Ok(())
     }
 
-    /// Returns what happens to a group as a whole, if it is to end up on `next`.
-    fn movement(&self, change: GroupChange<'_>, next: Option<&str>, needs_move: bool) -> Option<Effect> {
-        let stays = next == Some(change.old.node_name(change.old.me));
-        let is_left_to_election = if self.is_prepared {
-            change.leaves_holder() && !change.is_renamed()
-        } else {
-            needs_move || change.is_renamed()
-        };
-        if is_left_to_election {
-            Some(Effect::Switchover { to: None })
-        } else if !stays {
-            Some(Effect::Switchover { to: next.map(str::to_owned) })
-        } else {
-            (change.is_renamed() || change.ends_exclusion()).then_some(Effect::Restart { service: None })
-        }
-    }
-
     /// Keeps the other nodes from a group while its holder lacks it or has stopped it, also during a rollback.
     fn plan_holders(&mut self, change: GroupChange<'_>, holder: &str, next: Option<&str>) {
-        let holders = &mut self.preparation.holders;
+        let holders = &mut self.plan.preparation.holders;
         let is_removed = change.now.is_none() || change.is_renamed();
         let changes_exclusion = change.now.is_some_and(|now| now.is_exclusive() != change.was.is_exclusive());
         if is_removed || changes_exclusion && !change.leaves_holder() {
@@ -321,9 +289,9 @@ impl<'a> Planner<'a> {
         } else {
             preferred.find(is_usable)
         };
-        let node = first.filter(|_| self.is_prepared).map(str::to_owned);
+        let node = first.map(str::to_owned);
         self.check_no_promotion(&group.name, node.as_deref())?;
-        self.preparation.holders.extend(node.clone().map(|node| (group.name.clone(), node)));
+        self.plan.preparation.holders.extend(node.clone().map(|node| (group.name.clone(), node)));
         let effects = vec![Effect::Starts { node }];
         self.plan.groups.push(GroupPlan {
             new_name: Some(group.name.clone()),
@@ -347,6 +315,19 @@ impl<'a> Planner<'a> {
         let (status, nodes) = (self.view.status, self.nodes);
         let up = status.nodes.iter().map(|node| node.name.as_str()).filter(|name| status.is_node_up(name));
         up.filter(|name| nodes.iter().all(|node| node.status.node != *name))
+    }
+}
+
+/// Returns what happens to a group as a whole, if it is to end up on `next`.
+fn movement(change: GroupChange<'_>, next: Option<&str>) -> Option<Effect> {
+    let stays = next == Some(change.old.node_name(change.old.me));
+    let is_left_to_election = change.leaves_holder() && !change.is_renamed();
+    if is_left_to_election {
+        Some(Effect::Switchover { to: None })
+    } else if !stays {
+        Some(Effect::Switchover { to: next.map(str::to_owned) })
+    } else {
+        (change.is_renamed() || change.ends_exclusion()).then_some(Effect::Restart { service: None })
     }
 }
 

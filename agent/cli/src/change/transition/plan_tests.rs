@@ -1,6 +1,5 @@
 //! Tests the plan on generated pairs of files, against a model of them and against the agent's own guards.
 
-use std::assert_matches;
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
@@ -203,7 +202,7 @@ fn check_plan(
     };
     assert_eq!(names(|group| group.old_name.as_deref()), Vec::from_iter(old.groups.keys().copied()));
     assert_eq!(names(|group| group.new_name.as_deref()), Vec::from_iter(new.groups.keys().copied()));
-    let preparation = plan.preparation.as_ref().unwrap();
+    let preparation = &plan.preparation;
     assert_eq!(preparation.initdead, (old.deadtime_s != new.deadtime_s).then_some(Duration::from_secs(6)));
     for group in &plan.groups {
         let now = group.new_name.as_deref().map(|name| &new.groups[name]);
@@ -321,7 +320,7 @@ fn a_database_is_added_only_where_its_primary_is() {
         let roles = roles.map(|role| Roles::from_iter(role.map(|role| ("db".to_owned(), role))));
         let mut nodes = participants(statuses, [old, &new]);
         nodes.iter_mut().zip(&roles).for_each(|(node, roles)| node.roles = roles);
-        plan(&nodes).map(|plan| plan.preparation.unwrap().holders.remove("db"))
+        plan(&nodes).map(|mut plan| plan.preparation.holders.remove("db"))
     };
     let group = || "db".to_owned();
     assert_eq!(
@@ -342,18 +341,16 @@ fn a_database_is_added_only_where_its_primary_is() {
 }
 
 #[test]
-fn initdead_changes_only_with_all_nodes_on_this_release() {
+fn initdead_changes_only_with_all_nodes() {
     let (mut statuses, [old, new]) = pair(|file| file.deadtime_s = 2);
     let without = Err(Refusal::InitdeadWithout { node: "gamma".to_owned() });
     assert_eq!(plan(&participants(&statuses, [&old, &new])[..2]), without);
     statuses[1].nodes[2].state = Known(PeerState::Dead);
     assert_eq!(plan(&participants(&statuses, [&old, &new])), without);
-    statuses[0].version = "0.5.0".to_owned();
-    assert_matches!(plan(&participants(&statuses, [&old, &new])), Err(Refusal::InitdeadWithOld { .. }));
 }
 
 #[test]
-fn skipped_nodes_old_agents_and_maintenance_change_the_plan() {
+fn skipped_nodes_and_maintenance_change_the_plan() {
     let rename =
         |file: &mut File| file.groups = file.groups.values().map(|group| ("www", group.clone())).collect();
     let (mut statuses, [old, new]) = pair(rename);
@@ -364,8 +361,6 @@ fn skipped_nodes_old_agents_and_maintenance_change_the_plan() {
     assert_eq!(text(&statuses, 0..3).unwrap(), expected);
     assert!(text(&statuses, 0..2).unwrap().contains("10.0.0.100 goes away until gamma has this file too"));
     assert!(text(&statuses, 1..3).unwrap().contains("nothing, since alpha holds it and keeps its file"));
-    statuses[2].version = "0.5.0".to_owned();
-    assert!(text(&statuses, 0..3).unwrap().contains("a switchover to another node"));
     statuses[0].maintenance = true;
     assert_eq!(text(&statuses, 0..3), Err(Refusal::Maintenance { group: "web".to_owned() }));
 }

@@ -45,7 +45,14 @@ fn connected_status(settings: &Settings) -> Box<Status> {
         NodeStatus { name, state: Known(PeerState::Up), links: links.collect(), ..NodeStatus::default() }
     });
     let node = settings.node_name(settings.me).to_owned();
-    Box::new(Status { node, cluster: settings.cluster.clone(), nodes: nodes.collect(), ..Status::default() })
+    let version = agent_core::RELEASE.to_string();
+    Box::new(Status {
+        node,
+        version,
+        cluster: settings.cluster.clone(),
+        nodes: nodes.collect(),
+        ..Status::default()
+    })
 }
 
 /// Builds a connected node from its old and new configuration and keys.

@@ -130,11 +130,10 @@ pub(super) fn view(Snapshot { status, moves }: &Snapshot, now: Duration) -> View
     }
 }
 
-/// Pairs the problems with their commands. An agent of 0.2.0 or older reports no commands.
+/// Pairs the problems with their commands.
 fn problems(status: &Status) -> Vec<Problem> {
     let commands =
         status.commands.iter().map(|problem_commands| commands::commands(problem_commands, status));
-    let commands = commands.chain(std::iter::repeat(Vec::new()));
     let problems = status.problems.iter().cloned().zip(commands);
     problems.map(|(text, commands)| Problem { text, commands }).collect()
 }
@@ -196,7 +195,6 @@ mod tests {
         status.groups[0].holder = None;
         status.quorum = false;
         status.problem_details.clear();
-        status.derive_problem_details();
         assert_eq!(overall_health(&status), Health::Unknown);
         status.groups.clear();
         assert_eq!(overall_health(&status), Health::Warning);

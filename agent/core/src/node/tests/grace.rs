@@ -74,7 +74,7 @@ fn vote_is_freed_exactly_when_the_grace_period_ends() {
     lab.run(5, &[1, 2]);
     lab.claim(2, 5, 2, RUNS);
     lab.run(100, &[1, 2]);
-    // Node 1 runs an earlier release, which campaigns at the deadtime.
+    // Node 1 campaigns at the deadtime, without a grace period.
     lab.claim(1, 700, 1, 0);
     lab.run(100 + GRACE - 5, &[1]);
     assert_eq!(lab.own_claim().candidate, 2);

@@ -61,8 +61,7 @@ impl MainLoop {
             return;
         }
         let inputs = self.status_inputs();
-        let peers = inputs.reachable_peers().filter(|node| inputs.is_connected(*node));
-        let peers: NodeSet = peers.filter(|node| inputs.agent.reports.may_exchange(*node)).collect();
+        let peers: NodeSet = inputs.reachable_peers().filter(|node| inputs.is_connected(*node)).collect();
         let datagram = self.context.agent.reports.exchange.poll(peers);
         let commands = &mut self.context.queues.commands;
         self.outbox.has_datagram =
@@ -73,9 +72,7 @@ impl MainLoop {
     pub(super) fn repeat_report(&mut self) {
         let AgentInfo { settings, reports, .. } = &mut self.context.agent;
         let peers = settings.known_nodes().map(|(node, _)| node);
-        reports
-            .exchange
-            .repeat(peers.filter(|node| *node != settings.me && reports.may_exchange(*node)).collect());
+        reports.exchange.repeat(peers.filter(|node| *node != settings.me).collect());
         self.outbox.has_datagram = false;
     }
 

@@ -69,14 +69,14 @@ struct ConfigChange {
 }
 
 /// The result of the new binary's precheck: on success, its process that waits for the handover state.
-pub(super) type PrecheckResult = Result<Option<StateChecker>, ReloadError>;
+pub(super) type PrecheckResult = Result<StateChecker, ReloadError>;
 
 /// The phase of a restart or maintenance stop. At most one is in progress.
 pub(in crate::control) enum RestartPhase {
     /// The new binary is validating the configuration.
     Prechecking { replacement: Replacement, requester: Requester },
     /// The peers are being asked for a longer deadtime.
-    Pausing { ticket: u32, replacement: Replacement, reader: Option<StateChecker>, requester: Requester },
+    Pausing { ticket: u32, replacement: Replacement, requester: Requester },
     /// The same pause, for a stop in maintenance mode. If it fails, the node leaves the cluster gracefully.
     Stopping { ticket: u32 },
 }
@@ -193,14 +193,17 @@ impl MainLoop {
         let Some(RestartPhase::Prechecking { replacement, requester }) = self.restart_phase.take() else {
             return;
         };
-        let reader = match result {
-            Ok(reader) => reader,
+        let checker = match result {
+            Ok(checker) => checker,
             Err(error) => return self.refuse(error, requester),
         };
         let ticket = self.pending.next_ticket();
+        // The session may need it before this thread learns that the pause has begun.
+        self.context.agent.process.state_checker.put(checker);
         if self.send_command(Command::Pause { ticket, purpose: requester.purpose() }) {
-            self.restart_phase = Some(RestartPhase::Pausing { ticket, replacement, reader, requester });
+            self.restart_phase = Some(RestartPhase::Pausing { ticket, replacement, requester });
         } else {
+            self.context.agent.process.state_checker.take();
             self.refuse(QUEUE_FULL.to_owned(), requester);
         }
     }
@@ -217,8 +220,7 @@ impl MainLoop {
             CommandReply::Refused(refusal) => Some(refusal.text().to_owned()),
         };
         match (self.restart_phase.take(), error) {
-            (Some(RestartPhase::Pausing { replacement, reader, requester, .. }), None) => {
-                self.context.agent.process.state_checker.put(reader);
+            (Some(RestartPhase::Pausing { replacement, requester, .. }), None) => {
                 if !replacement.parts.is_empty() {
                     let to = format!("taken up by a restart: {}", replacement.parts.join(", "));
                     self.publish_now(EventKind::config("configuration", &to, None), Severity::Info);
@@ -229,7 +231,10 @@ impl MainLoop {
                 self.publish_now(EventKind::agent("restarting"), Severity::Info);
                 requester.answer(Response::Replacing(replacement));
             }
-            (Some(RestartPhase::Pausing { requester, .. }), Some(error)) => self.refuse(error, requester),
+            (Some(RestartPhase::Pausing { requester, .. }), Some(error)) => {
+                self.context.agent.process.state_checker.take();
+                self.refuse(error, requester);
+            }
             (Some(RestartPhase::Stopping { .. }), None) => {
                 self.publish_now(EventKind::agent("stopping"), Severity::Info)
             }

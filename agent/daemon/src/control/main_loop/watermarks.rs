@@ -44,8 +44,6 @@ pub(super) enum ResyncError {
         "only {0} can be elected, and it is down: start it, or power it off and run `xbeat maintenance off --without {0}`"
     )]
     Reserved(String),
-    #[error("{0} runs a release before 0.5.0, and would keep serving: upgrade it first")]
-    OldHolder(String),
 }
 
 pub(super) struct WatermarkState {
@@ -198,10 +196,7 @@ impl MainLoop {
         if let Some(reserved) = view.reserved_for.filter(|reserved| !inputs.is_up(*reserved)) {
             return Err(ResyncError::Reserved(name(reserved)));
         }
-        match view.holder.filter(|holder| *holder != node && !inputs.agent.reports.may_exchange(*holder)) {
-            Some(holder) => Err(ResyncError::OldHolder(name(holder))),
-            None => Ok(()),
-        }
+        Ok(())
     }
 }
 

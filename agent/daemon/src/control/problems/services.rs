@@ -20,12 +20,6 @@ pub(in crate::control) fn detect(
 ) -> Vec<Problem> {
     let mut found = Vec::from_iter(blocker(report, settings, me));
     found.extend(report.warnings.iter().cloned());
-    // An executor of 0.3.0 sends only texts.
-    if report.warnings.is_empty() {
-        found.extend(
-            report.warning_texts.iter().map(|text| Details::ServiceWarning { text: text.into() }.into()),
-        );
-    }
     let mut details = check_health_checks(report);
     for service in &settings.services {
         let reported = report.services.iter().find(|reported| reported.name == service.name);
@@ -189,7 +183,6 @@ mod tests {
                 "(nginx) does not stop on alpha",
             ),
             (json!({ "obstacle": "no such type" }), Code::ServicesBlocked, "web on alpha: no such type."),
-            (json!({ "caveats": ["too old"] }), Code::ServiceWarning, "web on alpha: too old."),
             (
                 json!({ "checks": [{ "name": "/ready", "passes": false, "failure": failure }] }),
                 Code::CheckFailed,

@@ -40,7 +40,7 @@ pub(super) fn healthy() -> Status {
         witness: name == "gamma",
         last_seen: Some(Duration::ZERO),
         links: if name == "alpha" { Vec::new() } else { vec![link.clone()] },
-        version: Some("0.4.0".to_owned()),
+        version: Some(agent_core::RELEASE.to_string()),
         ..NodeStatus::default()
     });
     let web = GroupStatus {
@@ -65,7 +65,7 @@ pub(super) fn healthy() -> Status {
     };
     Status {
         node: "alpha".to_owned(),
-        version: "0.4.0".to_owned(),
+        version: agent_core::RELEASE.to_string(),
         quorum: true,
         nodes: nodes.to_vec(),
         groups: vec![web],
@@ -80,7 +80,7 @@ pub(super) fn kill(node: &mut NodeStatus) {
     node.last_seen = Some(Duration::from_secs(6));
 }
 
-/// Makes a node a last resort for web. A release before 0.5.0 names no faults.
+/// Makes a node a last resort for web.
 pub(super) fn rank_lower(status: &mut Status, node: &str, faults: &[Fault]) {
     let web = &mut status.groups[0];
     web.standby.push(node.to_owned());

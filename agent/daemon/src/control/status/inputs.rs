@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use agent_api::notifications::DeliveryStatus;
 use agent_api::problem::Details;
+use agent_api::version::OLDEST_SUPPORTED;
 use agent_common::{GroupId, NodeId};
 use agent_config::addresses::monitored_interfaces;
 use agent_config::settings::Settings;
@@ -23,7 +24,7 @@ use crate::control::events::maintenance::MaintenanceOrigin;
 use crate::control::heartbeat_gaps::GapTracker;
 use crate::control::reachability::results::ProbeResults;
 use crate::control::reachability::suspicion::Suspicion;
-use crate::control::reports::{CarriedReports, OLDEST_PEER, PeerReports};
+use crate::control::reports::{CarriedReports, PeerReports};
 use crate::control::status::releases::Releases;
 use crate::control::transitions::TransitionHistory;
 use crate::handover::kept_standby::KeptStandby;
@@ -121,9 +122,15 @@ impl StatusInputs<'_> {
 
     /// Returns the problem of a reachable peer whose release is too old.
     pub(in crate::control) fn unsupported_release(&self, id: NodeId) -> Option<Details> {
-        let is_unsupported = self.is_reachable(id) && !self.agent.reports.may_exchange(id);
-        let version = self.agent.releases.get(id).filter(|_| is_unsupported)?;
-        Some(Details::ReleaseUnsupported { version: version.to_string(), oldest: OLDEST_PEER.to_string() })
+        let version = self
+            .agent
+            .releases
+            .get(id)
+            .filter(|release| *release < OLDEST_SUPPORTED && self.is_reachable(id))?;
+        Some(Details::ReleaseUnsupported {
+            version: version.to_string(),
+            oldest: OLDEST_SUPPORTED.to_string(),
+        })
     }
 
     /// Returns whether heartbeats pass in both directions between this node and a peer.

@@ -3,7 +3,6 @@
 use std::cmp::Reverse;
 use std::sync::atomic::Ordering::Relaxed;
 
-use agent_api::problem::Details;
 use agent_api::status::StopImpact;
 use agent_common::{GroupId, NodeId, NodeSet};
 use agent_config::settings::GroupSettings;
@@ -43,10 +42,8 @@ pub(in crate::control) fn successors(
     view: &GroupView,
 ) -> Vec<NodeId> {
     let mut candidates = failover_candidates(inputs, group, view).unwrap_or_default();
-    // An unsupported release sends no report, which must not block its upgrade.
-    let is_unknown =
-        |node| inputs.missing_report(node).is_some_and(|problem| problem != Details::ReportUnavailable {});
-    candidates.retain(|node| !lacks_address(inputs, id, view, *node) && !is_unknown(*node));
+    candidates
+        .retain(|node| !lacks_address(inputs, id, view, *node) && inputs.missing_report(*node).is_none());
     candidates
 }
 

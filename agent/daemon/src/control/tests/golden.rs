@@ -260,7 +260,6 @@ fn services() -> ExecutorView {
         is_last_resort: true,
         failed_checks: None,
         has_only_failed_before: false,
-        has_unsettled_check: false,
         unsettled_checks: agent_core::UnsettledChecks::NONE,
         healthy_until: None,
         unresponsive_since: None,
@@ -338,7 +337,7 @@ fn status_and_metrics_match_their_golden_files() {
         agent.transitions.update(&mut agent.reports.exchange, context, [NOW, Instant::NEVER]).len(),
         1
     );
-    agent.reports.record_release(node(1), Release::FIRST, NOW);
+    agent.reports.expect(node(1), NOW);
     let inputs = StatusInputs {
         agent: &agent,
         snapshot: &snapshot(),

@@ -4,14 +4,14 @@ use std::assert_matches;
 use std::path::Path;
 use std::time::Duration;
 
-use agent_api::problem::{Code, Details};
+use agent_api::problem::Code;
 use agent_api::states::Word::Known;
 use agent_api::status::{NodeStatus, Status, StopImpact};
+use agent_api::version::OLDEST_SUPPORTED;
 use agent_common::{
     GroupId, GroupSet, LinkSet, NodeId, NodeSet, Progress, Release, VoterChange, VoterConfig,
 };
 use agent_config::addresses::monitored_interfaces;
-use agent_core::reports::NodeReport;
 use agent_core::snapshot::VotersView;
 use agent_core::{AddressRef, GroupState, GroupView, Instant, LinkState, NodeView, PeerState, Snapshot};
 
@@ -257,51 +257,40 @@ fn missing_and_tied_routes_are_problems_and_only_a_standby_refuses_a_takeover() 
     }
 }
 
-/// Returns the status of a pair `seconds` after beta has named its release. Its report is that of an earlier process.
-fn status_with_release(minor: u16, report: Option<&NodeReport>, seconds: u64, state: PeerState) -> Status {
+/// Returns the status of a pair `seconds` after beta has named its release.
+fn status_with_release(minor: u16, seconds: u64, state: PeerState) -> Status {
     let beta = NodeId::new(1).unwrap();
     let identify = |agent: &mut AgentInfo| {
         let release = Release { major: 0, minor, patch: 0 };
-        agent.reports.exchange.set_report(beta, report.cloned());
+        agent.reports.exchange.set_report(beta, None);
         agent.releases.record(beta, release, Instant(1));
-        agent.reports.record_release(beta, release, Instant(1));
+        agent.reports.expect(beta, Instant(1));
     };
     status_of_agent(Instant(seconds * 1_000_000_000), PAIR, &[state], identify, |_| ())
 }
 
 #[test]
 fn a_peer_whose_report_is_unknown_is_never_shown_as_free_of_problems() {
-    let codes = |seconds, minor| {
-        let status = status_with_release(minor, None, seconds, PeerState::Up);
-        [Code::ReportPending, Code::ReportMissing, Code::ReportUnavailable, Code::ReleaseUnsupported]
+    let codes = |seconds| {
+        let status = status_with_release(OLDEST_SUPPORTED.minor, seconds, PeerState::Up);
+        [Code::ReportPending, Code::ReportMissing, Code::ReleaseUnsupported]
             .map(|code| status.has_problem(code, None))
     };
-    assert_eq!(codes(3, 5), [true, false, false, false]);
-    assert_eq!(codes(600, 5), [false, true, false, false]);
-    assert_eq!(codes(3, 4), [false, false, true, true]);
-    assert_eq!(codes(600, 4), [false, false, true, true]);
+    assert_eq!(codes(3), [true, false, false]);
+    assert_eq!(codes(600), [false, true, false]);
 }
 
 #[test]
-fn a_peer_with_an_unsupported_release_is_to_be_upgraded_and_its_last_report_is_void() {
-    let stale = Details::StateDirShared {}.on("beta").to_report_line();
-    let report = NodeReport { problems: vec![stale], ..NodeReport::default() };
-    let status = |minor, state| status_with_release(minor, Some(&report), 3, state);
-    assert!(status(5, PeerState::Up).has_problem(Code::StateDirShared, None));
-    let unsupported = status(4, PeerState::Up);
-    let expected = "beta runs xbeat 0.4.0, which is too old for this cluster, so its problems are unknown here. \
-                    Upgrade beta to 0.5.0 or later. Until then, see `xbeat status` on beta.";
-    assert!(unsupported.problems.iter().any(|line| line == expected), "{:?}", unsupported.problems);
-    assert!(!unsupported.has_problem(Code::StateDirShared, None));
-    assert!(!status(4, PeerState::Dead).has_problem(Code::ReleaseUnsupported, None));
-}
-
-#[test]
-fn a_failed_probe_gets_a_code_even_from_an_agent_without_codes() {
-    let mut status = status_for(PAIR, &[PeerState::Up]);
-    status.groups[0].probe_failures = vec!["port 80 is closed".to_owned()];
-    status.problems.clone_from(&status.groups[0].probe_failures);
-    status.problem_details.clear();
-    status.derive_problem_details();
-    assert!(status.has_problem(Code::ProbeFailed, Some("web")), "{:?}", status.problem_details);
+fn a_peer_with_an_unsupported_release_is_to_be_upgraded_and_blocks_changes_while_it_is_up() {
+    let too_old = OLDEST_SUPPORTED.minor - 1;
+    let status = status_with_release(too_old, 600, PeerState::Up);
+    let expected = format!(
+        "beta runs xbeat 0.{too_old}.0, which is too old for this cluster. Upgrade beta to {OLDEST_SUPPORTED}, one \
+         release at a time. Until then, also see `xbeat status` on beta."
+    );
+    assert!(status.problems.contains(&expected), "{:?}", status.problems);
+    assert!(status.require_supported().unwrap_err().to_string().starts_with("beta has xbeat"));
+    let dead = status_with_release(too_old, 3, PeerState::Dead);
+    assert!(!dead.has_problem(Code::ReleaseUnsupported, None));
+    assert_eq!(dead.require_supported(), Ok(()));
 }

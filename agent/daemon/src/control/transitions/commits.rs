@@ -81,11 +81,9 @@ impl<'a> Primary<'a> {
             || self.report.in_sync_replicas.contains(self.settings.node_name(node))
     }
 
-    /// Returns whether commits still wait for a node that was in sync. An executor of 0.4.0 reports only the sync set.
+    /// Returns whether commits still wait for a node that was in sync.
     fn awaits(&self, node: NodeId) -> bool {
-        let is_removed =
-            !self.is_in_sync(node) && self.view.committed_version == self.report.sync_set_version;
         let is_standby = self.report.synchronous_standbys.contains(self.settings.node_name(node));
-        self.commits == Commits::Replicated && (is_standby || !is_removed)
+        self.commits == Commits::Replicated && is_standby
     }
 }

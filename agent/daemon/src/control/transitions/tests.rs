@@ -541,7 +541,7 @@ fn a_routed_vip_counts_from_its_last_session_until_a_peer_reaches_it() {
 
 /// Its agent has no report to send, so the history has only what its peers observe.
 #[test]
-fn the_failover_from_an_unsupported_release_is_listed_without_a_cause() {
+fn the_failover_from_a_peer_that_reports_nothing_is_listed_without_a_cause() {
     let mut cluster = Cluster::new();
     cluster.stop_serving(PEERS, 0, false);
     cluster.take_over(PEERS, BETA, 3);

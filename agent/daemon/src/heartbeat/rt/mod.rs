@@ -507,7 +507,6 @@ impl Rt {
             self.parts.routes.iter_mut().for_each(|routes| routes.record_peer(sample));
         }
         if let Some((node, name, release)) = self.slot_reader.take_identity(index) {
-            self.parts.queues.leases.record_release(node, release);
             self.send_event(ThreadEvent::PeerIdentified { at: now, node, name, release });
         }
         if let Some((node, datagram)) = self.slot_reader.take_datagram(index) {

@@ -88,7 +88,6 @@ impl SlotReader {
     pub(super) fn take_identity(&mut self, index: usize) -> Option<(NodeId, Name, Release)> {
         let peer = self.peers.get_mut(index)?;
         let beat = &peer.sample.beat;
-        // Release 0.1.0 sends only its name.
         let release = beat.release.unwrap_or(Release::FIRST);
         let identity = (beat.incarnation, beat.name, release);
         if beat.name == Name::NONE || peer.last_identity == identity {

@@ -17,7 +17,7 @@ use super::options::PLUGIN_LOAD_ADD;
 
 const HEADING: &str = "# Written by xbeat. These settings count, whatever other files say.\n";
 const NODE_HEADING: &str = "# Written by xbeat, for this node only. Do not copy it to another.\n";
-/// The start of the line with the node's name. Absent before 0.6.0.
+/// The start of the line with the node's name. Files of releases up to 0.5.0 lack it.
 const NODE_PREFIX: &str = "# Node: ";
 /// The line that marks the server as primary.
 const PRIMARY_MARKER: &str = "# This server is the primary.";

@@ -33,8 +33,7 @@ const WRAPPER_FILE: &str = "pg_wal/xbeat_restore.conf";
 const UNLIMITED_FILE: &str = "pg_wal/xbeat_needs_archive";
 /// Timeout for each invocation, in seconds.
 const TIMEOUT: &str = "0.25";
-/// Ends the wrapped command and the line that includes it. `ALTER SYSTEM` replaces that line by the setting. Release
-/// 0.5.0 removes such lines too.
+/// Ends the wrapped command and the line that includes it. `ALTER SYSTEM` replaces that line by the setting.
 const MARK: &str = "# xbeat limits this during a promotion";
 /// Maximum number of processes of an invocation that are killed at once.
 const PROCESSES_MAX: usize = 100;

@@ -77,7 +77,7 @@ pub(super) struct UpstreamStatus {
     pub(super) position: u64,
     /// The major version.
     pub(super) version: u32,
-    /// The server's group. xbeat 0.2.0 does not set it.
+    /// The server's group, once xbeat has configured it.
     pub(super) group: Option<String>,
     /// The names of all replication slots.
     pub(super) slots: BTreeSet<String>,

@@ -1,8 +1,7 @@
 //! The HTTP and HTTPS health check.
 //!
 //! The certificate of a remote server is verified. If that fails and no `ca` is configured, no credentials
-//! are sent and any response passes. The first release accepted any certificate, and its checks must not fail
-//! after an upgrade.
+//! are sent and any response passes. Such a check shows only that the server answers.
 
 use std::error::Error;
 use std::io;

@@ -2,7 +2,7 @@
 //!
 //! This node listens on a port, and requests the backup by keeping a sleeping session open on the primary.
 //! The executor there (the donor) finds that session in the process list and connects. The request therefore
-//! disappears if this node dies, and a primary running xbeat 0.3.0 ignores it.
+//! disappears if this node dies.
 
 use std::io;
 use std::path::Path;

@@ -13,7 +13,7 @@ async fn reported_replicas(alpha: &Node) -> (Vec<String>, u32) {
     (followers.into_iter().map(|replica| replica.node).collect(), status.sync_set.version)
 }
 
-/// Starts a slow base backup under a node's name, as xbeat 0.2.0 does. It takes minutes.
+/// Starts a slow base backup under a node's name. It takes minutes.
 fn start_base_backup(alpha: &Node, name: &str) -> Child {
     let instance = Instance::find(&alpha.settings).unwrap();
     let address = &alpha.settings.addresses[alpha.name];

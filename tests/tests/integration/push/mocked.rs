@@ -1,22 +1,19 @@
 //! Tests `xbeat push` and `xbeat diff` with a mock ssh. Each other node is a sibling directory with a mock
 //! agent.
 
-#![expect(clippy::unwrap_used, reason = "a test ends where something is missing")]
-
 use std::fs::{self, File, Permissions};
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::net::UnixListener;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::thread;
 use std::time::Duration;
 
-use agent_api::problem::Details;
-use agent_api::problem_status::ProblemStatus;
-use agent_api::request::Response;
+use agent_api::request::{Precheck, Request, Response};
 use agent_api::status::{ModifiedFile, Status};
 use agent_kernel::clock;
+use agent_tests::lab::agent::xbeat_binary;
 use nix::fcntl::{Flock, FlockArg};
 
 const LIMIT: Duration = Duration::from_secs(120);
@@ -24,6 +21,8 @@ const CONFIG: &str = r#"[cluster]
 name = "web"
 node = "alpha"
 key_file = "keys.toml"
+[control]
+socket = "agent.sock"
 [timing]
 keepalive = "10ms"
 deadtime = "100ms"
@@ -46,26 +45,12 @@ while test "$1" = -o; do shift 2; done
 if test "$1" = -G; then echo "hostname $2.test"; exit; fi
 test -d "$ROOT/$1" || { echo "ssh: connect to host $1: No route to host" >&2; exit 255; }
 printf '\033]0;%s\007' "$1"
-sed -u "s|$ROOT/alpha|$ROOT/$1|g" | sh -c "$2"
+sed -u "s|$ROOT/alpha|$ROOT/$1|g" | NODE=$1 sh -c "$2"
 "#;
-/// A mock of `xbeat COMMAND ... --config FILE` on another node. Its agent loads the file, unless a marker
-/// file makes it refuse or hang.
+/// `xbeat` on another node. A file `version` in a node's directory makes it pose as that release.
 const XBEAT: &str = r#"#!/bin/sh
-for file; do :; done
-node=${file%/*}
-case $1 in
-    check) exec "$XBEAT" "$@" ;;
-    status) cat "$node/status" ;;
-    reload)
-        if test -e "$node/hangs"; then touch "$node/waits"; while test -e "$node/hangs"; do sleep 0.01; done; fi
-        if test -e "$node/deaf"; then
-            if grep -q 20ms "$file"; then echo 'the agent refused: this node hears too few others'; exit 1; fi
-            rm "$node/deaf"
-        fi
-        if grep -q 20ms "$file" && test -e "$node/refuses"; then cat "$node/refuses"; exit 1; fi
-        cp "$file" "$node/taken"
-        echo restarted ;;
-esac
+if test "$1" = --version && test -e "$ROOT/$NODE/version"; then exec cat "$ROOT/$NODE/version"; fi
+exec "$XBEAT" "$@"
 "#;
 /// A mock sudo that just runs the command.
 const SUDO: &str = "#!/bin/sh\nshift 3\nexec \"$@\"\n";
@@ -85,12 +70,13 @@ impl Cluster {
         for node in ["alpha", "beta", "gamma"] {
             fs::create_dir(cluster.path(node)).unwrap();
             cluster.write(node, "xbeat.toml", &old(node), 0o640);
-            cluster.write(node, "status", &format!("{{\"node\":\"{node}\",\"quorum\":true}}\n"), 0o644);
+            cluster.write_status(node, |_| {});
         }
         cluster.write("alpha", "xbeat.toml", &new("alpha"), 0o644);
         assert!(cluster.run("keygen --out keys.toml").status.success());
         for node in ["beta", "gamma"] {
             fs::copy(cluster.path("alpha/keys.toml"), cluster.path(&format!("{node}/keys.toml"))).unwrap();
+            cluster.start_agent(node);
         }
         cluster
     }
@@ -106,11 +92,23 @@ impl Cluster {
     }
 
     /// Sets the status that a node's mock agent reports.
-    fn write_status(&self, node: &str, unread: Vec<ModifiedFile>) {
+    fn write_status(&self, node: &str, edit: impl FnOnce(&mut Status)) {
         let version = env!("CARGO_PKG_VERSION").to_owned();
         let mut status = Status { node: node.to_owned(), quorum: true, version, ..Status::default() };
-        status.process.modified_files = unread;
+        edit(&mut status);
         self.write(node, "status", &serde_json::to_string(&status).unwrap(), 0o644);
+    }
+
+    fn start_agent(&self, node: &str) {
+        let directory = self.path(node);
+        let listener = UnixListener::bind(directory.join("agent.sock")).unwrap();
+        thread::spawn(move || {
+            for mut client in listener.incoming().flatten() {
+                let Some(Ok(line)) = BufReader::new(&client).lines().next() else { continue };
+                let response = answer(&directory, &serde_json::from_str(&line).unwrap());
+                let _ = writeln!(client, "{}", serde_json::to_string(&response).unwrap());
+            }
+        });
     }
 
     fn read(&self, path: &str) -> String {
@@ -118,10 +116,10 @@ impl Cluster {
     }
 
     fn command(&self, arguments: &str) -> Command {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_xbeat"));
+        let mut command = Command::new(xbeat_binary().unwrap());
         let path = format!("{}:{}", self.path("bin").display(), std::env::var("PATH").unwrap());
         command.args(arguments.split(' ')).current_dir(self.path("alpha")).env("PATH", path);
-        command.env("ROOT", self.root.path()).env("XBEAT", env!("CARGO_BIN_EXE_xbeat")).stdin(Stdio::null());
+        command.env("ROOT", self.root.path()).env("XBEAT", xbeat_binary().unwrap()).stdin(Stdio::null());
         command
     }
 
@@ -154,6 +152,32 @@ impl Cluster {
     }
 }
 
+/// Answers as the agent of a node. It copies the file that it loads to `taken`. Other files in its directory make it
+/// object to the new file beforehand, refuse it, or hang.
+fn answer(directory: &Path, request: &Request) -> Response {
+    let read = |name: &str| fs::read_to_string(directory.join(name)).ok();
+    if *request == Request::Status {
+        return Response::Status { status: serde_json::from_str(&read("status").unwrap()).unwrap() };
+    } else if matches!(request, Request::Precheck { .. }) {
+        return Response::Precheck(Precheck { refusal: read("objects"), needs_move: false });
+    } else if !matches!(request, Request::Reload { .. }) {
+        return Response::Done;
+    }
+    if read("hangs").is_some() {
+        fs::write(directory.join("waits"), "").unwrap();
+        wait_for("the hang to end", || read("hangs").is_none());
+    }
+    let text = read("xbeat.toml").unwrap();
+    let is_new = text.contains("20ms");
+    if let Some(error) = read("refuses").or_else(|| read("deaf")).filter(|_| is_new) {
+        return Response::Refused { error, standby: Vec::new() };
+    }
+    // It has loaded the keys.
+    let _ = fs::remove_file(directory.join("deaf"));
+    fs::write(directory.join("taken"), text).unwrap();
+    Response::Done
+}
+
 fn old(node: &str) -> String {
     CONFIG.replace("node = \"alpha\"", &format!("node = \"{node}\""))
 }
@@ -177,7 +201,7 @@ fn all_nodes_get_the_configuration() {
     assert_eq!(code, 1, "{printed}");
     let file = cluster.path("alpha/xbeat.toml").display().to_string();
     assert!(
-        printed.starts_with(&format!("--- {file} on beta and gamma\n+++ {file} here\n@@ -3,7 +3,7 @@")),
+        printed.starts_with(&format!("--- {file} on beta and gamma\n+++ {file} here\n@@ -5,7 +5,7 @@")),
         "{printed}"
     );
     assert!(printed.contains("\n-keepalive = \"10ms\"\n+keepalive = \"20ms\"\n"), "{printed}");
@@ -190,7 +214,7 @@ fn all_nodes_get_the_configuration() {
     let (printed, code) = cluster.output("push --yes --keys");
     assert_eq!(code, 0, "{printed}");
     assert!(
-        printed.contains("beta: restarted\n") && printed.contains("all nodes have this configuration\n"),
+        printed.contains("beta: ") && printed.contains("all nodes have this configuration\n"),
         "{printed}"
     );
     for node in ["beta", "gamma"] {
@@ -204,13 +228,12 @@ fn all_nodes_get_the_configuration() {
     assert_eq!(cluster.output("diff"), (String::new(), 0));
 
     // If all agents have loaded the file, nothing is reloaded.
-    ["beta", "gamma"].iter().for_each(|node| cluster.write_status(node, Vec::new()));
     fs::remove_file(cluster.path("beta/taken")).unwrap();
     let (printed, code) = cluster.output("push --yes");
     assert_eq!((&*printed, code), ("nothing to do: all nodes have this configuration already\n", 0));
     assert_eq!(cluster.read("beta/taken"), "");
     // An agent that has not loaded its file is reloaded.
-    cluster.write_status("beta", vec![ModifiedFile::default()]);
+    cluster.write_status("beta", |status| status.process.modified_files = vec![ModifiedFile::default()]);
     assert_eq!(cluster.output("push --yes").1, 0);
     assert_eq!(cluster.read("beta/taken"), new("beta"));
 }
@@ -218,22 +241,34 @@ fn all_nodes_get_the_configuration() {
 #[test]
 fn no_peer_reloads_a_file_that_this_nodes_agent_would_refuse() {
     let cluster = Cluster::new();
-    let refusal = Details::ReloadRefused { reason: "web is served here".into() }.on("alpha");
-    let problem_details = vec![ProblemStatus::new(&refusal, None)];
-    let status =
-        Box::new(Status { node: "alpha".to_owned(), quorum: true, problem_details, ..Status::default() });
-    let answer = serde_json::to_string(&Response::Status { status }).unwrap();
-    let socket = cluster.path("agent.sock");
-    let agent = UnixListener::bind(&socket).unwrap();
-    thread::spawn(move || {
-        for mut client in agent.incoming().flatten() {
-            BufReader::new(&client).lines().next();
-            let _ = writeln!(client, "{answer}");
-        }
-    });
-    let (printed, code) = cluster.output(&format!("push --yes --socket {}", socket.display()));
+    cluster.write("alpha", "objects", "web is served here", 0o644);
+    cluster.start_agent("alpha");
+    let (printed, code) = cluster.output("push --yes");
     assert_eq!(cluster.read("beta/taken"), "", "{printed}");
-    assert!(code == 1 && printed.contains("web is served here.\nnothing was changed"), "{printed}");
+    assert!(code == 1 && printed.contains("web is served here\nnothing was changed"), "{printed}");
+}
+
+#[test]
+fn an_unsupported_release_is_refused_before_any_change() {
+    type Downgrade = fn(&Cluster);
+    let program: Downgrade = |cluster| cluster.write("gamma", "version", "xbeat 0.5.0 (956d8e9e)\n", 0o644);
+    let agent: Downgrade =
+        |cluster| cluster.write_status("gamma", |status| status.version = "0.5.0".to_owned());
+    for downgrade in [program, agent] {
+        let cluster = Cluster::new();
+        downgrade(&cluster);
+        for command in ["push --yes", "rotate-key"] {
+            let (printed, code) = cluster.output(command);
+            assert_eq!(code, 1, "{printed}");
+            for words in ["gamma has xbeat 0.5.0", "first upgrade gamma to", "nothing was changed"] {
+                assert!(printed.contains(words), "{command}: {printed}");
+            }
+        }
+        for node in ["beta", "gamma"] {
+            cluster.assert_config(node, &old(node));
+            assert!(!cluster.path(node).join(".push.lock").exists(), "{node} was locked");
+        }
+    }
 }
 
 #[test]
@@ -283,11 +318,11 @@ fn a_refusal_on_one_node_rolls_back_all_nodes() {
     drop(lock);
 
     // gamma's agent refuses after beta has loaded the file, so beta is rolled back.
-    cluster.write("gamma", "refuses", "xbeat: the agent refused: `xbeat standby db` first\n", 0o644);
+    cluster.write("gamma", "refuses", "`xbeat standby db` first", 0o644);
     unchanged("gamma: the agent refused: `xbeat standby db` first");
     assert_eq!(cluster.read("beta/taken"), old("beta"));
 
-    cluster.write("beta", "status", "{\"node\":\"gamma\"}", 0o644);
+    cluster.write_status("beta", |status| status.node = "gamma".to_owned());
     unchanged("beta is gamma: name the right host with `--to beta=HOST`");
 }
 
@@ -318,9 +353,9 @@ fn a_missing_dependency_stops_the_push_unless_it_is_allowed() {
 #[test]
 fn a_node_with_an_old_key_gets_the_new_one_first() {
     let cluster = Cluster::new();
-    cluster.write("gamma", "status", "{\"node\":\"gamma\",\"quorum\":false}\n", 0o644);
+    cluster.write_status("gamma", |status| status.quorum = false);
     cluster.write("gamma", "keys.toml", "old", 0o600);
-    cluster.write("gamma", "deaf", "", 0o644);
+    cluster.write("gamma", "deaf", "this node has no quorum", 0o644);
     let (printed, code) = cluster.output("push --yes");
     assert!(code == 1 && printed.contains("and no quorum: push with --keys"), "{printed}");
     cluster.assert_config("gamma", &old("gamma"));
