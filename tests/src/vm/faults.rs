@@ -182,6 +182,8 @@ pub(super) fn stop(pair: &mut Pair) -> Result<String> {
 /// Stalls a machine while its clock runs. softdog resets it, unless the deadtime is longer than the stall.
 pub(super) fn softdog(pair: &mut Pair) -> Result<String> {
     const STALL: Duration = Duration::from_secs(3);
+    /// Too short to reset the machine by itself.
+    const FREEZE: Duration = Duration::from_secs(1);
     let machine = pair.on(Node::Alpha);
     let since_ns = clock::now_ns();
     machine.run(GuestCommand::Start { config: config::with_softdog(Node::Alpha, 2 * STALL) })?;
@@ -189,6 +191,8 @@ pub(super) fn softdog(pair: &mut Pair) -> Result<String> {
     machine.run(GuestCommand::Stop).context("after a stall within the deadtime")?;
     machine.run(GuestCommand::Start { config: config::with_softdog(Node::Alpha, DEADTIME) })?;
     ensure!(machine.qmp().find("RESET", since_ns).is_none(), "reset before the second stall");
+    // If the stall caught the agent awake, it could kick before QEMU delivers softdog's overdue timer interrupt.
+    machine.run(GuestCommand::Freeze { duration: FREEZE })?;
     machine.stall(STALL)?;
     machine.qmp().wait("RESET", since_ns, WATCHDOG_TIMEOUT)?;
     Ok(format!("a stall of {STALL:?} resets with a deadtime of {DEADTIME:?}, but not of {:?}", 2 * STALL))

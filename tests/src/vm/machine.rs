@@ -31,6 +31,8 @@ const BOOT_TIMEOUT: Duration = Duration::from_secs(180);
 /// Timeout for a short command.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(45);
 const MEMORY_MIB: u32 = 768;
+/// With the last release, the initramfs has three agents, each of up to 80 MB.
+const UPGRADE_MEMORY_MIB: u32 = 1280;
 /// Size of the replicated disk.
 const DISK_BYTES: u64 = 256 << 20;
 /// The initramfs in the machines' directory.
@@ -237,7 +239,8 @@ fn command(inputs: Inputs<'_>, directory: &Path, node: Node) -> Command {
     let mut command = Command::new(inputs.qemu);
     command.current_dir(directory);
     command.args(["-name", name, "-machine", machine, "-accel", TCG, "-cpu", processor, "-smp", "1"]);
-    command.args(["-m", &MEMORY_MIB.to_string()]);
+    let memory_mib = if inputs.old_release.is_some() { UPGRADE_MEMORY_MIB } else { MEMORY_MIB };
+    command.args(["-m", &memory_mib.to_string()]);
     if let Some(debian) = inputs.debian {
         // Writes to the root disk are discarded when QEMU exits.
         let root = format!("file={},format=raw,if=virtio,snapshot=on", debian.display());

@@ -1,6 +1,7 @@
 //! The protocol between the host and a guest's init: one JSON message per line, over a serial line.
 //!
 //! Each command has an id, which its reply repeats. After booting, the guest sends an unsolicited `Ready`.
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -60,6 +61,10 @@ pub enum GuestCommand {
     Stop,
     /// Sends SIGKILL to the agent.
     Kill,
+    /// Sends SIGSTOP to the agent, and SIGCONT after this time on the guest's clock.
+    Freeze {
+        duration: Duration,
+    },
     /// Starts probing `address` at `mac` by ARP, and recording all packets from that address.
     Watch {
         mac: [u8; 6],

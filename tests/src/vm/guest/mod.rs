@@ -16,13 +16,16 @@ use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::{Ipv4Addr, UdpSocket};
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
+use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use aya::programs::{SchedClassifier, TcAttachType};
 use nix::net::if_::if_nametoindex;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use nix::sys::signal::{Signal, kill};
 use nix::sys::termios::{self, SetArg};
+use nix::unistd::Pid;
 use serde_json::{Value, json};
 
 use self::writer::Writer;
@@ -129,6 +132,7 @@ impl Guest {
             }
             // Dropping the agent kills it.
             GuestCommand::Kill => self.agent.take().context("no agent runs").map(|_| Value::Null),
+            GuestCommand::Freeze { duration } => freeze(&self.agent()?.0, duration).map(|()| Value::Null),
             GuestCommand::Watch { mac, address, own } => {
                 self.observer =
                     Some(Observer::start(&Netns::current()?, own, vec![mac], address, PROBE_INTERVAL)?);
@@ -245,6 +249,13 @@ fn classifier_hook(egress: bool) -> &'static str {
     let query = |index| SchedClassifier::query_tcx(index, attach).ok();
     let programs = if_nametoindex(INTERFACE).ok().and_then(query).map_or(Vec::new(), |found| found.1);
     if programs.iter().any(|program| program.name().starts_with(b"xbeat_")) { "tcx" } else { "clsact" }
+}
+
+fn freeze(agent: &Agent, duration: Duration) -> Result<()> {
+    let process = Pid::from_raw(i32::try_from(agent.pid()?)?);
+    kill(process, Signal::SIGSTOP)?;
+    thread::spawn(move || clock::pause(duration).map(|()| kill(process, Signal::SIGCONT)));
+    Ok(())
 }
 
 fn watchdog_state() -> Result<String> {
