@@ -2,7 +2,6 @@
 //! is detected on this machine.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::net::{IpAddr, ToSocketAddrs as _};
 use std::path::Path;
 
@@ -17,7 +16,7 @@ use agent_config::settings::Settings;
 use agent_config::setup::{self, Files, Plan, PlannedBgp, PlannedGroup, PlannedNode, TimingProfile};
 use agent_config::{value, voters};
 use agent_core::config::Policy;
-use agent_kernel::net::link;
+use agent_kernel::net::{gateway, link};
 use clap::Args;
 use zeroize::Zeroizing;
 
@@ -377,8 +376,12 @@ fn tie_break(args: &InitArgs, nodes: &[PlannedNode], machine: &ThisMachine) -> R
                     a third machine with --witness, or a host such as the spine with --ping";
         return Err(Failure::new(Exit::Usage, text));
     }
-    let gateway = || setup::gateway(&fs::read_to_string("/proc/net/route").ok()?).map(IpAddr::from);
-    args.ping.or_else(gateway).ok_or_else(|| {
+    if let Some(host) = args.ping {
+        return Ok(host);
+    }
+    let network = nodes.iter().find_map(|node| machine.interface_for_subnet(node.address));
+    let gateway = gateway::default_gateway(network.map(|(interface, _)| interface));
+    gateway.map_err(|error| Failure::from_error(&error))?.ok_or_else(|| {
         let text = "two nodes alone need a host that both can ping, and this machine has no gateway: name a third machine with \
                     --witness, or such a host with --ping";
         Failure::new(Exit::Usage, text)

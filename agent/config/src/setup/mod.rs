@@ -4,7 +4,7 @@ mod token;
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 
 pub use crate::setup::token::{END_WORDS, Files, TokenError, pack, unpack};
 use crate::value::{key, quoted};
@@ -146,18 +146,6 @@ impl Plan {
         text += SERVICE;
         text
     }
-}
-
-/// Returns the gateway of the default route in the text of `/proc/net/route`.
-pub fn gateway(routes: &str) -> Option<Ipv4Addr> {
-    let number = |text: &str| u32::from_str_radix(text, 16).ok();
-    routes.lines().find_map(|line| {
-        let mut fields = line.split_whitespace().skip(1);
-        let to = number(fields.next()?)?;
-        let gateway = number(fields.next()?)?;
-        // The kernel prints the address bytes as one native-endian number.
-        (to == 0 && gateway != 0).then(|| Ipv4Addr::from(gateway.to_ne_bytes()))
-    })
 }
 
 #[cfg(test)]

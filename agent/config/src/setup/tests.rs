@@ -6,7 +6,7 @@ use agent_core::config::{Policy, TieBreak};
 use proptest::prelude::*;
 use zeroize::Zeroizing;
 
-use super::{Files, Plan, PlannedGroup, PlannedNode, TimingProfile, TokenError, gateway, pack, unpack};
+use super::{Files, Plan, PlannedGroup, PlannedNode, TimingProfile, TokenError, pack, unpack};
 use crate::machine::{Interface, ThisMachine};
 use crate::reader::{RenderStyle, parse_on};
 
@@ -98,18 +98,6 @@ fn each_group_has_its_name_and_its_addresses() {
     let found: Vec<(&str, usize)> =
         settings.groups.iter().map(|group| (group.name.as_str(), group.addresses.len())).collect();
     assert_eq!(found, [("dns1", 2), ("dns2", 1)]);
-}
-
-#[test]
-fn the_gateway_is_that_of_the_default_route() {
-    let bytes = |address: [u8; 4]| format!("{:08X}", u32::from_ne_bytes(address));
-    let routes = format!(
-        "Iface\tDestination\tGateway \tFlags\neth0\t{}\t00000000\t0001\neth1\t00000000\t{}\t0003\n",
-        bytes([10, 0, 0, 0]),
-        bytes([10, 0, 0, 254])
-    );
-    assert_eq!(gateway(&routes), Some(Ipv4Addr::new(10, 0, 0, 254)));
-    assert_eq!(gateway("Iface\tDestination\tGateway\neth0\t00000000\t00000000\t0001\n"), None);
 }
 
 fn files(config: &str, keys: &str) -> Files {

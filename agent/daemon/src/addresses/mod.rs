@@ -290,7 +290,12 @@ impl AddressManager {
         let sent_at = clock::now();
         let results = self.request(vip_indexes, VirtualIp::add_request);
         let put = vip_indexes.iter().zip(results).filter_map(|(vip_index, result)| {
-            self.addresses.get_mut(*vip_index).map(|address| address.record_add(result, sent_at))
+            let vip = self.addresses.get_mut(*vip_index)?;
+            if let Some(text) = vip.take_new_refusal(&result) {
+                let event = ThreadEvent::AddressRefused { at: sent_at, address: vip.settings.address, text };
+                self.queues.events.put(event, &self.stats);
+            }
+            Some(vip.record_add(result, sent_at))
         });
         let put = put.collect();
         // A route fails if it exists already or if the interface is down. The next renewal retries it.
@@ -306,7 +311,7 @@ impl AddressManager {
     ) -> Vec<Result<(), RequestError>> {
         let addresses = vip_indexes.iter().filter_map(|vip_index| self.addresses.get(*vip_index));
         let requests = addresses.filter_map(request).collect();
-        self.netlink.execute_all(requests).into_iter().map(|answer| answer.map(drop)).collect()
+        self.netlink.execute_all(requests)
     }
 
     fn release(&mut self, jobs: &[(usize, u32)]) {
@@ -340,7 +345,7 @@ impl AddressManager {
         clear_preferred_source(leaving.map(|address| address.settings.address), &mut self.netlink);
         let present = match address::list(&mut self.netlink) {
             Ok(present) => present,
-            Err(error) => return vec![Err(virtual_ip::failure(error)); vip_indexes.len()],
+            Err(error) => return vec![Err(virtual_ip::failure(&error)); vip_indexes.len()],
         };
         let (mut job_indexes, mut deletions) = (Vec::new(), Vec::new());
         for found in &present {

@@ -82,6 +82,8 @@ pub struct VirtualIp {
     pub(super) precheck: Option<Result<(), Failure>>,
     /// The installed routes that have this VIP as their preferred source.
     pub(super) source_routes: Vec<SourceRoute>,
+    /// The kernel's text for the last attempt to add the VIP, if that failed with one.
+    refusal: Option<String>,
 }
 
 /// Returns all configured VIPs, in configuration order.
@@ -118,6 +120,7 @@ impl VirtualIp {
             carrier_ups: 0,
             precheck: Some(Ok(())),
             source_routes: Vec::new(),
+            refusal: None,
         };
         address.look_up(None);
         address
@@ -222,7 +225,7 @@ impl VirtualIp {
             }
             Err(error) => {
                 self.renew_at = sent_at.after(RENEW_RETRY);
-                let failure = failure(error);
+                let failure = failure(&error);
                 if failure == Failure::NoInterface && !self.is_held() {
                     // The interface may come back with another index or MAC address.
                     self.prepared = None;
@@ -230,6 +233,13 @@ impl VirtualIp {
                 Err(failure)
             }
         }
+    }
+
+    /// Returns the kernel's text for a failed [`Self::add_request`], unless the previous attempt had the same.
+    pub fn take_new_refusal(&mut self, result: &Result<(), RequestError>) -> Option<String> {
+        let text = if let Err(RequestError::Refused(_, text)) = result { text.clone() } else { None };
+        let previous = std::mem::replace(&mut self.refusal, text.clone());
+        text.filter(|text| previous.as_ref() != Some(text))
     }
 
     /// Records the result of a deletion. Announcements and renewals stop even if it failed.
@@ -378,21 +388,22 @@ impl VirtualIp {
 /// Converts the result of a deletion. An absent address counts as deleted.
 pub fn deleted(result: Result<(), RequestError>) -> Result<(), Failure> {
     match result {
-        Ok(()) | Err(RequestError::Refused(Errno::EADDRNOTAVAIL | Errno::ENODEV)) => Ok(()),
-        Err(error) => Err(failure(error)),
+        Ok(()) | Err(RequestError::Refused(Errno::EADDRNOTAVAIL | Errno::ENODEV, _)) => Ok(()),
+        Err(error) => Err(failure(&error)),
     }
 }
 
 /// Converts a netlink error for the core.
-pub fn failure(error: RequestError) -> Failure {
+pub fn failure(error: &RequestError) -> Failure {
     match error {
-        RequestError::Refused(Errno::ENODEV) => Failure::NoInterface,
+        RequestError::Refused(Errno::ENODEV, _) => Failure::NoInterface,
         // EACCES if IPv6 is disabled on the interface, EOPNOTSUPP if the kernel has no IPv6.
-        RequestError::Refused(Errno::EACCES | Errno::EOPNOTSUPP) => Failure::NoIpv6,
-        RequestError::Refused(Errno::EPERM) => Failure::NotPermitted,
-        RequestError::Refused(errno) => Failure::Refused(errno as i32),
+        RequestError::Refused(Errno::EACCES | Errno::EOPNOTSUPP, _) => Failure::NoIpv6,
+        RequestError::Refused(Errno::EPERM, _) => Failure::NotPermitted,
+        RequestError::Refused(errno, _) => Failure::Refused(*errno as i32),
         RequestError::TimedOut => Failure::TimedOut,
         RequestError::Broken => Failure::Refused(Errno::ENOTCONN as i32),
+        RequestError::Undecodable(_) => Failure::Refused(Errno::EBADMSG as i32),
     }
 }
 
@@ -461,12 +472,12 @@ mod tests {
 
     #[test]
     fn netlink_errors_map_to_failures() {
-        assert_eq!(failure(RequestError::Refused(Errno::ENODEV)), Failure::NoInterface);
-        assert_eq!(failure(RequestError::Refused(Errno::EPERM)), Failure::NotPermitted);
-        assert_eq!(failure(RequestError::Refused(Errno::EACCES)), Failure::NoIpv6);
-        assert_eq!(failure(RequestError::Refused(Errno::EINVAL)), Failure::Refused(22));
-        assert_eq!(failure(RequestError::TimedOut), Failure::TimedOut);
-        assert_eq!(deleted(Err(RequestError::Refused(Errno::EADDRNOTAVAIL))), Ok(()));
-        assert_eq!(deleted(Err(RequestError::Refused(Errno::EPERM))), Err(Failure::NotPermitted));
+        assert_eq!(failure(&RequestError::Refused(Errno::ENODEV, None)), Failure::NoInterface);
+        assert_eq!(failure(&RequestError::Refused(Errno::EPERM, None)), Failure::NotPermitted);
+        assert_eq!(failure(&RequestError::Refused(Errno::EACCES, None)), Failure::NoIpv6);
+        assert_eq!(failure(&RequestError::Refused(Errno::EINVAL, None)), Failure::Refused(22));
+        assert_eq!(failure(&RequestError::TimedOut), Failure::TimedOut);
+        assert_eq!(deleted(Err(RequestError::Refused(Errno::EADDRNOTAVAIL, None))), Ok(()));
+        assert_eq!(deleted(Err(RequestError::Refused(Errno::EPERM, None))), Err(Failure::NotPermitted));
     }
 }

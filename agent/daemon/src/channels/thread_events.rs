@@ -28,6 +28,12 @@ pub enum ThreadEvent {
         address: AddressRef,
         done: AddressChange,
     },
+    /// The kernel has explained why it does not add a virtual IP. The core gets only the error number.
+    AddressRefused {
+        at: Instant,
+        address: IpAddr,
+        text: String,
+    },
     /// A virtual IP was announced again, after a claim from the MAC address `claimant`.
     Defended {
         at: Instant,
@@ -120,6 +126,7 @@ impl ThreadEvent {
             Self::Transition(transition) => transition.at,
             Self::Address { at, .. }
             | Self::Defended { at, .. }
+            | Self::AddressRefused { at, .. }
             | Self::NotAddable { at, .. }
             | Self::Answer { at, .. }
             | Self::PeerIdentified { at, .. }

@@ -316,6 +316,9 @@ impl MainLoop {
                 reports.expect(*node, *at);
                 self.watermarks.merge(&reports.exchange.receive(*node, datagram).unwrap_or_default());
             }
+            ThreadEvent::AddressRefused { address, text, .. } => {
+                warn!("the kernel refuses to add {address}: {text}");
+            }
             ThreadEvent::DatagramSent { .. } => self.outbox.has_datagram = false,
             ThreadEvent::Transition(_)
             | ThreadEvent::Address { .. }

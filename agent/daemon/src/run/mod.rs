@@ -291,7 +291,8 @@ fn remove_leftovers(
     retained: &RetainedAddresses,
     network: &mut Network,
 ) -> Result<Netlink, RunError> {
-    let mut netlink = Netlink::open().map_err(descriptor_error("the netlink socket for addresses"))?;
+    let mut netlink =
+        Netlink::open_for_changes().map_err(descriptor_error("the netlink socket for addresses"))?;
     leftovers::remove(settings, retained, &mut netlink);
     // Not earlier: until now, an old gate may have been all that kept a virtual IP from being active on two
     // nodes.

@@ -7,13 +7,11 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use agent_core::Instant;
-use netlink_packet_core::{NLM_F_ACK, NLM_F_CREATE, NLM_F_REPLACE};
-use netlink_packet_route::RouteNetlinkMessage;
 use netlink_packet_route::neighbour::{NeighbourAttribute, NeighbourFlags, NeighbourMessage};
 use netlink_packet_route::route::{RouteAddress, RouteAttribute, RouteMessage, RouteVia};
 
 use crate::net::address::{LOOPBACK, family};
-use crate::netlink::{Netlink, Request, request};
+use crate::netlink::{Netlink, Request};
 
 /// The kernel does not garbage-collect the neighbour table up to 128 entries (`gc_thresh1`), which the whole
 /// host shares.
@@ -46,8 +44,7 @@ impl NextHops {
             self.netlink = Some(Netlink::open()?);
         }
         let Some(netlink) = &mut self.netlink else { return Ok(()) };
-        let replies = netlink.execute(route_query(client))?;
-        let next_hop = replies.iter().find_map(|reply| next_hop(reply, client));
+        let next_hop = netlink.look_up_route(route_query(client))?.and_then(|route| next_hop(&route, client));
         if let Some(next_hop) = next_hop.filter(|hop| !self.requested.contains_key(hop)) {
             netlink.execute(resolve_request(next_hop))?;
             self.requested.insert(next_hop, now);
@@ -56,17 +53,16 @@ impl NextHops {
     }
 }
 
-fn route_query(client: IpAddr) -> Request {
+fn route_query(client: IpAddr) -> RouteMessage {
     let mut query = RouteMessage::default();
     query.header.address_family = family(client);
     query.header.destination_prefix_length = if client.is_ipv4() { 32 } else { 128 };
     query.attributes = vec![RouteAttribute::Destination(client.into())];
-    request(RouteNetlinkMessage::GetRoute(query), 0)
+    query
 }
 
 /// Extracts the next hop from a route. An on-link client is its own next hop, and a local client has none.
-fn next_hop(reply: &RouteNetlinkMessage, client: IpAddr) -> Option<NextHop> {
-    let RouteNetlinkMessage::NewRoute(RouteMessage { attributes, .. }) = reply else { return None };
+fn next_hop(RouteMessage { attributes, .. }: &RouteMessage, client: IpAddr) -> Option<NextHop> {
     let index = attributes.iter().find_map(interface)?;
     let address = attributes.iter().find_map(router).unwrap_or(client);
     (index != LOOPBACK).then_some(NextHop { index, address })
@@ -97,7 +93,7 @@ fn resolve_request(NextHop { index, address }: NextHop) -> Request {
     message.header.ifindex = index;
     message.header.flags = NeighbourFlags::Use;
     message.attributes = vec![NeighbourAttribute::Destination(address.into())];
-    request(RouteNetlinkMessage::NewNeighbour(message), NLM_F_ACK | NLM_F_CREATE | NLM_F_REPLACE)
+    Request::ReplaceNeighbour(message)
 }
 
 #[cfg(test)]
@@ -123,12 +119,12 @@ mod tests {
 
         let mut next_hops = NextHops::default();
         assert_eq!(known(), "");
-        for client in ["10.9.0.4", "198.51.100.9", "198.51.100.10", "10.9.0.1"] {
+        // The last two have no next hop: one is local, and no route leads to the other.
+        for client in ["10.9.0.4", "198.51.100.9", "198.51.100.10", "10.9.0.1", "203.0.113.1"] {
             next_hops.resolve(client.parse().unwrap(), Instant(1)).unwrap();
         }
         let known = known();
         assert!(known.contains("10.9.0.4 dev near") && known.contains("10.9.0.7 dev near"), "{known}");
         assert_eq!((known.lines().count(), next_hops.requested.len()), (2, 2), "{known}");
-        assert!(next_hops.resolve("203.0.113.1".parse().unwrap(), Instant(1)).is_err(), "there is no route");
     }
 }

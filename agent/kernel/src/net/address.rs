@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
 
-use netlink_packet_core::{NLM_F_ACK, NLM_F_APPEND, NLM_F_CREATE, NLM_F_DUMP, NLM_F_REPLACE};
+use netlink_packet_core::NLM_F_DUMP;
 use netlink_packet_route::address::{
     AddressAttribute, AddressCacheInfo, AddressFlags, AddressHeaderFlags, AddressMessage,
 };
@@ -15,7 +15,7 @@ use netlink_packet_route::route::{
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 use nix::errno::Errno;
 
-use crate::netlink::{Netlink, Request, RequestError, request};
+use crate::netlink::{Netlink, Request, RequestError};
 
 /// The index of the loopback interface in every network namespace (`LOOPBACK_IFINDEX`).
 pub const LOOPBACK: u32 = 1;
@@ -67,7 +67,7 @@ pub fn add_or_renew(
     // would break when it moves.
     lifetimes.ifa_preferred = if address.is_ipv6() { 0 } else { seconds(lifetime) };
     message.attributes.extend([AddressAttribute::Flags(flags), AddressAttribute::CacheInfo(lifetimes)]);
-    request(RouteNetlinkMessage::NewAddress(message), NLM_F_ACK | NLM_F_CREATE | NLM_F_REPLACE)
+    Request::ReplaceAddress(message)
 }
 
 /// Builds a request that sets `promote_secondaries` on an interface. Without it, deleting a primary IPv4
@@ -78,7 +78,7 @@ pub fn promote_secondaries(index: u32) -> Request {
     message.header.index = index;
     let inet = AfSpecUnspec::Inet(vec![AfSpecInet::DevConfRequest(conf)]);
     message.attributes.push(LinkAttribute::AfSpecUnspec(vec![inet]));
-    request(RouteNetlinkMessage::SetLink(message), NLM_F_ACK)
+    Request::SetLink(message)
 }
 
 /// Deletes these addresses and no others. Returns the result for each.
@@ -88,20 +88,21 @@ pub fn delete_all(found: &[AssignedAddress], netlink: &mut Netlink) -> Vec<Resul
     // Errors are ignored: their cause makes the deletion fail too.
     netlink.execute_all(indexes.into_iter().map(promote_secondaries).collect());
     let deletions = found.iter().map(|found| delete(found.address, found.prefix, found.index));
-    netlink.execute_all(deletions.collect()).into_iter().map(|result| result.map(drop)).collect()
+    netlink.execute_all(deletions.collect())
 }
 
 /// Returns whether this process may change addresses. It deletes one from index 0, which no interface has:
 /// the kernel checks the permission first (`rtnetlink_rcv_msg`).
 pub fn may_change() -> bool {
     let request = delete(Ipv4Addr::UNSPECIFIED.into(), 32, 0);
-    Netlink::open()
-        .is_ok_and(|mut netlink| netlink.execute(request) == Err(RequestError::Refused(Errno::ENODEV)))
+    Netlink::open().is_ok_and(|mut netlink| {
+        matches!(netlink.execute(request), Err(RequestError::Refused(Errno::ENODEV, _)))
+    })
 }
 
 /// Builds a request that deletes an address. The prefix length must match the kernel's.
 fn delete(address: IpAddr, prefix: u8, index: u32) -> Request {
-    request(RouteNetlinkMessage::DelAddress(message(address, prefix, index)), NLM_F_ACK)
+    Request::DeleteAddress(message(address, prefix, index))
 }
 
 /// Builds a request for a route to the subnet of `address`, for a node without another address in it. The
@@ -123,7 +124,7 @@ pub fn route(address: IpAddr, prefix: u8, index: u32, lifetime: Duration) -> Req
     let destination = RouteAttribute::Destination(network(address, prefix).into());
     route.attributes =
         vec![RouteAttribute::Oif(index), RouteAttribute::Priority(ROUTE_METRIC), destination, last];
-    request(RouteNetlinkMessage::NewRoute(route), NLM_F_ACK | NLM_F_CREATE | NLM_F_APPEND)
+    Request::AppendRoute(route)
 }
 
 /// Returns whether packets for an IPv6 address are delivered locally. Even without duplicate address detection, a
@@ -133,8 +134,7 @@ pub fn has_local_route(address: Ipv6Addr, index: u32, netlink: &mut Netlink) -> 
     query.header.address_family = AddressFamily::Inet6;
     query.header.destination_prefix_length = 128;
     query.attributes = vec![RouteAttribute::Destination(address.into()), RouteAttribute::Iif(index)];
-    let replies = netlink.execute(request(RouteNetlinkMessage::GetRoute(query), 0)).unwrap_or_default();
-    matches!(replies.first(), Some(RouteNetlinkMessage::NewRoute(route)) if route.header.kind == RouteType::Local)
+    matches!(netlink.look_up_route(query), Ok(Some(route)) if route.header.kind == RouteType::Local)
 }
 
 /// An address that is assigned to an interface.
@@ -171,7 +171,7 @@ pub fn list(netlink: &mut Netlink) -> Result<Vec<AssignedAddress>, RequestError>
 }
 
 pub(super) fn dump(netlink: &mut Netlink) -> Result<Vec<RouteNetlinkMessage>, RequestError> {
-    netlink.execute(request(RouteNetlinkMessage::GetAddress(AddressMessage::default()), NLM_F_DUMP))
+    netlink.query(&RouteNetlinkMessage::GetAddress(AddressMessage::default()), NLM_F_DUMP)
 }
 
 /// Returns the network address of a prefix.
@@ -183,6 +183,7 @@ pub fn network(address: IpAddr, prefix: u8) -> IpAddr {
     }
 }
 
+/// Builds the attributes that identify an address. The builder of `rtnetlink` would add a broadcast address.
 fn message(address: IpAddr, prefix: u8, index: u32) -> AddressMessage {
     let mut message = AddressMessage::default();
     message.header.family = family(address);
@@ -203,12 +204,11 @@ pub(crate) fn seconds(span: Duration) -> u32 {
 
 #[cfg(test)]
 mod tests {
-    use super::{delete, list};
-    use std::net::{IpAddr, Ipv4Addr};
+    use std::{assert_matches, thread};
 
-    use nix::errno::Errno;
+    use nix::sched::{CloneFlags, unshare};
 
-    use crate::netlink::{Netlink, RequestError};
+    use super::*;
 
     /// The effects of the requests are tested in the daemon, on a real interface.
     #[test]
@@ -220,8 +220,45 @@ mod tests {
 
         // No interface has this index: ENODEV as root, EPERM otherwise.
         let refused = netlink.execute(delete(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), 32, i32::MAX as u32));
-        let expected = [Errno::ENODEV, Errno::EPERM].map(|errno| Err(RequestError::Refused(errno)));
-        assert!(expected.contains(&refused), "{refused:?}");
+        assert_matches!(refused, Err(RequestError::Refused(Errno::ENODEV | Errno::EPERM, _)));
         list(&mut netlink).expect("a list after a refusal");
+    }
+
+    #[test]
+    fn a_refusal_has_the_text_of_the_kernel() {
+        if unshare(CloneFlags::CLONE_NEWNET).is_err() {
+            return test_support::skip("not permitted");
+        }
+        let request = route(Ipv4Addr::new(192, 0, 2, 1).into(), 24, LOOPBACK, Duration::MAX);
+        let refused = Netlink::open().unwrap().execute(request).unwrap_err();
+        assert_eq!(refused.to_string(), "the kernel refused: Device for nexthop is not up");
+    }
+
+    /// The kernel resumes a dump by position, so each deletion before that position hides an address.
+    #[test]
+    fn no_address_is_missed_while_others_are_deleted() {
+        const COUNT: u32 = 2_000;
+        if unshare(CloneFlags::CLONE_NEWNET).is_err() {
+            return test_support::skip("not permitted");
+        }
+        let nth = |number: u32| IpAddr::from(Ipv4Addr::from_bits(0x0a00_0000 + number));
+        let add = |number| add_or_renew(nth(number), 32, Placement::Additional, LOOPBACK, Duration::MAX);
+        let mut netlink = Netlink::open().unwrap();
+        assert!(netlink.execute_all((0..COUNT).map(add).collect()).iter().all(Result::is_ok));
+        let deleter = thread::spawn(move || {
+            let mut netlink = Netlink::open().unwrap();
+            for number in 0..COUNT / 4 {
+                netlink.execute(delete(nth(number), 32, LOOPBACK)).unwrap();
+                thread::park_timeout(Duration::from_millis(2));
+            }
+        });
+        while !deleter.is_finished() {
+            let listed = list(&mut netlink).unwrap();
+            assert_eq!(
+                listed.iter().filter(|found| found.address >= nth(COUNT / 4)).count(),
+                COUNT as usize * 3 / 4
+            );
+        }
+        deleter.join().unwrap();
     }
 }

@@ -7,7 +7,6 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddrV6};
 use agent_config::machine::{self, ELSEWHERE, is_same_subnet};
 use etherparse::{ArpOperation, EtherType};
 use libc::{BPF_ABS, BPF_H, BPF_JEQ, BPF_JMP, BPF_LD, BPF_RET, BPF_W};
-use netlink_packet_route::RouteNetlinkMessage;
 use netlink_packet_route::route::{RouteAttribute, RouteMessage, RouteVia};
 use socket2::{Domain, Protocol, SockFilter, Socket, Type};
 
@@ -15,8 +14,8 @@ use crate::net::address::family;
 use crate::net::address_claims::{ARP_SENDER, advertisement_filter, arp_claim, instruction, packets};
 use crate::net::neighbour_probe;
 use crate::net::packet::PacketSocket;
-use crate::net::{interface, source_routes};
-use crate::netlink::{Netlink, request};
+use crate::net::{interface, link, source_routes};
+use crate::netlink::{Netlink, RequestError};
 
 /// Offset of the operation in an ARP packet.
 const ARP_OPERATION: u32 = 6;
@@ -45,8 +44,9 @@ impl Gateway {
             let sources =
                 own.iter().map(|(address, _)| *address).filter(|own| family(*own) == family(destination));
             let mut sources = [None].into_iter().chain(sources.map(Some));
-            if let Some(address) =
-                sources.find_map(|source| next_hop(destination, source, index, &mut netlink))
+            let found = sources
+                .find_map(|source| next_hop(destination, source, Some(index), &mut netlink).transpose());
+            if let Some(address) = found.transpose()?
                 && let Some(sender) = sender(address, &own)
             {
                 return Ok(Some(Self { address, interface: name.to_owned(), index, sender }));
@@ -54,6 +54,26 @@ impl Gateway {
         }
         Ok(None)
     }
+}
+
+/// Returns the next hop of a default route, for other machines to ping too: preferably an IPv4 address, and then one
+/// behind this interface. If a tunnel without a gateway overrides the route, tries every interface.
+pub fn default_gateway(preferred_interface: Option<&str>) -> io::Result<Option<IpAddr>> {
+    let (preferred, others): (Vec<_>, Vec<_>) =
+        link::list()?.into_iter().partition(|link| Some(link.name.as_str()) == preferred_interface);
+    let mut netlink = Netlink::open()?;
+    for destination in ELSEWHERE {
+        let [preferred, others] =
+            [&preferred, &others].map(|links| links.iter().map(|link| Some(link.index)));
+        for index in preferred.chain([None]).chain(others) {
+            match next_hop(destination, None, index, &mut netlink)? {
+                Some(IpAddr::V6(gateway)) if gateway.is_unicast_link_local() => {}
+                None => {}
+                found @ Some(_) => return Ok(found),
+            }
+        }
+    }
+    Ok(None)
 }
 
 fn ethernet_index(name: &str) -> io::Result<Option<u32>> {
@@ -66,20 +86,20 @@ fn ethernet_index(name: &str) -> io::Result<Option<u32>> {
 fn next_hop(
     destination: IpAddr,
     source: Option<IpAddr>,
-    index: u32,
+    index: Option<u32>,
     netlink: &mut Netlink,
-) -> Option<IpAddr> {
+) -> Result<Option<IpAddr>, RequestError> {
     let bits = if destination.is_ipv4() { 32 } else { 128 };
     let mut query = RouteMessage::default();
     query.header.address_family = family(destination);
     query.header.destination_prefix_length = bits;
-    query.attributes = vec![RouteAttribute::Destination(destination.into()), RouteAttribute::Oif(index)];
+    query.attributes = vec![RouteAttribute::Destination(destination.into())];
+    query.attributes.extend(index.map(RouteAttribute::Oif));
     if let Some(source) = source {
         query.header.source_prefix_length = bits;
         query.attributes.push(RouteAttribute::Source(source.into()));
     }
-    let reply = netlink.execute(request(RouteNetlinkMessage::GetRoute(query), 0)).ok()?.pop()?;
-    let RouteNetlinkMessage::NewRoute(RouteMessage { attributes, .. }) = reply else { return None };
+    let Some(RouteMessage { attributes, .. }) = netlink.look_up_route(query)? else { return Ok(None) };
     let address = attributes.iter().find_map(|attribute| {
         if let RouteAttribute::Via(RouteVia::Inet6(address)) = attribute {
             Some((*address).into())
@@ -88,7 +108,7 @@ fn next_hop(
         }
     });
     // For IPv6 with a source, the interface is only a preference.
-    address.filter(|_| attributes.contains(&RouteAttribute::Oif(index)))
+    Ok(address.filter(|_| index.is_none_or(|index| attributes.contains(&RouteAttribute::Oif(index)))))
 }
 
 /// Returns an address in the gateway's subnet, or else any. Solicitations need none.
@@ -177,6 +197,8 @@ fn reply_filter(gateway: Ipv4Addr, index: u32) -> Vec<SockFilter> {
 
 #[cfg(test)]
 mod tests {
+    use std::ffi::OsStr;
+    use std::os::unix::ffi::OsStrExt as _;
     use std::process::Command;
 
     use nix::sched::{CloneFlags, unshare};
@@ -185,6 +207,26 @@ mod tests {
 
     fn ip(command: &str) -> bool {
         Command::new("ip").args(command.split(' ')).status().is_ok_and(|status| status.success())
+    }
+
+    #[test]
+    fn the_default_gateway_is_found_beside_any_name_metric_and_tunnel() {
+        if unshare(CloneFlags::CLONE_NEWNET).is_err() || !ip("link add eth0 up type veth peer name eth1") {
+            return test_support::skip("not permitted, or no veth");
+        }
+        let mut rename = Command::new("ip");
+        rename.args(["link", "set", "eth1", "name"]).arg(OsStr::from_bytes(b"b\xfcro")).arg("up");
+        assert!(rename.status().unwrap().success());
+        for (command, expected) in [
+            ("addr add 10.0.0.2/24 dev eth0", ""),
+            ("route add default via 10.0.0.9 metric 9", "10.0.0.9"),
+            ("route add default via 10.0.0.1 congctl reno", "10.0.0.1"),
+            ("link add tunnel up type veth peer name other", "10.0.0.1"),
+            ("route add 128.0.0.0/1 dev tunnel", "10.0.0.1"),
+        ] {
+            assert!(ip(command), "{command}");
+            assert_eq!(default_gateway(None).unwrap(), expected.parse().ok(), "{command}");
+        }
     }
 
     #[test]
@@ -210,6 +252,29 @@ mod tests {
             assert!(ip(command), "{command}");
             let found =
                 ["eth0", "eth1"].map(|name| Gateway::find(name, &[vip]).unwrap().map(|found| found.address));
+            assert_eq!(found, expected.map(|address| address.parse().ok()), "{command}");
+        }
+    }
+
+    #[test]
+    fn the_default_gateway_is_preferably_behind_the_interface() {
+        if unshare(CloneFlags::CLONE_NEWNET).is_err() || !ip("link add eth0 up type veth peer name eth1") {
+            test_support::skip("not permitted, or no veth");
+            return;
+        }
+        assert!(
+            ip("link set eth1 up")
+                && ip("addr add 10.0.0.2/24 dev eth0")
+                && ip("addr add 10.1.0.2/24 dev eth1")
+        );
+        for (command, expected) in [
+            ("route add ::/0 via fe80::1 dev eth1", ["", ""]),
+            ("route replace ::/0 via fd00::1 dev eth1 onlink", ["fd00::1", "fd00::1"]),
+            ("route add default via 10.1.0.1", ["10.1.0.1", "10.1.0.1"]),
+            ("route replace default nexthop via 10.0.0.3 nexthop via 10.1.0.3", ["10.0.0.3", "10.1.0.3"]),
+        ] {
+            assert!(ip(command), "{command}");
+            let found = ["eth0", "eth1"].map(|name| default_gateway(Some(name)).unwrap());
             assert_eq!(found, expected.map(|address| address.parse().ok()), "{command}");
         }
     }

@@ -13,7 +13,7 @@ use netlink_packet_route::link::{
 use nix::errno::Errno;
 use nix::sys::socket::{AddressFamily, SockFlag, SockType, socket};
 
-use crate::netlink::{Netlink, request};
+use crate::netlink::Netlink;
 
 const SIOCETHTOOL: libc::Ioctl = 0x8946;
 const ETHTOOL_GDRVINFO: u32 = 3;
@@ -117,15 +117,15 @@ pub fn underlying_bond(index: u32, links: &[Link]) -> Option<&Link> {
 
 /// Lists the interfaces of this network namespace.
 pub fn list() -> std::io::Result<Vec<Link>> {
-    let all = request(RouteNetlinkMessage::GetLink(LinkMessage::default()), NLM_F_DUMP);
-    Ok(Netlink::open()?.execute(all)?.iter().filter_map(Link::from_message).collect())
+    let all = RouteNetlinkMessage::GetLink(LinkMessage::default());
+    Ok(Netlink::open()?.query(&all, NLM_F_DUMP)?.iter().filter_map(Link::from_message).collect())
 }
 
 /// Returns the interface with this index.
 pub fn describe(index: u32) -> std::io::Result<Link> {
     let mut one = LinkMessage::default();
     one.header.index = index;
-    let found = Netlink::open()?.execute(request(RouteNetlinkMessage::GetLink(one), 0))?;
+    let found = Netlink::open()?.query(&RouteNetlinkMessage::GetLink(one), 0)?;
     Ok(found.iter().find_map(Link::from_message).ok_or(Errno::ENODEV)?)
 }
 

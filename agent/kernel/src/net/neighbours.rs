@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use agent_config::settings::{Cast, LinkSettings, Settings};
 use agent_core::Instant;
-use netlink_packet_core::{NLM_F_ACK, NLM_F_DUMP};
+use netlink_packet_core::NLM_F_DUMP;
 use netlink_packet_route::RouteNetlinkMessage;
 use netlink_packet_route::neighbour::{
     NeighbourAddress, NeighbourAttribute, NeighbourMessage, NeighbourState,
@@ -18,8 +18,7 @@ use netlink_packet_route::neighbour::{
 use nix::errno::Errno;
 use tracing::{debug, warn};
 
-use crate::net::address::family;
-use crate::netlink::{Netlink, RequestError, request};
+use crate::netlink::{Netlink, Request, RequestError};
 
 /// A switch may not forward immediately after the carrier returns, and the peer's carrier may return a moment
 /// later.
@@ -107,9 +106,9 @@ impl Resolution {
             // A static entry is permanent, and counts as resolved.
             if [NeighbourState::Incomplete, NeighbourState::Failed].contains(state) {
                 debug!("resolving {peer} again on interface {}", self.index);
-                match netlink.execute(delete_request(*peer, self.index)) {
+                match netlink.execute(Request::DeleteNeighbour { index: self.index, address: *peer }) {
                     // ENOENT: the entry has disappeared meanwhile.
-                    Ok(_) | Err(RequestError::Refused(Errno::ENOENT)) => {}
+                    Ok(()) | Err(RequestError::Refused(Errno::ENOENT, _)) => {}
                     Err(error) => return Err(error),
                 }
             } else if *state != NeighbourState::None {
@@ -125,7 +124,7 @@ pub fn is_in_use(address: IpAddr, interface: &str) -> io::Result<bool> {
     let index = nix::net::if_::if_nametoindex(interface)?;
     let mut netlink = Netlink::open()?;
     // A stale entry may refer to a host that is gone. The request fails if there is no entry.
-    let _ = netlink.execute(delete_request(address, index));
+    let _ = netlink.execute(Request::DeleteNeighbour { index, address });
     let any: IpAddr =
         if address.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
     // Sending any datagram makes the kernel resolve the neighbour.
@@ -163,18 +162,10 @@ pub fn peers(settings: &Settings, interface: &str) -> Vec<IpAddr> {
     peers
 }
 
-fn delete_request(address: IpAddr, index: u32) -> crate::netlink::Request {
-    let mut message = NeighbourMessage::default();
-    message.header.family = family(address);
-    message.header.ifindex = index;
-    message.attributes = vec![NeighbourAttribute::Destination(address.into())];
-    request(RouteNetlinkMessage::DelNeighbour(message), NLM_F_ACK)
-}
-
 /// Returns the neighbour entries of an interface. Older kernels can only dump those of all interfaces.
 fn entries(netlink: &mut Netlink, index: u32) -> Result<Vec<(IpAddr, NeighbourState)>, RequestError> {
-    let all = request(RouteNetlinkMessage::GetNeighbour(NeighbourMessage::default()), NLM_F_DUMP);
-    Ok(netlink.execute(all)?.iter().filter_map(|message| entry(message, index)).collect())
+    let all = RouteNetlinkMessage::GetNeighbour(NeighbourMessage::default());
+    Ok(netlink.query(&all, NLM_F_DUMP)?.iter().filter_map(|message| entry(message, index)).collect())
 }
 
 fn entry(message: &RouteNetlinkMessage, index: u32) -> Option<(IpAddr, NeighbourState)> {

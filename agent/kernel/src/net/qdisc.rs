@@ -4,15 +4,14 @@ use netlink_packet_core::{NLM_F_ACK, NLM_F_DUMP, NLM_F_ECHO};
 use netlink_packet_route::RouteNetlinkMessage;
 use netlink_packet_route::tc::{TcAttribute, TcFilterBpfOption, TcHandle, TcMessage, TcOption};
 
-use crate::netlink::{Netlink, request};
+use crate::netlink::Netlink;
 
 /// Returns the kind of the qdisc: `clsact`, or `ingress`, which has no egress side. Fails if there is none.
 pub fn ingress_kind(index: u32) -> std::io::Result<String> {
     let mut query = TcMessage::with_index(index.cast_signed());
     query.header.parent = TcHandle::INGRESS;
     // The kernel answers only to the multicast group without `NLM_F_ECHO` (`tc_get_qdisc`).
-    let query = request(RouteNetlinkMessage::GetQdisc(query), NLM_F_ECHO | NLM_F_ACK);
-    for reply in Netlink::open()?.execute(query)? {
+    for reply in Netlink::open()?.query(&RouteNetlinkMessage::GetQdisc(query), NLM_F_ECHO | NLM_F_ACK)? {
         let RouteNetlinkMessage::NewQdisc(qdisc) = reply else { continue };
         for attribute in qdisc.attributes {
             if let TcAttribute::Kind(kind) = attribute {
@@ -41,7 +40,7 @@ pub fn filters(index: u32, is_egress: bool) -> std::io::Result<Vec<Filter>> {
     let mut query = TcMessage::with_index(index.cast_signed());
     let minor = if is_egress { TcHandle::MIN_EGRESS } else { TcHandle::MIN_INGRESS };
     query.header.parent = TcHandle::new(TcHandle::CLSACT.major, minor);
-    let replies = Netlink::open()?.execute(request(RouteNetlinkMessage::GetFilter(query), NLM_F_DUMP))?;
+    let replies = Netlink::open()?.query(&RouteNetlinkMessage::GetFilter(query), NLM_F_DUMP)?;
     Ok(replies.into_iter().filter_map(read_filter).collect())
 }
 

@@ -7,15 +7,14 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
 
-use netlink_packet_core::{NLM_F_ACK, NLM_F_CREATE, NLM_F_REPLACE};
-use netlink_packet_route::RouteNetlinkMessage;
+use netlink_packet_core::Nla as _;
 use netlink_packet_route::route::{
     RouteAddress, RouteAttribute, RouteFlags, RouteHeader, RouteMessage, RouteNextHopAttribute,
     RouteNextHopFlags, RouteProtocol, RouteScope, RouteType,
 };
 
 use crate::net::address::{LOOPBACK, ROUTE_METRIC, family, network, seconds};
-use crate::netlink::{Netlink, Request, request};
+use crate::netlink::{Netlink, Request};
 
 /// Shown as `proto 94` by `ip route`. No other software is known to use this number.
 const PROTOCOL: RouteProtocol = RouteProtocol::Other(94);
@@ -71,14 +70,10 @@ impl DefaultRoute {
     pub fn find(address: IpAddr, netlink: &mut Netlink) -> Option<Self> {
         let probes: &[IpAddr] =
             if address.is_ipv4() { &DEFAULT_ROUTE_PROBES_V4 } else { &DEFAULT_ROUTE_PROBES_V6 };
-        let replies = netlink.execute_all(probes.iter().map(|address| route_query(*address)).collect());
-        replies.into_iter().flatten().flatten().find_map(Self::from_message)
+        probes.iter().filter_map(|address| matching_route(*address, netlink)).find_map(Self::from_message)
     }
 
-    fn from_message(reply: RouteNetlinkMessage) -> Option<Self> {
-        let RouteNetlinkMessage::NewRoute(RouteMessage { header, attributes, .. }) = reply else {
-            return None;
-        };
+    fn from_message(RouteMessage { header, attributes, .. }: RouteMessage) -> Option<Self> {
         let is_default = header.destination_prefix_length == 0 && header.table == RouteHeader::RT_TABLE_MAIN;
         if !is_forwarding(header.kind) || !is_default {
             return None;
@@ -152,18 +147,17 @@ fn is_next_hop_attribute(attribute: &RouteAttribute) -> bool {
             | RouteAttribute::MultiPath(_)
             | RouteAttribute::EncapType(_)
             | RouteAttribute::Encap(_)
-            | RouteAttribute::Metrics(_)
-    )
+    ) || attribute.kind() == libc::RTA_METRICS
 }
 
-/// Builds a lookup of the routing table entry that matches `address`.
-fn route_query(address: IpAddr) -> Request {
+/// Returns the routing table entry that matches `address`.
+fn matching_route(address: IpAddr, netlink: &mut Netlink) -> Option<RouteMessage> {
     let mut query = RouteMessage::default();
     query.header.address_family = family(address);
     query.header.destination_prefix_length = if address.is_ipv4() { 32 } else { 128 };
     query.header.flags = RouteFlags::FibMatch | RouteFlags::LookupTable;
     query.attributes = vec![RouteAttribute::Destination(address.into())];
-    request(RouteNetlinkMessage::GetRoute(query), 0)
+    netlink.look_up_route(query).ok()?
 }
 
 impl Source {
@@ -204,13 +198,13 @@ impl Source {
 impl SourceRoute {
     /// Builds a request that adds the route, or replaces an earlier one with the same source and destination.
     pub fn add_or_replace(&self) -> Request {
-        request(RouteNetlinkMessage::NewRoute(self.0.clone()), NLM_F_ACK | NLM_F_CREATE | NLM_F_REPLACE)
+        Request::ReplaceRoute(self.0.clone())
     }
 
     /// Builds a request that renews an unchanged route. The kernel responds with EEXIST, and keeps its cached
     /// path information.
     pub fn renew(&self) -> Request {
-        request(RouteNetlinkMessage::NewRoute(self.0.clone()), NLM_F_ACK | NLM_F_CREATE)
+        Request::PrependRoute(self.0.clone())
     }
 }
 
@@ -225,15 +219,15 @@ pub fn clear_preferred_source(addresses: impl Iterator<Item = IpAddr>, netlink: 
     // Look up two adjacent addresses, because one of them may be this node's own.
     let neighbours = addresses.iter().flat_map(|address| [1, 2].map(|bit| address.to_bits() ^ bit));
     let neighbours = neighbours.map(|bits| IpAddr::V4(bits.into()));
-    let queries = neighbours.chain(DEFAULT_ROUTE_PROBES_V4).map(route_query).collect();
-    let found = netlink.execute_all(queries).into_iter().flatten().flatten();
+    let found =
+        neighbours.chain(DEFAULT_ROUTE_PROBES_V4).filter_map(|address| matching_route(address, netlink));
     let mut freed: Vec<RouteMessage> = Vec::new();
-    for route in found.filter_map(|reply| without_source(reply, &addresses)) {
+    for route in found.filter_map(|route| without_source(route, &addresses)) {
         if !freed.contains(&route) {
             freed.push(route);
         }
     }
-    netlink.execute_all(freed.into_iter().map(|route| SourceRoute(route).add_or_replace()).collect());
+    netlink.execute_all(freed.into_iter().map(Request::ReplaceRoute).collect());
 }
 
 const fn as_v4(address: IpAddr) -> Option<Ipv4Addr> {
@@ -245,8 +239,7 @@ const fn as_v4(address: IpAddr) -> Option<Ipv4Addr> {
 
 /// Returns the route without its preferred source. Returns `None` if the source is not in `addresses`, or if
 /// the route should be deleted with the address, like the kernel's prefix routes.
-fn without_source(reply: RouteNetlinkMessage, addresses: &[Ipv4Addr]) -> Option<RouteMessage> {
-    let RouteNetlinkMessage::NewRoute(mut route) = reply else { return None };
+fn without_source(mut route: RouteMessage, addresses: &[Ipv4Addr]) -> Option<RouteMessage> {
     let has = |wanted| route.attributes.contains(&wanted);
     let has_matching_source =
         addresses.iter().any(|address| has(RouteAttribute::PrefSource(IpAddr::V4(*address).into())));
@@ -275,7 +268,7 @@ pub fn delete_others(address: IpAddr, prefix: u8, keep: &[SourceRoute]) -> Vec<R
         |route: &RouteMessage| !keep.iter().any(|other| destination(&other.0) == destination(route));
     let networks = subnet_halves(address, prefix).chain(remote_ranges(address).iter().copied());
     let gone = networks.map(|network| key(address, network)).filter(is_gone);
-    gone.map(|route| request(RouteNetlinkMessage::DelRoute(route), NLM_F_ACK)).collect()
+    gone.map(Request::DeleteRoute).collect()
 }
 
 fn destination(route: &RouteMessage) -> (u8, Option<&RouteAttribute>) {

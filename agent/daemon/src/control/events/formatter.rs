@@ -70,6 +70,7 @@ impl EventFormatter {
             | ThreadEvent::PeerIdentified { .. }
             | ThreadEvent::Datagram { .. }
             | ThreadEvent::DatagramSent { .. }
+            | ThreadEvent::AddressRefused { .. }
             | ThreadEvent::NotAddable { .. } => None,
             ThreadEvent::Ping { group, from, to, .. } => {
                 let ping = self.settings.pings.get(usize::from(*group));
