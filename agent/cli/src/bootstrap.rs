@@ -106,8 +106,8 @@ pub(super) fn write(
 
 /// Refuses to overwrite a file that is not a key file, since a received configuration may name any path. Only
 /// a file in the configuration's directory is assumed to be a damaged key file.
-pub(super) fn check_key_file(path: &Path, present: &[u8], config: &Path) -> Result<(), Failure> {
-    if path.parent() == config.parent() || keys::check(path, &normalize(present)).is_ok() {
+pub(super) fn check_key_file(path: &Path, present: &str, config: &Path) -> Result<(), Failure> {
+    if path.parent() == config.parent() || keys::check(path, present).is_ok() {
         return Ok(());
     }
     let text = format!(
@@ -124,7 +124,7 @@ pub(super) fn config_mode(settings: &Settings) -> u32 {
 
 /// Decodes a file, so that comparisons ignore its encoding and line endings.
 fn normalize(bytes: &[u8]) -> Zeroizing<String> {
-    Zeroizing::new(encoding::decode(bytes, encoding::INVALID_CHAR))
+    Zeroizing::new(encoding::decode(bytes))
 }
 
 pub(super) fn file_failure(action: &str, path: &Path, error: &io::Error) -> Failure {

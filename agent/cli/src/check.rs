@@ -154,7 +154,7 @@ fn read_pipe(file: &Path) -> io::Result<Option<String>> {
     if bytes.len() as u64 > FILE_MAX {
         return Err(io::Error::other("standard input has more bytes than any configuration needs"));
     }
-    Ok(Some(encoding::decode(&bytes, encoding::INVALID_CHAR)))
+    Ok(Some(encoding::decode(&bytes)))
 }
 
 fn check_file(config: &Path, args: &CheckArgs) -> Result<Exit, Failure> {

@@ -201,9 +201,10 @@ fn read(path: &Path) -> Result<String, Failure> {
         ));
     }
     // Old files have comments in other code pages.
-    let text = encoding::decode(&bytes, char::REPLACEMENT_CHARACTER);
-    if text.contains('\0') {
-        return Err(Failure::new(Exit::Failed, format!("{name} is not plain text: save it as UTF-8")));
+    let (text, _) = encoding::decode_lossy(&bytes);
+    if text.contains(['\0', '\r']) {
+        let message = format!("{name} is not plain text: save it as UTF-8, with LF or CRLF line endings");
+        return Err(Failure::new(Exit::Failed, message));
     }
     Ok(encoding::replace_lookalikes(&text))
 }

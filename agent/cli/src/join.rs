@@ -80,10 +80,9 @@ fn read_token() -> io::Result<Zeroizing<String>> {
     loop {
         let start = bytes.len();
         let is_end = stdin.read_until(b'\n', &mut bytes)? == 0;
-        let line =
-            Zeroizing::new(encoding::decode(bytes.get(start..).unwrap_or_default(), encoding::INVALID_CHAR));
-        if is_end || line.contains(setup::END_WORDS) {
-            return Ok(Zeroizing::new(encoding::decode(&bytes, encoding::INVALID_CHAR)));
+        let mut words = bytes.get(start..).unwrap_or_default().windows(setup::END_WORDS.len());
+        if is_end || words.any(|words| words == setup::END_WORDS.as_bytes()) {
+            return Ok(Zeroizing::new(encoding::decode(&bytes)));
         }
     }
 }

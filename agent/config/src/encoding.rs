@@ -1,47 +1,31 @@
 //! Decodes text files, and detects look-alike characters. Windows editors add a byte order mark or write
 //! UTF-16, and text pasted from a web page or a word processor has typographic or invisible characters.
 
-/// The replacement for invalid bytes in a configuration. TOML cannot contain this character.
+use encoding_rs::UTF_8;
+use zeroize::Zeroizing;
+
+/// Marks where a file stops being valid. TOML cannot contain this character.
 pub const INVALID_CHAR: char = '\0';
 
-/// Decodes UTF-8 or UTF-16, and normalizes line endings to `\n`. Invalid bytes become `replacement`.
-pub fn decode(bytes: &[u8], replacement: char) -> String {
-    // Preallocate: a reallocation would leave copies of secrets behind.
-    let mut text = String::with_capacity(3 * bytes.len());
-    match bytes {
-        // Without a byte order mark, the first character decides: nearly every file starts with ASCII.
-        [0xff, 0xfe, ..] | [1..=0xff, 0, ..] => {
-            push_normalized(&mut text, utf16(bytes, u16::from_le_bytes, replacement))
-        }
-        [0xfe, 0xff, ..] | [0, 1..=0xff, ..] => {
-            push_normalized(&mut text, utf16(bytes, u16::from_be_bytes, replacement))
-        }
-        _ => push_normalized(
-            &mut text,
-            bytes.utf8_chunks().flat_map(|chunk| {
-                chunk.valid().chars().chain((!chunk.invalid().is_empty()).then_some(replacement))
-            }),
-        ),
+/// Decodes UTF-8, or the UTF-16 that a byte order mark announces, and turns CRLF into `\n`. If any bytes are invalid,
+/// the text has an [`INVALID_CHAR`], so that no parser accepts it.
+pub fn decode(bytes: &[u8]) -> String {
+    let (mut text, is_malformed) = decode_lossy(bytes);
+    if is_malformed && let Some(at) = text.find(char::REPLACEMENT_CHARACTER) {
+        text.remove(at);
+        text.insert(at, INVALID_CHAR);
     }
     text
 }
 
-fn utf16(bytes: &[u8], to_unit: fn([u8; 2]) -> u16, replacement: char) -> impl Iterator<Item = char> {
-    let units = bytes.as_chunks().0.iter().copied().map(to_unit);
-    char::decode_utf16(units).map(move |c| c.unwrap_or(replacement))
-}
-
-fn push_normalized(text: &mut String, chars: impl Iterator<Item = char>) {
-    const BYTE_ORDER_MARK: char = '\u{feff}';
-    let mut chars = chars.skip_while(|c| *c == BYTE_ORDER_MARK).peekable();
-    while let Some(c) = chars.next() {
-        match c {
-            '\r' if chars.peek() == Some(&'\n') => {}
-            // Classic Mac OS ends lines with a bare CR.
-            '\r' => text.push('\n'),
-            c => text.push(c),
-        }
-    }
+/// Like [`decode`], but invalid bytes become U+FFFD. Also returns whether there were any.
+pub fn decode_lossy(bytes: &[u8]) -> (String, bool) {
+    let mut decoder = UTF_8.new_decoder();
+    // Neither string ever grows, since that would leave copies of secrets behind.
+    let capacity = decoder.max_utf8_buffer_length(bytes.len()).unwrap_or_default();
+    let mut text = Zeroizing::new(String::with_capacity(capacity));
+    let (_, _, is_malformed) = decoder.decode_to_string(bytes, &mut text, true);
+    (Vec::from_iter(text.split("\r\n")).join("\n"), is_malformed)
 }
 
 /// Returns whether the line is a git merge conflict marker.
@@ -127,18 +111,16 @@ mod tests {
         for (how, bytes) in [
             ("UTF-8", text.as_bytes().to_vec()),
             ("Windows", windows.as_bytes().to_vec()),
-            ("Mac", text.replace('\n', "\r").into_bytes()),
             ("byte order mark", marked.as_bytes().to_vec()),
-            ("two of them", format!("\u{feff}{marked}").into_bytes()),
             ("PowerShell", utf16(u16::to_le_bytes, &marked)),
             ("UTF-16, big-endian", utf16(u16::to_be_bytes, &marked)),
-            ("UTF-16 without a mark", utf16(u16::to_le_bytes, text)),
-            ("the same, big-endian", utf16(u16::to_be_bytes, text)),
         ] {
-            assert_eq!(decode(&bytes, INVALID_CHAR), text, "{how}");
+            assert_eq!(decode(&bytes), text, "{how}");
         }
-        assert_eq!(decode(b"gr\xf6\xdfer", INVALID_CHAR), "gr\0\0er", "another code page");
-        assert_eq!(decode(b"", INVALID_CHAR), "");
+        assert_eq!(decode(b"gr\xf6\xdfer"), "gr\0\u{fffd}er", "another code page");
+        assert_eq!(decode("\u{fffd}".as_bytes()), "\u{fffd}", "`xbeat import` may write one into a comment");
+        assert!(decode(&utf16(u16::to_le_bytes, text)).contains(INVALID_CHAR), "UTF-16 without a mark");
+        assert_eq!(decode(b""), "");
     }
 
     #[test]

@@ -141,7 +141,7 @@ pub fn read(path: &Path) -> Result<Zeroizing<String>, KeyError> {
         return Err(KeyError::Owner { path: path.to_owned(), uid });
     }
     let bytes = read_bytes(file, metadata.len()).map_err(unreadable)?;
-    Ok(Zeroizing::new(encoding::decode(&bytes, encoding::INVALID_CHAR)))
+    Ok(Zeroizing::new(encoding::decode(&bytes)))
 }
 
 /// Reads into a preallocated buffer, because growing it would leave copies of secrets behind.

@@ -69,7 +69,7 @@ impl ExistingFile {
 }
 
 fn decode(bytes: &[u8]) -> Zeroizing<String> {
-    Zeroizing::new(encoding::decode(bytes, encoding::INVALID_CHAR))
+    Zeroizing::new(encoding::decode(bytes))
 }
 
 /// A file that must be written.
@@ -80,14 +80,15 @@ pub(super) struct Replacement<'a> {
 }
 
 impl<'a> Replacement<'a> {
-    /// Returns `None` if the file already has this text and mode.
+    /// Returns `None` if the file already has this mode, and reads as `decoded`, which is how `text` would.
     fn new(
         path: &Path,
         existing: Option<&ExistingFile>,
         text: &'a str,
+        decoded: &str,
         mode: u32,
     ) -> Result<Option<Self>, Failure> {
-        if existing.is_some_and(|file| file.mode == mode && file.text == decode(text.as_bytes())) {
+        if existing.is_some_and(|file| file.mode == mode && *file.text == decoded) {
             return Ok(None);
         }
         let path =
@@ -100,6 +101,8 @@ impl<'a> Replacement<'a> {
 pub(super) struct Change<'a> {
     pub(super) node: &'a Node,
     pub(super) request: &'a Request,
+    /// The new configuration, as the agent will read it from the file.
+    text: Zeroizing<String>,
     pub(super) config: Option<Replacement<'a>>,
     pub(super) keys: Option<Replacement<'a>>,
     pub(super) had_secrets: bool,
@@ -121,7 +124,8 @@ impl<'a> Change<'a> {
         }
         let machine = ThisMachine::read().map_err(|error| Failure::from_error(&error))?;
         let name = node.config.display().to_string();
-        let (new, warnings) = reader::parse_with_state(&machine, &name, &decode(request.config.as_bytes()))?;
+        let text = decode(request.config.as_bytes());
+        let (new, warnings) = reader::parse_with_state(&machine, &name, &text)?;
         let existing = ExistingFile::read(&node.config)?;
         let old =
             existing.as_ref().and_then(|file| reader::parse_with_state(&machine, &name, &file.text).ok());
@@ -133,7 +137,8 @@ impl<'a> Change<'a> {
         Ok(Self {
             node,
             request,
-            config: Replacement::new(&node.config, existing.as_ref(), &request.config, mode)?,
+            config: Replacement::new(&node.config, existing.as_ref(), &request.config, &text, mode)?,
+            text,
             keys: new_keys(node, request, &new.key_file)?,
             had_secrets: old.as_ref().map_or(existing.is_some(), passwords::may_contain_secrets),
             status,
@@ -200,7 +205,7 @@ impl<'a> Change<'a> {
 
     fn precheck(&self, allow_in_use: bool) -> Result<Precheck, Failure> {
         let Some(socket) = self.agent_socket() else { return Ok(Precheck::default()) };
-        let request = AgentRequest::Precheck { config: decode(self.request.config.as_bytes()).to_string() };
+        let request = AgentRequest::Precheck { config: self.text.to_string() };
         let Response::Precheck(precheck) = Agent::connect(&self.node.config, Some(socket))?.call(&request)?
         else {
             return Err(client::version_mismatch());
@@ -223,7 +228,7 @@ impl<'a> Change<'a> {
     fn check(&self, allow_missing: bool) -> Result<String, Failure> {
         let source = check::Source {
             name: self.node.config.display().to_string(),
-            text: decode(self.request.config.as_bytes()).to_string(),
+            text: self.text.to_string(),
             settings: self.new.clone(),
             warnings: self.warnings.clone(),
         };
@@ -249,13 +254,14 @@ impl Node {
 
 fn new_keys<'a>(node: &Node, request: &'a Request, path: &Path) -> Result<Option<Replacement<'a>>, Failure> {
     let Some(text) = &request.keys else { return Ok(None) };
-    keys::check(path, &decode(text.as_bytes())).map_err(|error| Failure::from_error(&error))?;
+    let decoded = decode(text.as_bytes());
+    keys::check(path, &decoded).map_err(|error| Failure::from_error(&error))?;
     let existing = ExistingFile::read(path)?;
     if let Some(file) = &existing {
-        bootstrap::check_key_file(path, file.text.as_bytes(), &node.config)?;
+        bootstrap::check_key_file(path, &file.text, &node.config)?;
     }
     let mode = existing.as_ref().map_or(KEY_MODE, |file| file.mode & KEY_MODE);
-    Replacement::new(path, existing.as_ref(), text, mode)
+    Replacement::new(path, existing.as_ref(), text, &decoded, mode)
 }
 
 /// Returns the permissions of the configuration. They never widen, and a group keeps access to secrets only if others never had it.

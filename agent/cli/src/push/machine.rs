@@ -71,7 +71,7 @@ impl Machine {
             can_roll_back: false,
         };
         let bytes = machine.read(config)?;
-        machine.text = bytes.map(|bytes| encoding::decode(&bytes, encoding::INVALID_CHAR));
+        machine.text = bytes.map(|bytes| encoding::decode(&bytes));
         machine.refresh_baseline()?;
         Ok(machine)
     }
@@ -126,7 +126,7 @@ impl Machine {
     /// Returns the text of the key file, if there is one.
     pub(super) fn keys(&mut self) -> Result<Option<Zeroizing<String>>, Failure> {
         let bytes = self.read(&self.key_file.clone())?;
-        Ok(bytes.map(|bytes| Zeroizing::new(encoding::decode(&bytes, encoding::INVALID_CHAR))))
+        Ok(bytes.map(|bytes| Zeroizing::new(encoding::decode(&bytes))))
     }
 
     /// Reads the configuration, and the key file that it names.
@@ -148,7 +148,7 @@ impl Machine {
 
     /// Returns an empty text if the file does not exist.
     fn read_text(&mut self, file: &str) -> Result<String, Failure> {
-        Ok(self.read(file)?.map_or_default(|bytes| encoding::decode(&bytes, encoding::INVALID_CHAR)))
+        Ok(self.read(file)?.map_or_default(|bytes| encoding::decode(&bytes)))
     }
 
     /// Returns the node's current state with the planned files, or `None` if no agent runs.
@@ -183,9 +183,7 @@ impl Machine {
             self.run(&format!("{} | {}", *print_command(&input), self.command("list")))?;
         let output = String::from_utf8_lossy(&text);
         let listing = serde_json::from_str(output.lines().last().unwrap_or_default());
-        Ok(listing.unwrap_or_else(|_| {
-            Err(format!("`xbeat config list` has failed with exit code {code}"))
-        }))
+        Ok(listing.unwrap_or_else(|_| Err(format!("`xbeat config list` has failed with exit code {code}"))))
     }
 
     /// Reloads the agent if its key file was edited, unless that would change its configuration too.

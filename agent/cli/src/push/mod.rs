@@ -168,7 +168,7 @@ fn report_previous_push(
 ) -> Result<(), Failure> {
     let new = format!("{file}.new");
     let Some(pushed) = here.read(&new)? else { return Ok(()) };
-    let pushed = encoding::decode(&pushed, encoding::INVALID_CHAR);
+    let pushed = encoding::decode(&pushed);
     if pushed == *text {
         return Ok(());
     }
@@ -204,8 +204,7 @@ fn are_up_to_date(
     let names: Vec<String> = others.iter().map(|other| other.name.clone()).collect();
     let is_loaded = |status: &Status| {
         let mut reached = status.nodes.iter().filter(|node| names.contains(&node.name));
-        status.process.modified_files.is_empty()
-            && reached.all(|node| node.differs.is_empty())
+        status.process.modified_files.is_empty() && reached.all(|node| node.differs.is_empty())
     };
     for other in others {
         let is_more_permissive = other.mode()? & !mode != 0;
@@ -322,4 +321,3 @@ fn plan(source: &mut Source, others: &mut [Machine]) -> Result<ChangePlan, Failu
     }
     Ok(plan)
 }
-

@@ -69,11 +69,7 @@ impl Rollout<'_> {
             }
             let Some(machine) = machines.get_mut(index) else { break };
             let is_local = machine.name == me;
-            if is_local
-                && machine
-                    .read(file)?
-                    .is_none_or(|bytes| encoding::decode(&bytes, encoding::INVALID_CHAR) != *text)
-            {
+            if is_local && machine.read(file)?.is_none_or(|bytes| encoding::decode(&bytes) != *text) {
                 return Err(machine.failure(&format!("{file} was changed during the push: push again")));
             }
             let loaded =

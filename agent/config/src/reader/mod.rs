@@ -101,7 +101,7 @@ pub fn read_file(path: &Path) -> io::Result<String> {
     }
     let mut bytes = Vec::new();
     file.take(FILE_MAX).read_to_end(&mut bytes)?;
-    Ok(encoding::decode(&bytes, encoding::INVALID_CHAR))
+    Ok(encoding::decode(&bytes))
 }
 
 /// Parses a configuration without inspecting the machine. `name` is the file name, for messages and relative

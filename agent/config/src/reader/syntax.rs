@@ -59,6 +59,10 @@ fn cause(text: &str, error: usize) -> Option<Cause> {
         let at = start + at;
         Some(Cause { at: at..at + length, message, help: help.to_owned() })
     };
+    if let Some(at) = line.trim_end_matches('\r').find('\r') {
+        let message = "a carriage return alone does not end a line".to_owned();
+        return found(at, 1, message, "save the file with LF or CRLF line endings");
+    }
     if line.trim_start().starts_with("```") {
         let message = "a Markdown code fence is not part of the file".to_owned();
         return found(0, line.len(), message, "remove the line");

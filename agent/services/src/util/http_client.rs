@@ -38,5 +38,5 @@ pub struct PemError {
 pub(crate) fn read_pem(path: &Path) -> Result<String, PemError> {
     let bytes = files::read(path, PEM_MAX).map_err(|source| PemError { path: path.to_owned(), source })?;
     // A byte order mark would make the parser skip the first certificate.
-    Ok(encoding::decode(&bytes, encoding::INVALID_CHAR))
+    Ok(encoding::decode(&bytes))
 }

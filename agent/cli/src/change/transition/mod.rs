@@ -10,12 +10,12 @@ use std::path::Path;
 use agent_api::status::Status;
 use agent_config::keys::{self, Keys};
 use agent_config::machine::{Interface, ThisMachine};
+use agent_config::reader;
 use agent_config::settings::Settings;
 use agent_config::shell::shell_word;
-use agent_config::{encoding, reader};
 use serde::Deserialize;
 use toml::de::DeTable;
-use zeroize::{ZeroizeOnDrop, Zeroizing};
+use zeroize::ZeroizeOnDrop;
 
 use self::plan::Participant;
 pub(crate) use self::plan::{ChangePlan, GroupPlan, Role, Roles};
@@ -48,12 +48,11 @@ pub(crate) struct Files {
 
 impl Files {
     fn settings(&self, node: &str) -> Option<Settings> {
-        parse_for(node, CONFIG, &normalize(&self.config))
+        parse_for(node, CONFIG, &self.config)
     }
 
     fn parse_keys(&self) -> Result<Keys, Failure> {
-        keys::parse(Path::new("keys.toml"), &normalize(&self.keys))
-            .map_err(|error| Failure::from_error(&error))
+        keys::parse(Path::new("keys.toml"), &self.keys).map_err(|error| Failure::from_error(&error))
     }
 
     /// Returns the keys, if the agent with this status has loaded them.
@@ -74,10 +73,6 @@ pub(crate) fn parse_for(node: &str, file: &str, text: &str) -> Option<Settings> 
     let machine = ThisMachine { host_name: node.to_owned(), interfaces, ..ThisMachine::default() };
     let parsed = reader::parse(file, text, node).or_else(|_| reader::parse_on(&machine, file, text));
     parsed.ok().map(|(settings, _)| settings)
-}
-
-fn normalize(text: &str) -> Zeroizing<String> {
-    Zeroizing::new(encoding::decode(text.as_bytes(), encoding::INVALID_CHAR))
 }
 
 /// Returns whether a reload would change the agent's configuration.
@@ -117,7 +112,7 @@ fn running_settings(node: &Transition, all: &[Transition]) -> Option<Settings> {
     };
     let text =
         node.running_text().or_else(|| all.iter().filter(is_identical).find_map(Transition::running_text))?;
-    parse_for(&status.node, CONFIG, &for_node(&normalize(text), &status.node))
+    parse_for(&status.node, CONFIG, &for_node(text, &status.node))
 }
 
 /// Returns the file for the node `name`. The files differ only in `cluster.node`, if that is set.
@@ -149,7 +144,7 @@ fn member(node: &Transition) -> Result<Member<'_>, Failure> {
     })?;
     Ok(Member {
         status,
-        old_settings: node.running_text().and_then(|text| parse_for(&status.node, CONFIG, &normalize(text))),
+        old_settings: node.running_text().and_then(|text| parse_for(&status.node, CONFIG, text)),
         old_keys: old.loaded_keys(status),
         new_settings,
         new_keys: new.parse_keys()?,
