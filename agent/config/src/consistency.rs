@@ -4,19 +4,28 @@
 //! Nodes of adjacent releases compare their hashes too, so the hashed text must stay exactly as the previous
 //! release writes it. A new setting appears in the text only if it differs from its default; that
 //! release rejects a file with such a setting anyway.
+//!
+//! Every pattern here names all fields of its type, without `..`. So a new field does not compile until it is either
+//! hashed, or bound to `_` with the reason why it may differ. Services and probes are serialized as a whole.
+
+#![deny(unused_variables)]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 
 use agent_common::ConfigItem;
 use agent_common::wire::{group_hash, text_hash};
-use agent_core::config::{CommonSection, Policy, SharedItem, SharedSubject, TieBreak, Timing};
+use agent_core::config::{CommonSection, Policy, Quorum, SharedItem, SharedSubject, TieBreak, Timing};
 use agent_core::{AddressRef, Differences};
 use serde::Serialize;
 
+use crate::bgp::BgpSettings;
 use crate::comparison::{Comparison, DatabaseComparison};
-use crate::services::{OnNodes, ServiceSettings, ServiceTimes};
-use crate::settings::{Cast, GroupSettings, LinkSettings, Medium, NetworkLink, Settings};
+use crate::services::{CheckSettings, EtcdSettings, GroupServices, OnNodes, ServiceSettings, ServiceTimes};
+use crate::settings::{
+    AddressSettings, Cast, GroupSettings, LinkSettings, Medium, NetworkLink, NodeSettings, PingSettings,
+    SerialLink, Settings,
+};
 
 /// Returns the hash of each part.
 pub fn items(settings: &Settings) -> Vec<SharedItem> {
@@ -70,57 +79,105 @@ const fn title(part: CommonSection) -> &'static str {
 }
 
 fn text(part: CommonSection, settings: &Settings) -> String {
+    let Settings {
+        timing,
+        reachtime,
+        quorum,
+        etcd,
+        watchdog_fences,
+        nodes,
+        links,
+        pings,
+        // Each group has a text of its own, which covers what matters of `[bgp]`.
+        groups: _,
+        bgp: _,
+        // Nodes of different clusters reject each other's heartbeats.
+        cluster: _,
+        cluster_id: _,
+        // These describe one node, or what it does by itself.
+        me: _,
+        found_interfaces: _,
+        tie_break_ping: _,
+        autojoin: _,
+        key_file: _,
+        control_socket: _,
+        access: _,
+        metrics_listen: _,
+        watchdog: _,
+        log: _,
+        runtime: _,
+        hooks: _,
+        programs: _,
+        notifications: _,
+        fences: _,
+    } = settings;
     match part {
         CommonSection::Timing => {
-            let Timing { keepalive, deadtime, warntime, initdead, max_deadtime } = settings.timing;
+            let Timing { keepalive, deadtime, warntime, initdead, max_deadtime } = timing;
             let backoff = max_deadtime.map_or_default(|longest| format!(" {longest:?}"));
             format!(
-                "Timing {{ keepalive: {keepalive:?}, deadtime: {deadtime:?}, warntime: {warntime:?}, initdead: {initdead:?} }} {:?}{backoff}",
-                settings.reachtime
+                "Timing {{ keepalive: {keepalive:?}, deadtime: {deadtime:?}, warntime: {warntime:?}, initdead: {initdead:?} }} {reachtime:?}{backoff}"
             )
         }
-        CommonSection::Quorum => {
-            let policy = match settings.quorum.policy {
-                Policy::Majority => "majority",
-                Policy::TwoNode(TieBreak::Fence) => "fence",
-                Policy::TwoNode(TieBreak::Etcd) => "etcd",
-                Policy::TwoNode(TieBreak::Ping) => "ping",
-                Policy::TwoNode(TieBreak::Always) => "always",
-            };
-            let key = settings.etcd.as_ref().map_or("", |register| &register.key);
-            format!("{policy}{key}")
-        }
-        CommonSection::Watchdog => format!("{:?}", settings.watchdog_fences),
-        CommonSection::Nodes => {
-            let listed = settings.nodes.iter().filter(|node| !node.joined);
-            listed.map(|node| format!("{} {};", node.name, node.witness)).collect()
-        }
-        CommonSection::Links => {
-            settings.links.iter().map(|link| link_text(link, settings)).collect::<Vec<_>>().join(";")
-        }
+        CommonSection::Quorum => quorum_text(quorum, etcd.as_ref()),
+        CommonSection::Watchdog => format!("{watchdog_fences:?}"),
+        CommonSection::Nodes => nodes.iter().filter_map(node_text).collect(),
+        CommonSection::Links => Vec::from_iter(links.iter().map(|link| link_text(link, settings))).join(";"),
         CommonSection::Pings => {
-            let mut pings: Vec<String> = settings
-                .pings
-                .iter()
-                .map(|ping| {
-                    let targets = ping.targets.iter().map(|target| format!(" {target}"));
-                    ping.name.clone() + &targets.collect::<String>()
-                })
-                .collect();
+            let mut pings = Vec::from_iter(pings.iter().map(ping_text));
             pings.sort_unstable();
             pings.join(";")
         }
     }
 }
 
-/// Leaves the interface out, because each node has its own.
-fn link_text(link: &LinkSettings, settings: &Settings) -> String {
-    match &link.medium {
-        Medium::Network(NetworkLink { port, cast: Cast::Unicast { addresses }, .. }) => {
-            format!("{port} {}", per_node_text(addresses, settings))
+fn quorum_text(quorum: &Quorum, etcd: Option<&EtcdSettings>) -> String {
+    // The other fields come from the state directory.
+    let Quorum { policy, until_third: _, membership: _ } = quorum;
+    let policy = match policy {
+        Policy::Majority => "majority",
+        Policy::TwoNode(TieBreak::Fence) => "fence",
+        Policy::TwoNode(TieBreak::Etcd) => "etcd",
+        Policy::TwoNode(TieBreak::Ping) => "ping",
+        Policy::TwoNode(TieBreak::Always) => "always",
+    };
+    let key = etcd.map_or("", |etcd| {
+        // Each node may reach etcd in its own way.
+        let EtcdSettings {
+            key,
+            node: _,
+            endpoints: _,
+            ca: _,
+            cert: _,
+            cert_key: _,
+            user: _,
+            password_file: _,
+        } = etcd;
+        key
+    });
+    format!("{policy}{key}")
+}
+
+fn node_text(NodeSettings { name, witness, joined }: &NodeSettings) -> Option<String> {
+    (!joined).then(|| format!("{name} {witness};"))
+}
+
+/// Leaves the timing out, because each node pings by itself.
+fn ping_text(PingSettings { name, targets, interval: _, deadtime: _ }: &PingSettings) -> String {
+    name.clone() + &String::from_iter(targets.iter().map(|target| format!(" {target}")))
+}
+
+/// Leaves out how this node sends and receives, such as its interface. Files that differ in a group address or a
+/// baud rate show as a dead link.
+fn link_text(LinkSettings { medium, id: _, keepalive: _ }: &LinkSettings, settings: &Settings) -> String {
+    match medium {
+        Medium::Network(NetworkLink { port, cast, interface: _, xdp: _ }) => match cast {
+            Cast::Unicast { addresses } => format!("{port} {}", per_node_text(addresses, settings)),
+            Cast::Broadcast | Cast::Multicast { group: _, ttl: _ } => format!("{port} {}", cast.label()),
+        },
+        Medium::Serial(SerialLink { devices, baud: _, rtscts: _, hopfudge: _ }) => {
+            per_node_text(devices, settings)
         }
-        Medium::Network(NetworkLink { port, cast, .. }) => format!("{port} {}", cast.label()),
-        Medium::Serial(line) => per_node_text(&line.devices, settings),
     }
 }
 
@@ -131,52 +188,94 @@ fn per_node_text(by_id: &[impl Debug], settings: &Settings) -> String {
 }
 
 fn group_text(group: &GroupSettings, settings: &Settings) -> String {
-    let eligible = group.prefer.iter().map(|node| format!("{} ", settings.node_name(*node)));
-    // Timeouts may differ: each node applies its own.
-    let services = group.services.services.iter().map(|service| {
-        let without_times = ServiceSettings { times: ServiceTimes::default(), ..service.clone() };
-        json(&without_times) + &only_on(service.nodes, settings)
-    });
-    let checks = group.services.checks.iter();
-    let checks = checks.map(|check| json(&(check.mode, &check.probe)) + &only_on(check.nodes, settings));
-    let sources = group.addresses.iter().filter(|address| address.source);
-    let sources = sources.map(|address| format!("source {}", address.address));
+    let GroupSettings {
+        prefer,
+        auto_failback,
+        failback_delay,
+        addresses,
+        // Each node counts its own restarts.
+        services: GroupServices { services, checks, restarts: _ },
+        end_connections,
+        drain,
+        probe_port,
+        comparison,
+        // The title of the text.
+        name: _,
+        // Neither is a key.
+        undecided: _,
+        removed: _,
+        // These concern only what a node observes by itself.
+        alert_missing_clients: _,
+        client_interfaces: _,
+        gateway_probe: _,
+    } = group;
+    let eligible = prefer.iter().map(|node| format!("{} ", settings.node_name(*node)));
+    let sources = addresses.iter().filter_map(source_text);
     // The items of a repeated address are equal, so they do not show how often it is listed.
-    let repeats = group.addresses.iter().enumerate().filter(|(position, _)| group.is_repeat(*position));
+    let repeats = addresses.iter().enumerate().filter(|(position, _)| group.is_repeat(*position));
     let repeats = repeats.map(|(_, address)| format!("repeat {}", address.address));
-    let keeps = (!group.end_connections).then(|| "keeps connections".to_owned());
-    let probe = group.probe_port.map(|port| format!("probe port {port}"));
-    let weights = group.services.checks.iter().enumerate().filter(|(_, check)| !check.weight.is_default());
+    let weights = checks.iter().enumerate().filter(|(_, check)| !check.weight.is_default());
     let weights = weights.map(|(index, check)| format!("weight {index} {}", check.weight.0));
-    let delay = group.failback_delay.as_micros();
-    let delay = (delay != 0).then(|| format!("failback delay {delay}"));
+    let delay = failback_delay.as_micros();
     let services: String = services
-        .chain(checks)
+        .iter()
+        .map(|service| service_text(service, settings))
+        .chain(checks.iter().map(|check| check_text(check, settings)))
         .chain(sources)
-        .chain(keeps)
+        .chain((!end_connections).then(|| "keeps connections".to_owned()))
         .chain(routes_text(group, settings))
-        .chain(probe)
+        .chain(probe_port.map(|port| format!("probe port {port}")))
         .chain(repeats)
         .chain(weights)
-        .chain(delay)
-        .chain(group.drain.map(|drain| format!("drain {}", drain.as_micros())))
-        .chain(comparison_text(group))
+        .chain((delay != 0).then(|| format!("failback delay {delay}")))
+        .chain(drain.map(|drain| format!("drain {}", drain.as_micros())))
+        .chain(comparison_text(comparison, &group.services))
         .collect();
-    format!("{}{}{services}", eligible.collect::<String>(), group.auto_failback)
+    format!("{}{auto_failback}{services}", eligible.collect::<String>())
 }
 
-fn comparison_text(group: &GroupSettings) -> Option<String> {
-    let Comparison { paths, database } = &group.comparison;
-    let by_default = group.services.has_replicated_database().then(DatabaseComparison::default);
+fn service_text(service: &ServiceSettings, settings: &Settings) -> String {
+    // Timeouts may differ: each node applies its own.
+    let ServiceSettings { name, kind, exclusive, nodes, times: _ } = service.clone();
+    json(&ServiceSettings { name, kind, exclusive, nodes, times: ServiceTimes::default() })
+        + &only_on(nodes, settings)
+}
+
+fn check_text(check: &CheckSettings, settings: &Settings) -> String {
+    // The weight has its own place in the group's text. The rest may differ: each node runs its own checks.
+    let CheckSettings { mode, probe, nodes, weight: _, name: _, interval: _, timeout: _, thresholds: _ } =
+        check;
+    json(&(mode, probe)) + &only_on(*nodes, settings)
+}
+
+fn source_text(vip: &AddressSettings) -> Option<String> {
+    // See `routes_text` for `routed`. Each node places the address in its own way.
+    let AddressSettings { address, source, routed: _, prefix: _, interface: _ } = vip;
+    source.then(|| format!("source {address}"))
+}
+
+fn comparison_text(Comparison { paths, database }: &Comparison, services: &GroupServices) -> Option<String> {
+    let by_default = services.has_replicated_database().then(DatabaseComparison::default);
     (!paths.is_empty() || *database != by_default).then(|| format!("compare {}", json(&(paths, database))))
 }
 
 /// Lists the routed addresses, with the settings on which one node's routes depend to beat another's.
 fn routes_text(group: &GroupSettings, settings: &Settings) -> Option<String> {
-    let bgp = settings.bgp.as_ref().filter(|_| group.is_routed())?;
+    let BgpSettings {
+        hold_time,
+        prepend,
+        // Each node has its own sessions.
+        asn: _,
+        router_id: _,
+        routers: _,
+        bid_time: _,
+        grace: _,
+        communities: _,
+        large_communities: _,
+    } = settings.bgp.as_ref().filter(|_| group.is_routed())?;
     let routed = group.addresses.iter().filter(|vip| vip.routed);
     let addresses: BTreeSet<String> = routed.map(|vip| format!(" {}", vip.address)).collect();
-    Some(format!("routed {} {}{}", bgp.hold_time.as_secs(), bgp.prepend, String::from_iter(addresses)))
+    Some(format!("routed {} {prepend}{}", hold_time.as_secs(), String::from_iter(addresses)))
 }
 
 fn only_on(nodes: OnNodes, settings: &Settings) -> String {
@@ -210,10 +309,6 @@ pub fn differing_parts(differences: Differences, settings: &Settings) -> Vec<Str
     let common = CommonSection::ALL.iter().filter(|part| differences.has(**part));
     parts.extend(common.map(|part| title(*part).to_owned()));
     parts
-}
-
-pub fn mismatch_text(node: &str, parts: &[String]) -> String {
-    format!("the configuration of {node} differs from this node's: {}", parts.join(", "))
 }
 
 #[cfg(test)]

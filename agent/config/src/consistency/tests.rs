@@ -1,5 +1,5 @@
-//! Tests that the hashed text stays compatible with other releases. The `.txt` files in this directory have it as the first release
-//! (commit cf490c1) wrote it: part, hash and text.
+//! Tests that the hashed text stays that of the previous release. The `.txt` files in this directory have part, hash
+//! and text.
 
 use std::fmt::Write as _;
 
@@ -18,7 +18,7 @@ fn hashed_text(file: &str) -> String {
 }
 
 #[test]
-fn hashes_match_those_of_the_first_release() {
+fn hashes_match_those_of_the_previous_release() {
     for (file, expected) in [
         (include_str!("full.toml"), include_str!("full.txt")),
         (include_str!("pair.toml"), include_str!("pair.txt")),
@@ -29,6 +29,13 @@ fn hashes_match_those_of_the_first_release() {
         }
         assert_eq!(actual.lines().count(), expected.lines().count(), "{REMEDY}");
     }
+}
+
+#[test]
+fn no_pattern_lets_a_new_field_escape() {
+    let code = include_str!("../consistency.rs").lines().filter(|line| !line.trim_start().starts_with("//"));
+    let open: Vec<&str> = code.filter(|line| line.replace("..=", "").contains("..")).collect();
+    assert!(open.is_empty(), "name every field: {open:?}");
 }
 
 #[test]
@@ -66,7 +73,7 @@ fn a_failback_delay_is_hashed_only_if_it_is_set() {
     assert_ne!(with("failback_delay = \"15s\"\n"), with(""));
 }
 
-const REMEDY: &str = "nodes of an earlier release would report that the files differ: leave a new setting out while it has its default";
+const REMEDY: &str = "nodes of the previous release would report that the files differ: leave a new setting out while it has its default";
 
 #[test]
 fn quorum_policy_names_are_stable() {
