@@ -1,7 +1,7 @@
 ---
 namespace: xbeat
 name: cluster
-version: 0.6.0
+version: 0.7.0
 readme: README.md
 authors: [The xbeat authors]
 description: Installs xbeat, and changes a running high-availability cluster without downtime
