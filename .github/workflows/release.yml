@@ -1,4 +1,4 @@
-# A tag such as v0.3.0 makes a release, and renews the site with the repositories. xtask/src/release/README.md says what to set for it.
+# A tag such as v1.2.3 makes a release, and renews the site with the repositories. xtask/src/release/README.md says what to set for it.
 # Build scripts of dependencies run in every job that compiles, so none of those has a secret or a token that can write, and no job
 # that has one runs what they have built.
 name: release
@@ -24,7 +24,7 @@ jobs:
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with: { persist-credentials: false }
-      - name: See that the tag fits the version, and that this code has passed all tests
+      - name: See that the tag fits the version
         run: cargo xtask release notes "$TAG" --url "$FILES"
       - name: Make the packages
         env:

@@ -172,15 +172,6 @@ fn build_objects(workspace: &Workspace, programs: &[Program]) -> Result<Vec<Buil
     Ok(built)
 }
 
-/// Builds the eBPF object of an old release that does not have it checked in.
-pub(crate) fn build_for_release(workspace: &Workspace, release: &Workspace) -> Result<PathBuf> {
-    let toolchain = Toolchain::ensure(workspace)?;
-    let built = compile(release, &toolchain, &[PRODUCT])?.join(PRODUCT.binary);
-    let object = built.with_extension("o");
-    write(&object, &stripped(&toolchain, &built)?)?;
-    Ok(object)
-}
-
 /// Compiles the programs and returns the output directory.
 fn compile(workspace: &Workspace, toolchain: &Toolchain, programs: &[Program]) -> Result<PathBuf> {
     let mut command = ebpf_cargo(workspace, toolchain, "build");

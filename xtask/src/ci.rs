@@ -40,7 +40,7 @@ pub(crate) fn run(workspace: &Workspace) -> Result<()> {
     bench::guard(workspace)?;
     phases.end("bench guard");
 
-    let report = prepared.run(workspace, None, &mut phases)?;
+    let report = prepared.run(workspace, &mut phases)?;
     let verdict = report.verdict(workspace, Strictness::NoUnlistedSkips);
     report.print(&phases);
     verdict

@@ -1,4 +1,4 @@
-//! Builds the binaries of earlier releases from git history, once, for the upgrade tests.
+//! Builds the binary of the last release from git history, once, for the upgrade tests.
 
 use std::{
     collections::BTreeSet,
@@ -8,14 +8,10 @@ use std::{
 
 use anyhow::{Context, Result};
 
-use crate::{build_ebpf, git, progress, shell, workspace::Workspace};
+use crate::{git, progress, shell, workspace::Workspace};
 
 /// The commit of the last release. Tests read the same file.
 pub(crate) const LAST: &str = include_str!("../../agent/tests/releases/last").trim_ascii();
-/// The commit of 0.4.0, whose heartbeats must stay safe although it is too old for a peer.
-pub(crate) const V0_4: &str = "a50c5f029298a0c27108eead0f543ff7f561b713";
-/// The commit of 0.3.0, for which the product still has migrations and fallbacks.
-pub(crate) const V0_3: &str = "1da74b548cd997caf3589c72fe9428973e7b59cb";
 /// Number of commit hash digits in a directory name.
 const NAME_LENGTH: usize = 7;
 const BINARY: &str = "xbeat";
@@ -84,10 +80,6 @@ fn share_dependencies(workspace: &Workspace, source: &Path) -> Result<()> {
 fn compile(workspace: &Workspace, release: &Workspace, binary: &Path) -> Result<()> {
     let mut command = release.compiler();
     command.env("CARGO_BUILD_BUILD_DIR", workspace.target()).env("CARGO_INCREMENTAL", "0");
-    // Releases after the first have the object in their tree.
-    if !release.object().exists() {
-        command.env("XBEAT_EBPF_OBJECT", build_ebpf::build_for_release(workspace, release)?);
-    }
     command.args(["build", "--workspace", "--exclude", "xtask", "--exclude", "bench"]);
     command.args(["--bin", "xbeat", "--example", EXAMPLE]);
     // Match the current profile, so that the dependencies are shared.

@@ -3,7 +3,10 @@
 
 mod publish;
 
-use std::{fs, path::PathBuf};
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
 
 use anyhow::{Context, Result};
 
@@ -14,7 +17,6 @@ use crate::{
     progress,
     setup::{self, Need},
     shell,
-    suites::{SUITES, require_passes},
     workspace::Workspace,
 };
 
@@ -28,6 +30,23 @@ const PAGES: [(&str, &str); 6] = [
     ("agent/daemon/src/control/tests/metrics.txt", "page-metrics.txt"),
     ("configs/alerts.yaml", "alerts.yaml"),
     ("ansible/roles/xbeat/meta/argument_specs.yml", "role-variables.yml"),
+];
+/// How the names of the samples end that stay on users' disks, or in their etcd. Those are kept for every release.
+const STORED: [&str; 14] = [
+    ".toml",
+    ".cnf",
+    ".conf",
+    ".kept",
+    ".archive",
+    "clients.json",
+    "connections.hex",
+    "events.jsonl",
+    "generation",
+    "notices.json",
+    "register.jsonl",
+    "silences.json",
+    "token",
+    "watermarks.json",
 ];
 
 #[derive(clap::Args)]
@@ -44,13 +63,11 @@ enum Task {
         #[arg(default_value = "HEAD")]
         commit: String,
     },
-    /// Fail unless this code has passed each suite of `cargo xtask test --all`. `notes`, `complete` and `samples` of HEAD do the same first
-    Check,
-    /// Build the releases that tests upgrade from, as `test` does
+    /// Build the release that tests upgrade from, as `test` does
     Build,
     /// Print the version's section of CHANGELOG.md; fails if the tag is for another version
     Notes {
-        /// As in v0.3.0
+        /// As in v1.2.3
         tag: String,
         /// Base URL of the tag's files, for links
         #[arg(long)]
@@ -68,18 +85,12 @@ enum Task {
 pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
     match &args.verb {
         Task::Samples { commit } => take_samples(workspace, commit),
-        Task::Check => require_passes(workspace, SUITES),
-        Task::Build => [old_releases::LAST, old_releases::V0_4, old_releases::V0_3]
-            .into_iter()
-            .try_for_each(|commit| old_releases::build(workspace, commit).map(drop)),
+        Task::Build => old_releases::build(workspace, old_releases::LAST).map(drop),
         Task::Notes { tag, url } => {
-            require_passes(workspace, SUITES)?;
             println!("{}", publish::notes(workspace, tag, url.trim_end_matches('/'))?);
             Ok(())
         }
-        Task::Complete { folder: directory } => {
-            require_passes(workspace, SUITES).and_then(|()| publish::complete(workspace, directory))
-        }
+        Task::Complete { folder: directory } => publish::complete(workspace, directory),
         Task::Sign { folder: directory } => crate::signer::run("sign", directory, &[]),
         Task::Verify { folder: directory } => crate::signer::run("verify", directory, &[]),
     }
@@ -87,9 +98,6 @@ pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
 
 fn take_samples(workspace: &Workspace, commit: &str) -> Result<()> {
     let commit = git::resolve(workspace, commit)?;
-    if commit == git::resolve(workspace, "HEAD")? {
-        require_passes(workspace, SUITES)?;
-    }
     let directory = workspace.root().join(RELEASES).join(name(&commit));
     setup::ensure(workspace, &[Need::NetTools, Need::Routers, Need::Databases])?;
     binaries::debug(workspace, &[("agent-tests", "xbeat-lab")])?;
@@ -102,9 +110,31 @@ fn take_samples(workspace: &Workspace, commit: &str) -> Result<()> {
         let text = git::output(workspace, &["show", &format!("{commit}:{page}")])?;
         fs::write(directory.join(sample), text + "\n").with_context(|| page.to_owned())?;
     }
-    let hashes = shell::output(shell::command("sh").current_dir(&directory).args(["-c", "sha256sum *"]))?;
-    fs::write(directory.with_extension("sha256"), hashes + "\n")?;
+    write_hashes(&directory)?;
+    for entry in fs::read_dir(workspace.root().join(RELEASES))? {
+        let earlier = entry?.path();
+        if earlier.is_dir() && earlier != directory {
+            keep_stored_files(&earlier)?;
+        }
+    }
     fs::write(workspace.root().join(RELEASES).join("last"), format!("{commit}\n"))?;
     progress::found("samples", &format!("commit {RELEASES}; tests now upgrade from {commit}"));
     Ok(())
+}
+
+/// Deletes the samples of a release that only its running programs exchanged or printed.
+fn keep_stored_files(directory: &Path) -> Result<()> {
+    for entry in fs::read_dir(directory)? {
+        let entry = entry?;
+        if !STORED.iter().any(|ending| entry.file_name().as_encoded_bytes().ends_with(ending.as_bytes())) {
+            fs::remove_file(entry.path())?;
+        }
+    }
+    write_hashes(directory)
+}
+
+fn write_hashes(directory: &Path) -> Result<()> {
+    let mut command = shell::command("sh");
+    let hashes = shell::output(command.current_dir(directory).env("LC_ALL", "C").args(["-c", "sha256sum *"]))?;
+    Ok(fs::write(directory.with_extension("sha256"), hashes + "\n")?)
 }

@@ -103,9 +103,9 @@ pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
         }
     }
     if arch == Arch::HOST && parts.contains(&Part::Nics) {
-        found.extend(["--old-release".into(), old_releases::build(workspace, old_releases::LAST)?.into()]);
+        found.extend(["--old-release".into(), stripped_last_release(workspace)?.into()]);
     }
-    build_ebpf::update_all(workspace)?;
+    build_ebpf::require_current(workspace)?;
     // The machines take all objects from one directory.
     build_ebpf::copy_all(workspace, workspace.target())?;
     let with_tests = parts.contains(&Part::Ebpf) || parts.contains(&Part::Drain);
@@ -124,4 +124,12 @@ pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
     }
     command.args(args.keep.then_some("--keep")).args(args.json.then_some("--json"));
     shell::exec(&mut command)
+}
+
+/// Returns the last release without its symbols, so that it fits into a VM's memory.
+fn stripped_last_release(workspace: &Workspace) -> Result<PathBuf> {
+    let (release, stripped) =
+        (old_releases::build(workspace, old_releases::LAST)?, workspace.machines().join("xbeat-old"));
+    shell::output(shell::command("strip").arg("-o").arg(&stripped).arg(release))?;
+    Ok(stripped)
 }

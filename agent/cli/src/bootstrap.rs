@@ -70,8 +70,8 @@ pub(super) fn write(
     let mut missing = Vec::new();
     for (path, wanted, mode) in files {
         let name = path.display();
-        match files::read(path, FILE_MAX) {
-            Ok(present) if normalize(&present) == normalize(wanted.as_bytes()) => continue,
+        match files::read(path, FILE_MAX).map(|bytes| normalize(&Zeroizing::new(bytes))) {
+            Ok(present) if present == normalize(wanted.as_bytes()) => continue,
             Ok(present) => {
                 if path == settings.key_file {
                     check_key_file(path, &present, config_path)?;

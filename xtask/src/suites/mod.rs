@@ -1,30 +1,21 @@
 //! Defines test suites. Every test belongs to exactly one suite, which determines when it runs, its
 //! prerequisites, and what may run concurrently.
 
-mod inputs;
-mod passes;
 mod shards;
 mod table;
 
 use anyhow::{Context as _, Result};
 
-pub(crate) use self::{
-    inputs::Tree,
-    passes::{Pass, Passes, require_passes},
-    shards::Shard,
-    table::SUITES,
-};
+pub(crate) use self::{shards::Shard, table::SUITES};
 use crate::setup::Need;
 
 /// The source file that defines the suites.
 pub(crate) const TABLE: &str = "xtask/src/suites/table.rs";
-/// The record of their passes.
-pub(crate) const PASSES: &str = "tests/passed-suites.txt";
 /// Stands for the binary `agent-tests::integration` in the path of a test.
 pub(crate) const INTEGRATION: &str = "integration";
 pub(crate) const INTEGRATION_PACKAGE: &str = "agent-tests";
 
-/// The first command that runs a suite. Each tier includes those before it.
+/// The first command that runs a suite. Each tier but the long one includes those before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Tier {
     /// `cargo xtask test`.
@@ -78,8 +69,8 @@ pub(crate) enum Prerequisite {
     Agent,
     /// A Debian package of that binary.
     Package,
-    /// The binary of the release with this commit, from the history.
-    Release(&'static str),
+    /// The binary of the last release, from the history.
+    LastRelease,
     /// What `cargo xtask dist` makes.
     Dist,
 }
@@ -92,6 +83,15 @@ impl Tier {
             Self::All => "all",
             Self::Long => "long",
         }
+    }
+
+    /// Returns whether the tier's command runs a suite.
+    pub(crate) fn runs(self, suite: &Suite) -> bool {
+        if self == Self::Long { suite.tier == self } else { suite.tier <= self }
+    }
+
+    fn estimated_minutes(self) -> u32 {
+        SUITES.iter().filter(|suite| self.runs(suite)).map(|suite| suite.seconds).sum::<u32>().div_ceil(60)
     }
 
     /// Returns the tier's time budget on two cores, in minutes. The tiers that resume have none.
@@ -147,16 +147,13 @@ pub(crate) fn names(suites: &[&Suite]) -> String {
 }
 
 /// Prints the table for `cargo xtask test --list`.
-pub(crate) fn print_table(passes: &Passes, tree: &Tree) {
-    println!("{:<22} {:<8} {:>7}  {:<10}  tests", "suite", "tier", "minutes", "passed on");
-    for suite @ Suite { name, tier, seconds, about, .. } in SUITES {
-        let passed = match passes.last(suite) {
-            Some(_) if passes.is_current(suite, tree) => "this code",
-            Some(_) => "other code",
-            None => "-",
-        };
-        println!("{name:<22} {:<8} {:>7.1}  {passed:<10}  {about}", tier.name(), f64::from(*seconds) / 60.0);
+pub(crate) fn print_table() {
+    println!("{:<22} {:<8} {:>7}  tests", "suite", "tier", "minutes");
+    for Suite { name, tier, seconds, about, .. } in SUITES {
+        println!("{name:<22} {:<8} {:>7.1}  {about}", tier.name(), f64::from(*seconds) / 60.0);
     }
+    let [all, long] = [Tier::All, Tier::Long].map(Tier::estimated_minutes);
+    println!("\nOn two cores and without the builds, --all takes about {all} minutes, and --long {long}.");
 }
 
 #[cfg(test)]
@@ -165,7 +162,7 @@ mod tests {
 
     use super::*;
 
-    pub(super) const fn suite(name: &'static str, modules: &'static [&'static str]) -> Suite {
+    const fn suite(name: &'static str, modules: &'static [&'static str]) -> Suite {
         Suite {
             name,
             about: "",

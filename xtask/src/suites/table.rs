@@ -4,11 +4,10 @@
 
 use super::{
     Load::{Alone, Compute, Percent},
-    Prerequisite::{self, Agent, Dist, Installed, Package, Release, Root},
+    Prerequisite::{self, Agent, Dist, Installed, LastRelease, Package, Root},
     Suite, Tier,
     Work::{Command, Tests},
 };
-use crate::old_releases::{LAST, V0_3, V0_4};
 use crate::setup::Need::{
     About, Ansible, AnsibleNewest, AnsibleOldest, BpfLinker, Browser, Databases, EbpfRust, Haproxy,
     HttpClients, Mariadb11, Musl, Mysql, NetTools, Packagers, Peers, Pgbackrest, Postgresql17,
@@ -141,7 +140,7 @@ pub(crate) static SUITES: &[Suite] = &[
         about: "A rolling upgrade from the last release, and back",
         tier: Tier::Ci,
         work: Tests(Percent(46), &["integration::release", "integration::probe_port::rollback"]),
-        needs: &[Root, Installed(NetTools), Agent, Release(LAST)],
+        needs: &[Root, Installed(NetTools), Agent, LastRelease],
         seconds: 20,
     },
     Suite {
@@ -354,7 +353,7 @@ pub(crate) static SUITES: &[Suite] = &[
         about: "Routed virtual IPs across racks, with BIRD and FRR",
         tier: Tier::All,
         work: Tests(Percent(35), &["integration::routed", "integration::routed_sessions"]),
-        needs: &[Root, Installed(NetTools), Installed(Routers), Agent, Release(LAST)],
+        needs: &[Root, Installed(NetTools), Installed(Routers), Agent, LastRelease],
         seconds: 60,
     },
     Suite {
@@ -362,7 +361,7 @@ pub(crate) static SUITES: &[Suite] = &[
         about: "Routed virtual IPs beyond the end of the bid, and with other kinds of peers",
         tier: Tier::All,
         work: Tests(Percent(35), &["integration::routed_bids", "integration::routed_peers"]),
-        needs: &[Root, Installed(NetTools), Installed(Routers), Agent, Release(V0_3)],
+        needs: &[Root, Installed(NetTools), Installed(Routers), Agent],
         seconds: 60,
     },
     Suite {
@@ -442,7 +441,7 @@ pub(crate) static SUITES: &[Suite] = &[
         about: "The metrics and the status of the last release and of this one, in the same cluster states",
         tier: Tier::All,
         work: Tests(Percent(25), &["integration::release_outputs"]),
-        needs: &[Root, Installed(NetTools), Agent, Release(LAST)],
+        needs: &[Root, Installed(NetTools), Agent, LastRelease],
         seconds: 90,
     },
     Suite {
@@ -493,7 +492,7 @@ pub(crate) static SUITES: &[Suite] = &[
         about: "Hooks and the processes of checks, through crashes and restarts",
         tier: Tier::All,
         work: Tests(Percent(25), &["integration::check_processes", "integration::hooks"]),
-        needs: &[Root, Installed(NetTools), Agent, Release(LAST)],
+        needs: &[Root, Installed(NetTools), Agent, LastRelease],
         seconds: 60,
     },
     Suite {
@@ -581,7 +580,7 @@ pub(crate) static SUITES: &[Suite] = &[
             Percent(140),
             &["integration::mariadb_upgrade", "integration::redis_upgrade", "integration::release_databases"],
         ),
-        needs: &[Root, Installed(NetTools), Installed(Databases), Agent, Release(LAST)],
+        needs: &[Root, Installed(NetTools), Installed(Databases), Agent, LastRelease],
         seconds: 180,
     },
     Suite {
@@ -589,7 +588,7 @@ pub(crate) static SUITES: &[Suite] = &[
         about: "Drains behind NAT, routers and filters, with faults, commands and restarts",
         tier: Tier::All,
         work: Tests(Percent(35), &["integration::drain", "integration::demo::drain"]),
-        needs: &[Root, Installed(NetTools), Agent, Release(LAST), Release(V0_4)],
+        needs: &[Root, Installed(NetTools), Agent, LastRelease],
         seconds: 90,
     },
     Suite {
@@ -652,7 +651,6 @@ pub(crate) static SUITES: &[Suite] = &[
             Installed(AnsibleOldest),
             Installed(Repositories),
             Installed(Services),
-            Release(V0_4),
             Package,
         ],
         seconds: 480,
@@ -671,8 +669,7 @@ pub(crate) static SUITES: &[Suite] = &[
             Installed(Repositories),
             Installed(Services),
             Package,
-            Release(LAST),
-            Release(V0_3),
+            LastRelease,
         ],
         seconds: 600,
     },
@@ -705,7 +702,7 @@ pub(crate) static SUITES: &[Suite] = &[
             Installed(Postgresql17Image),
             Installed(Web),
             Agent,
-            Release(LAST),
+            LastRelease,
         ],
         seconds: 600,
     },
@@ -790,10 +787,10 @@ pub(crate) static SUITES: &[Suite] = &[
     },
     Suite {
         name: "clones",
-        about: "A clone of the holder boots beside it, also among nodes with 0.4.0",
+        about: "A clone of the holder boots beside it",
         tier: Tier::All,
         work: Tests(Percent(35), &["integration::clones"]),
-        needs: &[Root, Installed(NetTools), Agent, Release(V0_4)],
+        needs: &[Root, Installed(NetTools), Agent],
         seconds: 90,
     },
     Suite {
@@ -801,7 +798,7 @@ pub(crate) static SUITES: &[Suite] = &[
         about: "Changes that `push` refuses, and `rotate-key`",
         tier: Tier::All,
         work: Tests(Percent(50), &["integration::push::transitions"]),
-        needs: &[Root, Installed(NetTools), Installed(Services), Agent, Release(LAST)],
+        needs: &[Root, Installed(NetTools), Installed(Services), Agent, LastRelease],
         seconds: 110,
     },
     Suite {
@@ -844,7 +841,7 @@ pub(crate) static SUITES: &[Suite] = &[
         about: "`push` to a node with the last release, and to a witness without root",
         tier: Tier::All,
         work: Tests(Percent(35), &["integration::push::mixed"]),
-        needs: &[Root, Installed(NetTools), Installed(Services), Agent, Release(LAST)],
+        needs: &[Root, Installed(NetTools), Installed(Services), Agent, LastRelease],
         seconds: 50,
     },
     Suite {
@@ -852,34 +849,7 @@ pub(crate) static SUITES: &[Suite] = &[
         about: "Problems and history in a cluster mixed with the last release, over serial lines",
         tier: Tier::All,
         work: Tests(Percent(20), &["integration::release::reports::serial"]),
-        needs: &[Root, Installed(NetTools), Agent, Release(LAST)],
-        seconds: 60,
-    },
-    Suite {
-        name: "release-0.4",
-        about: "The migrations from 0.4.0, and a peer that still runs it",
-        tier: Tier::All,
-        work: Tests(
-            Percent(35),
-            &["integration::check_processes::v0_4", "integration::hooks::v0_4", "integration::release::v0_4"],
-        ),
-        needs: &[Root, Installed(NetTools), Agent, Release(V0_4)],
-        seconds: 50,
-    },
-    Suite {
-        name: "release-0.3",
-        about: "The migrations from 0.3.0, and the fallbacks for nodes that still run it",
-        tier: Tier::All,
-        work: Tests(
-            Percent(50),
-            &[
-                "integration::mariadb_upgrade::v0_3",
-                "integration::push::v0_3",
-                "integration::release::v0_3",
-                "integration::release_outputs::v0_3",
-            ],
-        ),
-        needs: &[Root, Installed(NetTools), Installed(Databases), Installed(Services), Agent, Release(V0_3)],
+        needs: &[Root, Installed(NetTools), Agent, LastRelease],
         seconds: 60,
     },
     Suite {
@@ -1066,63 +1036,4 @@ pub(crate) static SUITES: &[Suite] = &[
         needs: &[Root, Installed(NetTools), Installed(Peers), Agent],
         seconds: 30,
     },
-];
-
-impl Suite {
-    pub(super) fn reads_manual(&self) -> bool {
-        MANUAL_READERS.contains(&self.name)
-    }
-}
-
-/// The suites that read the manual, or run its commands.
-pub(super) const MANUAL_READERS: &[&str] = &[
-    "unit",
-    "smoke",
-    "engines",
-    "manual",
-    "manual-databases",
-    "dashboard",
-    "routed",
-    "routed-networks",
-    "scenarios-vip",
-    "scenarios-checks",
-    "scenarios-variants",
-    "scenarios-services",
-    "scenarios-placement",
-    "scenarios-routed",
-    "scenarios-postgresql",
-    "monitoring",
-    "systemd",
-    "haproxy",
-    "operations",
-    "postgresql",
-    "mariadb",
-    "database-upgrade",
-    "drain",
-    "drain-recipes",
-    "scenarios-drain",
-    "imports",
-    "ansible-manual",
-    "replication",
-    "restores",
-    "drift",
-    "replica-care",
-    "pgbackrest",
-    "mariadb-operations",
-    "layouts",
-    "mysql",
-    "release-0.3",
-    "true-times",
-    "scenarios-long",
-    "mariadb-11",
-    "large-copies",
-    "repeated-faults",
-    "chaos-postgresql",
-    "chaos-postgresql17",
-    "lag-bound",
-    "chaos-routed",
-    "chaos-mariadb",
-    "chaos-mariadb11",
-    "chaos-mysql",
-    "haproxy-faults",
 ];

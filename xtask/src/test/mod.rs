@@ -5,12 +5,11 @@ mod inventory;
 mod junit;
 mod nextest;
 mod prepare;
-mod recorder;
 mod report;
+mod resume;
 pub(crate) mod scenarios;
 
 use std::{
-    collections::BTreeMap,
     env,
     ffi::OsString,
     hash::{BuildHasher as _, RandomState},
@@ -21,15 +20,15 @@ use anyhow::{Context as _, Result, anyhow, ensure};
 
 use self::{
     inventory::Inventory,
-    recorder::{Recorder, Verdict},
     report::Report,
+    resume::{Passed, Pending},
 };
 pub(crate) use self::{prepare::prepare, report::Strictness};
 use crate::{
-    build_ebpf, dist,
+    dist,
     phases::Phases,
     progress, skips,
-    suites::{self, PASSES, Passes, Prerequisite, SUITES, Shard, Suite, Tier, Tree, Work},
+    suites::{self, Prerequisite, SUITES, Shard, Suite, Tier, Work},
     vm,
     workspace::Workspace,
 };
@@ -37,27 +36,25 @@ use crate::{
 /// Replays the property tests and the simulator's series of an earlier run.
 const SEED_VARIABLE: &str = "XBEAT_TEST_SEED";
 const FIXED_SEED: u64 = 1000;
-/// The variables `XBEAT_*` that do not change what a suite tests, unlike `XBEAT_BINARY` for example.
-const NEUTRAL_VARIABLES: [&str; 2] = [SEED_VARIABLE, "XBEAT_DEBIAN_MIRROR"];
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// Run the suites that have not passed on this code yet, except the long tier. Each pass is recorded in the tree, and a release needs them all
+    /// Run all suites but the long tier. A run that was interrupted, or that has failed, resumes
     #[arg(long, groups = ["choice", "tier"], conflicts_with_all = ["filters", "filterset", "packages"])]
     all: bool,
-    /// The same for the long tier: soak, chaos, virtual machines, other server versions. Takes hours
+    /// The same for the long tier: searches, variants, soak, chaos and virtual machines. Takes hours
     #[arg(long, groups = ["choice", "tier"], conflicts_with_all = ["filters", "filterset", "packages"])]
     long: bool,
-    /// With --all or --long: also run the suites that have passed on this code
+    /// With --all or --long: start over instead of resuming
     #[arg(long, requires = "tier")]
     again: bool,
     /// With --all or --long: run only this part of the suites, such as 2/4
     #[arg(long, requires = "tier")]
     shard: Option<Shard>,
-    /// Run these suites, whatever their tier, and record their passes
+    /// Run these suites, whatever their tier
     #[arg(long = "suite", value_name = "NAME", value_delimiter = ',', group = "choice")]
     suites: Vec<String>,
-    /// Only print the suites, and whether they have passed
+    /// Only print the suites, and their estimated times
     #[arg(long, group = "choice")]
     list: bool,
     /// Build and run only the tests of this package
@@ -94,8 +91,8 @@ pub(crate) struct Plan {
     /// Variables for the tests.
     environment: Vec<(&'static str, OsString)>,
     seed: u64,
-    /// Set if whole suites run with their usual options, so that their passes count.
-    is_recorded: bool,
+    /// Set if the suites that pass are listed, so that the run can resume.
+    is_resumable: bool,
 }
 
 /// A plan whose tests are built, and whose suites have all that they need.
@@ -112,44 +109,28 @@ pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
         return vm::run(workspace, &args.vm);
     }
     if args.list {
-        suites::print_table(&Passes::read(workspace)?, &Tree::read(workspace).unwrap_or_default());
+        suites::print_table();
         return Ok(());
     }
     let mut phases = Phases::start();
     let mut plan = Plan::from_args(args)?;
-    let tree = if plan.is_recorded { tree_to_record(workspace)? } else { None };
-    let resumes = (args.all || args.long) && !args.again;
-    if let Some(tree) = tree.as_ref().filter(|_| resumes) {
-        plan.leave_out_passed(&Passes::read(workspace)?, tree);
-        if plan.suites.is_empty() {
-            progress::found("nothing to run", &format!("see {PASSES}; --again repeats the suites"));
-            return Ok(());
-        }
+    let passed = Passed::new(workspace);
+    let whole_run = if plan.is_resumable { plan.suites.clone() } else { Vec::new() };
+    if args.again {
+        passed.remove(&whole_run)?;
     }
-    let prepared = prepare(workspace, plan, &[], || Ok(()), &mut phases)?;
-    let must_complete_record = args.all && args.shard.is_none() && tree.is_some();
-    let report = prepared.run(workspace, tree, &mut phases)?;
-    let strictness = if args.all { Strictness::NoUnlistedSkips } else { Strictness::SkipsAllowed };
-    let verdict = report.verdict(workspace, strictness);
-    report.print(&phases);
-    verdict?;
-    if must_complete_record { suites::require_passes(workspace, SUITES) } else { Ok(()) }
-}
-
-/// Returns the files that are about to be tested, or warns that no pass can be recorded for them.
-fn tree_to_record(workspace: &Workspace) -> Result<Option<Tree>> {
-    let mut variables = env::vars_os().filter_map(|(name, _)| name.into_string().ok());
-    if let Some(name) =
-        variables.find(|name| name.starts_with("XBEAT_") && !NEUTRAL_VARIABLES.contains(&&**name))
-    {
-        progress::warn("no pass is recorded", &format!("{name} is set"));
-        return Ok(None);
+    if plan.is_resumable {
+        plan.leave_out(&passed);
     }
-    // This may write to the tree.
-    build_ebpf::update_all(workspace)?;
-    Ok(Tree::read(workspace)
-        .inspect_err(|error| progress::warn("no pass is recorded", &format!("{error:#}")))
-        .ok())
+    // The last suite may have passed just before the interruption.
+    if !plan.suites.is_empty() {
+        let report = prepare(workspace, plan, &[], || Ok(()), &mut phases)?.run(workspace, &mut phases)?;
+        let strictness = if args.all { Strictness::NoUnlistedSkips } else { Strictness::SkipsAllowed };
+        let verdict = report.verdict(workspace, strictness);
+        report.print(&phases);
+        verdict?;
+    }
+    passed.remove(&whole_run)
 }
 
 impl Args {
@@ -174,7 +155,7 @@ impl Plan {
             runner_options: Vec::new(),
             environment: Vec::new(),
             seed: FIXED_SEED,
-            is_recorded: false,
+            is_resumable: false,
         }
     }
 
@@ -194,8 +175,7 @@ impl Plan {
         let is_wanted = |suite: &&'static Suite| match (named.is_empty(), filters.is_empty()) {
             (false, _) => named.contains(suite),
             (true, false) => !suite.modules().is_empty(),
-            (true, true) if tier == Tier::Long => suite.tier == tier,
-            (true, true) => suite.tier <= tier,
+            (true, true) => tier.runs(suite),
         };
         let is_in_packages = |suite: &&Suite| {
             args.packages.is_empty()
@@ -219,7 +199,7 @@ impl Plan {
         packages.sort();
         packages.dedup();
         let is_whole_tier = named.is_empty() && args.runs_whole_suites();
-        let is_recorded = (tier >= Tier::All || !named.is_empty()) && args.runs_whole_suites();
+        let is_search = tier >= Tier::All || named.iter().any(|suite| suite.tier == Tier::Long);
         Ok(Self {
             tier: is_whole_tier.then_some(tier),
             suites,
@@ -227,16 +207,16 @@ impl Plan {
             filters,
             runner_options,
             environment: Vec::new(),
-            seed: seed(is_recorded)?,
-            is_recorded,
+            seed: seed(is_search)?,
+            is_resumable: tier >= Tier::All && is_whole_tier,
         })
     }
 
-    fn leave_out_passed(&mut self, passes: &Passes, tree: &Tree) {
-        let passed: Vec<&Suite> =
-            self.suites.extract_if(.., |suite| passes.is_current(suite, tree)).collect();
-        if !passed.is_empty() {
-            progress::found("passed on this code", &suites::names(&passed));
+    fn leave_out(&mut self, passed: &Passed) {
+        let done: Vec<&Suite> = self.suites.extract_if(.., |suite| passed.contains(suite)).collect();
+        if !done.is_empty() {
+            let names = suites::names(&done);
+            progress::warn("resuming", &format!("these passed earlier, perhaps on other code: {names}. --again starts over"));
         }
     }
 
@@ -255,22 +235,15 @@ fn seed(is_fresh: bool) -> Result<u64> {
 }
 
 impl Prepared {
-    /// Runs the suites that are xtask commands, then all others in one nextest run. With the `tree` from
-    /// before the build, records their passes.
-    pub(crate) fn run(
-        self,
-        workspace: &Workspace,
-        tree: Option<Tree>,
-        phases: &mut Phases,
-    ) -> Result<Report> {
-        let mut recorder =
-            tree.map_or_default(|tree| Recorder::new(tree, self.plan.seed, self.suites_by_test()));
+    /// Runs the suites that are xtask commands, then all others in one nextest run.
+    pub(crate) fn run(self, workspace: &Workspace, phases: &mut Phases) -> Result<Report> {
+        let mut pending = if self.plan.is_resumable { self.pending() } else { Pending::default() };
         let needs_dist = self.ready.iter().any(|suite| suite.needs.contains(&Prerequisite::Dist));
         let failed_commands = thread::scope(|scope| {
             // The static build ends with minutes on one CPU, and the commands of its tier do not depend on
             // real time.
             let packer = needs_dist.then(|| scope.spawn(|| dist::run(workspace, &dist::Args::default())));
-            let failed_commands = self.run_commands(workspace, &mut recorder, phases);
+            let failed_commands = self.run_commands(workspace, &mut pending, phases);
             if let Some(packer) = packer {
                 packer.join().map_err(|_| anyhow!("the static build has panicked"))??;
                 phases.end("rest of the static build");
@@ -278,41 +251,42 @@ impl Prepared {
             anyhow::Ok(failed_commands)
         })?;
         let has_tests = self.ready.iter().any(|suite| !suite.modules().is_empty());
-        let tested = has_tests.then(|| nextest::run(workspace, &self, &mut recorder, phases)).transpose()?;
+        let tested = has_tests.then(|| nextest::run(workspace, &self, &mut pending, phases)).transpose()?;
         Report::new(workspace, self, failed_commands, tested)
     }
 
-    fn suites_by_test(&self) -> BTreeMap<String, &'static Suite> {
+    fn pending(&self) -> Pending {
         let commands = self.ready.iter().filter(|suite| matches!(suite.work, Work::Command(_)));
         let tests = self.ready.iter().flat_map(|suite| self.inventory.selected_in(suite));
         let tests = tests.map(|test| (inventory::path(&test.binary, &test.name), test.suite));
-        commands.map(|suite| (suite.name.to_owned(), *suite)).chain(tests).collect()
+        Pending(commands.map(|suite| (suite.name.to_owned(), *suite)).chain(tests).collect())
     }
 
     /// Returns the names of those that failed.
     fn run_commands(
         &self,
         workspace: &Workspace,
-        recorder: &mut Recorder,
+        pending: &mut Pending,
         phases: &mut Phases,
     ) -> Vec<&'static str> {
         let mut failed = Vec::new();
         for suite in &self.ready {
             let Work::Command(line) = suite.work else { continue };
             let line = line.replace("{seed}", &self.plan.seed.to_string());
-            let verdict = run_command(workspace, suite.name, &line).unwrap_or_else(|error| {
-                progress::warn(suite.name, &format!("{error:#}"));
-                failed.push(suite.name);
-                Verdict::Failed
-            });
-            recorder.observe(workspace, suite.name, verdict);
+            match run_command(workspace, suite.name, &line) {
+                Ok(()) => pending.succeed(workspace, suite.name),
+                Err(error) => {
+                    progress::warn(suite.name, &format!("{error:#}"));
+                    failed.push(suite.name);
+                }
+            }
             phases.end(suite.name);
         }
         failed
     }
 }
 
-fn run_command(workspace: &Workspace, name: &str, line: &str) -> Result<Verdict> {
+fn run_command(workspace: &Workspace, name: &str, line: &str) -> Result<()> {
     let mut command = workspace.cargo();
     command.arg("xtask");
     for word in line.split(' ') {
@@ -321,8 +295,7 @@ fn run_command(workspace: &Workspace, name: &str, line: &str) -> Result<Verdict>
             None => command.arg(word),
         };
     }
-    skips::run_and_record(name, command)?;
-    Verdict::from_skips(workspace, name)
+    skips::run_and_record(name, command)
 }
 
 #[cfg(test)]
@@ -365,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn a_partial_run_is_not_recorded_as_a_full_run() {
+    fn only_a_run_of_a_whole_slow_tier_resumes() {
         for line in [
             "--all a_name",
             "--all -p agent-core",
@@ -379,15 +352,11 @@ mod tests {
             ("", false),
             ("--all", true),
             ("--long --again", true),
-            ("--suite unit,redis", true),
-            ("--suite unit a_name", false),
-            ("--suite unit -E all()", false),
-            ("--suite unit -p agent-core", false),
-            ("--suite unit --no-capture", false),
-            ("--suite unit --stress-count 2", false),
-            ("--suite unit -- --skip a", false),
+            ("--suite unit,redis", false),
+            ("--all --no-capture", false),
+            ("--long --stress-count 2", false),
         ] {
-            assert_eq!(plan(line).unwrap().is_recorded, expected, "{line}");
+            assert_eq!(plan(line).unwrap().is_resumable, expected, "{line}");
         }
     }
 }

@@ -17,7 +17,7 @@ use super::{
     Inventory, Plan, Prepared, SEED_VARIABLE,
     inventory::path,
     junit::{self, Outcome},
-    recorder::{Recorder, Verdict},
+    resume::Pending,
 };
 use crate::{
     binaries::FEATURES,
@@ -85,7 +85,7 @@ pub(super) fn list(workspace: &Workspace, plan: &Plan) -> Result<Inventory> {
 pub(super) fn run(
     workspace: &Workspace,
     prepared: &Prepared,
-    recorder: &mut Recorder,
+    pending: &mut Pending,
     phases: &mut Phases,
 ) -> Result<RunResults> {
     let directory = RunDirectory(workspace.target().join(format!("test-run-{}", process::id())));
@@ -116,11 +116,11 @@ pub(super) fn run(
             continue;
         }
         eprintln!("{line}");
-        if let Some((test, verdict)) = parse_status(&line) {
+        if let Some((test, has_passed)) = parse_status(&line) {
             stages.count_result(phases);
             // nextest shows a skip as a pass. After one, only the final results can tell them apart.
-            if verdict == Verdict::Failed || !skip_file.exists() {
-                recorder.observe(workspace, &test, verdict);
+            if has_passed && !skip_file.exists() {
+                pending.succeed(workspace, &test);
             }
         }
     }
@@ -128,35 +128,31 @@ pub(super) fn run(
     phases.end(stages.name());
     let results = fs::read_to_string(&results).context("nextest has left no results: see its error above")?;
     let cases = junit::parse(&results)?;
-    cases.iter().try_for_each(|case| record(workspace, case, recorder))?;
+    cases.iter().for_each(|case| record(workspace, case, pending));
     Ok(RunResults { succeeded, cases, summary, logs, _directory: directory })
 }
 
-/// Returns the path and the result of the test whose end nextest reports in this line.
-fn parse_status(line: &str) -> Option<(String, Verdict)> {
+/// Returns the path of the test whose end nextest reports in this line, and whether it has passed.
+fn parse_status(line: &str) -> Option<(String, bool)> {
     let (status, rest) = line.trim_start().split_once(" [")?;
-    let verdict = match status {
-        "PASS" | "LEAK" => Verdict::Passed,
-        "FAIL" | "TIMEOUT" => Verdict::Failed,
+    let has_passed = match status {
+        "PASS" | "LEAK" => true,
+        "FAIL" | "TIMEOUT" => false,
         _ => return None,
     };
     let mut words = rest.rsplit(' ');
     let name = words.next()?;
-    Some((path(words.next()?, name), verdict))
+    Some((path(words.next()?, name), has_passed))
 }
 
-fn record(workspace: &Workspace, case: &junit::Case, recorder: &mut Recorder) -> Result<()> {
+fn record(workspace: &Workspace, case: &junit::Case, pending: &mut Pending) {
     let test = path(&case.binary, &case.name);
-    let verdict = match &case.outcome {
-        Outcome::Passed => Verdict::Passed,
-        Outcome::Skipped(reason) => {
-            skips::record(&test, reason);
-            Verdict::from_skips(workspace, &test)?
-        }
-        Outcome::Failed(_) => Verdict::Failed,
-    };
-    recorder.observe(workspace, &test, verdict);
-    Ok(())
+    match &case.outcome {
+        Outcome::Passed => {}
+        Outcome::Skipped(reason) => skips::record(&test, reason),
+        Outcome::Failed(_) => return,
+    }
+    pending.succeed(workspace, &test);
 }
 
 /// Ends a phase when the tests that do not depend on real time have finished, since only the others need idle
@@ -267,22 +263,22 @@ fn runner_variable() -> Result<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Verdict, parse_status};
+    use super::parse_status;
 
     #[test]
     fn only_the_end_of_a_test_is_a_result() {
         for (line, expected) in [
             (
                 "   PASS [   0.012s] (  7/90) agent-tests::integration web::a",
-                Some(("integration::web::a", Verdict::Passed)),
+                Some(("integration::web::a", true)),
             ),
-            ("   FAIL [   1.500s] agent-core lease::a", Some(("agent-core::lease::a", Verdict::Failed))),
+            ("   FAIL [   1.500s] agent-core lease::a", Some(("agent-core::lease::a", false))),
             ("   SLOW [> 60.000s] (-------) agent-core lease::a", None),
             ("test lease::a ... ok", None),
         ] {
             assert_eq!(
                 parse_status(line),
-                expected.map(|(test, verdict)| (test.to_owned(), verdict)),
+                expected.map(|(test, has_passed)| (test.to_owned(), has_passed)),
                 "{line}"
             );
         }

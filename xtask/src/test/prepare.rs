@@ -99,7 +99,7 @@ impl Machine {
                 Privilege::None => Err(anyhow!("needs root")),
             },
             Prerequisite::Installed(need) => need.ensure(workspace).map(drop),
-            Prerequisite::Release(commit) => old_releases::find(workspace, commit),
+            Prerequisite::LastRelease => old_releases::find(workspace, old_releases::LAST),
             Prerequisite::Agent | Prerequisite::Package | Prerequisite::Dist => Ok(()),
         };
         self.0.entry(prerequisite).or_insert_with(|| attempt().err().map(|error| format!("{error:#}")));
@@ -115,7 +115,7 @@ fn build_tests(workspace: &Workspace, plan: &Plan) -> Result<()> {
     if !plan.has_tests() {
         return Ok(());
     }
-    build_ebpf::update_all(workspace)?;
+    build_ebpf::require_current(workspace)?;
     let mut command = workspace.compiler();
     command.arg("build").args(nextest::cargo_options(plan));
     progress::step("building the tests", &mut command)
@@ -132,11 +132,9 @@ fn build_artifacts(workspace: &Workspace, suites: &[&Suite], phases: &mut Phases
         binaries::debug(workspace, &[("xbeat", "xbeat")])?;
         phases.end("agent");
     }
-    for prerequisite in suites.iter().flat_map(|suite| suite.needs).collect::<BTreeSet<_>>() {
-        if let Prerequisite::Release(commit) = prerequisite {
-            old_releases::build(workspace, commit)?;
-            phases.end("earlier release");
-        }
+    if is_needed(Prerequisite::LastRelease) {
+        old_releases::build(workspace, old_releases::LAST)?;
+        phases.end("last release");
     }
     Ok(())
 }

@@ -64,12 +64,12 @@ pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
             args.watch.map(|watch| ("XBEAT_WATCH_SECONDS", watch.to_string().into())),
         ),
         seed: seed(false)?,
-        is_recorded: false,
+        is_resumable: false,
     };
     if args.last_release {
         plan.environment.push(("XBEAT_BINARY", old_releases::build(workspace, old_releases::LAST)?.into()));
     }
-    let report = prepare(workspace, plan, &[], || Ok(()), &mut phases)?.run(workspace, None, &mut phases)?;
+    let report = prepare(workspace, plan, &[], || Ok(()), &mut phases)?.run(workspace, &mut phases)?;
     report.print(&phases);
     println!("\n{}\n{}\n{LEGEND}", findings(report.cases()), matrix(report.cases()));
     report.verdict(workspace, Strictness::NoUnlistedSkips)
