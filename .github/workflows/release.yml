@@ -26,6 +26,9 @@ jobs:
         with: { persist-credentials: false }
       - name: See that the tag fits the version
         run: cargo xtask release notes "$TAG" --url "$FILES"
+      - name: Test the static package, and compare the eBPF objects with their sources
+        if: matrix.processor == 'amd64'
+        run: cargo xtask test --suite ebpf-objects,static-package && rm -r target/dist
       - name: Make the packages
         env:
           KEYRING: ${{ vars.KEYRING }}

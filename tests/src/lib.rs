@@ -6,5 +6,6 @@ pub mod frames;
 pub mod gate;
 pub mod kernel;
 pub mod lab;
-pub mod privileged;
 pub mod vm;
+
+pub use xbeat_lab::privileged;

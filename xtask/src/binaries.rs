@@ -34,9 +34,9 @@ mod tests {
     use super::FEATURES;
     use crate::{shell, workspace::Workspace};
 
-    /// Otherwise `cargo xtask test -p PACKAGE` compiles dependencies a second time.
+    /// Otherwise the demo and `cargo xtask test -p PACKAGE` compile dependencies a second time.
     #[test]
-    fn the_features_package_enables_all_workspace_features() {
+    fn xtask_and_the_features_package_enable_all_workspace_features() {
         let workspace = Workspace::locate().unwrap();
         let crates = |selection: &[&str]| -> BTreeSet<String> {
             let mut command = workspace.cargo();
@@ -44,11 +44,14 @@ mod tests {
             let tree = shell::output(&mut command).unwrap();
             tree.lines().map(|line| line.trim_end_matches(" (*)").to_owned()).collect()
         };
-        let (all, enabled) = (crates(&["--workspace"]), crates(&["--package", FEATURES]));
-        let differing: Vec<_> = enabled.difference(&all).collect();
-        assert!(
-            differing.is_empty(),
-            "add what enables the other features to tests/features/Cargo.toml: {differing:#?}"
-        );
+        let all = crates(&["--workspace"]);
+        for package in [FEATURES, "xtask"] {
+            let enabled = crates(&["--package", package, "--edges", "no-dev"]);
+            let differing: Vec<_> = enabled.difference(&all).collect();
+            assert!(
+                differing.is_empty(),
+                "enable the other features in tests/features or xtask/features, for {package}: {differing:#?}"
+            );
+        }
     }
 }

@@ -25,7 +25,7 @@ pub(crate) fn run(workspace: &Workspace, options: &[OsString]) -> Result<()> {
     build_ebpf::update_product(workspace)?;
     setup::ensure(workspace, &[Need::Iproute])?;
     // Not a release build: that takes twice as long, and speeds up a 31 ms failover by only 0.2 ms.
-    binaries::debug(workspace, &[("xbeat", "xbeat"), ("agent-tests", "xbeat-lab")])?;
+    binaries::debug(workspace, &[("xbeat", "xbeat"), ("xbeat-lab", "xbeat-demo")])?;
     phases.end("build");
     let is_service = options.iter().any(|option| option == SERVICE);
     let wants_root = !options.iter().any(|option| option == UNPRIVILEGED);
@@ -42,8 +42,8 @@ pub(crate) fn run(workspace: &Workspace, options: &[OsString]) -> Result<()> {
         phases.print();
     }
     let privilege = if is_root { privilege } else { Privilege::None };
-    let mut command = privilege.command_or_user(&workspace.debug_binary("xbeat-lab"));
-    command.current_dir(workspace.root()).arg("demo").args(options);
+    let mut command = privilege.command_or_user(&workspace.debug_binary("xbeat-demo"));
+    command.current_dir(workspace.root()).args(options);
     if wants_root && !is_root {
         progress::warn("no root", "running in a user namespace, without XDP");
         command.arg(UNPRIVILEGED);

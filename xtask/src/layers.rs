@@ -90,6 +90,7 @@ const LAYERS: &[(&str, &[&str])] = &[
         &["receive", "wire", "auth", "maps", "beat frame", "cause datagram format health ids reject"],
     ),
     ("agent-ebpf/src", &[]),
+    ("tests/lab/src", &[]),
     ("tests/src", &[]),
     ("tests/simulator/src", &[]),
     ("bench/src", &[]),

@@ -4,6 +4,8 @@
 
 #![forbid(unsafe_code)]
 
+use xtask_features as _;
+
 mod arch;
 mod bench;
 mod binaries;
@@ -130,14 +132,14 @@ fn run(task: Task) -> Result<()> {
         Task::BuildEbpf(args) => build_ebpf::run(&workspace, &args),
         Task::Build => build::run(&workspace),
         Task::Dist(args) => dist::run(&workspace, &args),
-        Task::Demo(options) => demo::run(&workspace, &options.all),
+        Task::Demo(options) => demo::run(&workspace.for_one_build(), &options.all),
         Task::Test(args) => test::run(&workspace, &args),
         Task::Scenarios(args) => test::scenarios::run(&workspace, &args),
         Task::Sim(options) => sim::run(&workspace, &options.all),
         Task::Release(args) => release::run(&workspace, &args),
         Task::Layers => layers::run(&workspace),
         Task::Docs => docs::run(&workspace),
-        Task::Ci => ci::run(&workspace),
+        Task::Ci => ci::run(&workspace.for_one_build()),
         Task::Advisories => ci::check_advisories(&workspace),
         Task::Chaos(args) => bench::chaos(&workspace, &args),
         Task::Bench(args) => bench::run(&workspace, &args),

@@ -100,11 +100,11 @@ fn take_samples(workspace: &Workspace, commit: &str) -> Result<()> {
     let commit = git::resolve(workspace, commit)?;
     let directory = workspace.root().join(RELEASES).join(name(&commit));
     setup::ensure(workspace, &[Need::NetTools, Need::Routers, Need::Databases])?;
-    binaries::debug(workspace, &[("agent-tests", "xbeat-lab")])?;
+    binaries::debug(workspace, &[("agent-tests", "xbeat-samples")])?;
     let binary = old_releases::build(workspace, &commit)?;
-    let lab = workspace.debug_binary("xbeat-lab");
+    let lab = workspace.debug_binary("xbeat-samples");
     let mut lab = Privilege::detect().command(lab).context("this needs root")?;
-    lab.env("XBEAT_BINARY", binary).arg("samples").arg(&directory);
+    lab.env("XBEAT_BINARY", binary).arg(&directory);
     progress::step("running clusters", &mut lab)?;
     for (page, sample) in PAGES {
         let text = git::output(workspace, &["show", &format!("{commit}:{page}")])?;
@@ -135,6 +135,7 @@ fn keep_stored_files(directory: &Path) -> Result<()> {
 
 fn write_hashes(directory: &Path) -> Result<()> {
     let mut command = shell::command("sh");
-    let hashes = shell::output(command.current_dir(directory).env("LC_ALL", "C").args(["-c", "sha256sum *"]))?;
+    let hashes =
+        shell::output(command.current_dir(directory).env("LC_ALL", "C").args(["-c", "sha256sum *"]))?;
     Ok(fs::write(directory.with_extension("sha256"), hashes + "\n")?)
 }

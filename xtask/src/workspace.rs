@@ -2,6 +2,7 @@
 
 use std::{
     env,
+    ffi::OsStr,
     path::{Path, PathBuf},
     process::Command,
 };
@@ -10,10 +11,13 @@ use anyhow::{Context, Result};
 
 use crate::shell;
 
+const INCREMENTAL: &str = "CARGO_INCREMENTAL";
+
 /// All paths are absolute.
 pub(crate) struct Workspace {
     root: PathBuf,
     target: PathBuf,
+    is_incremental: bool,
 }
 
 impl Workspace {
@@ -29,14 +33,28 @@ impl Workspace {
     }
 
     pub(crate) fn new(root: &Path, target: &Path) -> Self {
-        Self { root: root.to_owned(), target: target.to_owned() }
+        Self { root: root.to_owned(), target: target.to_owned(), is_incremental: true }
+    }
+
+    /// Turns incremental compilation off, unless `CARGO_INCREMENTAL` is set. It makes the first build of the workspace's
+    /// own crates much slower, and pays off only in a loop of edits and single tests. Cargo keeps both builds.
+    pub(crate) fn for_one_build(&self) -> Self {
+        Self { is_incremental: false, ..Self::new(&self.root, &self.target) }
+    }
+
+    /// Returns a command that runs cargo, itself or indirectly.
+    pub(crate) fn command(&self, program: impl AsRef<OsStr>) -> Command {
+        let mut command = shell::command(program);
+        command.current_dir(&self.root).env("CARGO_TARGET_DIR", &self.target);
+        if !self.is_incremental && env::var_os(INCREMENTAL).is_none() {
+            command.env(INCREMENTAL, "0");
+        }
+        command
     }
 
     /// Cargo of the pinned toolchain.
     pub(crate) fn cargo(&self) -> Command {
-        let mut command = shell::command(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-        command.current_dir(&self.root).env("CARGO_TARGET_DIR", &self.target);
-        command
+        self.command(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
     }
 
     /// Returns cargo for a step that only compiles. Servers that tests start must not inherit its environment.

@@ -7,7 +7,7 @@ use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use aya::programs::{SchedClassifier, TcAttachType};
 use aya::sys::{Stats, enable_stats};
 use nix::net::if_::if_nametoindex;
@@ -147,4 +147,11 @@ fn link(netns: &Netns, interface: &str, program: &OwnedFd, kind: u32, flags: u32
         };
         Ok(owned(bpf(LINK_CREATE, &mut create).context("cannot attach the program")?))
     })
+}
+
+/// Runs `tc` on a host, and returns what it prints.
+pub fn tc(host: &Netns, line: &str) -> Result<String> {
+    let output = host.command("tc").args(line.split(' ')).output()?;
+    ensure!(output.status.success(), "tc {line}: {}", String::from_utf8_lossy(&output.stderr));
+    Ok(String::from_utf8(output.stdout)?)
 }

@@ -8,12 +8,12 @@ use anyhow::{Context as _, Result, anyhow};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
+use super::Nodes;
 use super::capture::Capture;
 use super::clock;
 use super::config::{NODE_NAMES, Spec};
 use super::netns::Netns;
 use super::network::{Network, Port};
-use super::nodes::Nodes;
 use super::routed::{Fabric, Routing, node_address};
 use super::shared_directory::SharedDirectory;
 use super::systemd::{Disk, Systemd};

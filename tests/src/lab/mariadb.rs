@@ -10,10 +10,10 @@ use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 
 use super::machines::{Machines, NODES, SERVERS};
-use super::nodes::{Code, Nodes as _};
 use super::postgresql::doc_commands;
 use super::postgresql::{ADDRESS, Database, GROUP, Settings, TABLE, USER, Writers};
 use super::systemd::Systemd;
+use super::{Code, Nodes as _};
 use super::{TIMEOUT, clock, installation};
 
 /// Moves the data from the image to the machine's writable layer, where a directory can be renamed.

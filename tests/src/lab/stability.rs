@@ -15,15 +15,13 @@ pub struct StabilityCheck {
     pub events: Vec<Events>,
 }
 
-impl Cluster {
-    /// Starts checking that `holder` keeps serving, according to these observers and the client.
-    pub fn check_stability(&self, holder: usize, observers: &[usize]) -> Result<StabilityCheck> {
-        let events = observers.iter().map(|node| self.events(*node)).collect::<Result<_>>()?;
-        Ok(StabilityCheck { holder, from_ns: clock::now_ns(), events })
-    }
-}
-
 impl StabilityCheck {
+    /// Starts checking that `holder` keeps serving, according to these observers and the client.
+    pub fn start(cluster: &Cluster, holder: usize, observers: &[usize]) -> Result<Self> {
+        let events = observers.iter().map(|node| cluster.events(*node)).collect::<Result<_>>()?;
+        Ok(Self { holder, from_ns: clock::now_ns(), events })
+    }
+
     pub fn expect(&mut self, cluster: &Cluster) -> Result<()> {
         cluster.client().wait_answer()?;
         for events in &mut self.events {

@@ -15,7 +15,7 @@ use super::config::{Node, Setup};
 use super::confined::{self, Confinement};
 use super::directors;
 use super::faults::{self, Traffic};
-use super::initramfs::{Inputs, OBJECTS, TESTS};
+use super::initramfs::{DRAIN_TESTS, EBPF_TESTS, Inputs, OBJECTS};
 use super::ipvs;
 use super::nic_checks;
 use super::pair::Pair;
@@ -150,7 +150,7 @@ pub fn host(inputs: Inputs<'_>) -> Row {
 }
 
 fn run_on_host(inputs: Inputs<'_>, test: &str) -> Result<TestResult> {
-    let output = Command::new(inputs.programs.join(TESTS))
+    let output = Command::new(inputs.programs.join(EBPF_TESTS))
         .args([&format!("{test}::"), "--test-threads=1"])
         .env("XBEAT_EBPF_OBJECT", inputs.objects.join(OBJECTS[0]))
         .env(privileged::REQUIRE, "1")
@@ -160,10 +160,13 @@ fn run_on_host(inputs: Inputs<'_>, test: &str) -> Result<TestResult> {
     Ok(TestResult { passed: output.status.success(), tail: text.lines().map(str::to_owned).collect() })
 }
 
+fn test_command(binary: &str, module: &str) -> GuestCommand {
+    GuestCommand::Test { binary: binary.to_owned(), name: module.to_owned(), limit_s: TEST_TIMEOUT.as_secs() }
+}
+
 fn run_drain_tests(pair: &mut Pair, name: &str) -> Result<TestResult> {
     let machine = pair.on(Node::Alpha);
-    let started =
-        machine.begin(GuestCommand::Test { name: name.to_owned(), limit_s: TEST_TIMEOUT.as_secs() })?;
+    let started = machine.begin(test_command(DRAIN_TESTS, name))?;
     machine.collect(started, "the tests of drains", TEST_TIMEOUT + Duration::from_secs(10))
 }
 
@@ -195,9 +198,7 @@ fn check_guests(row: &mut Row, pair: &mut Pair, inputs: Inputs<'_>) {
 fn check_ebpf(row: &mut Row, pair: &mut Pair, has_tools: bool) {
     row.run(Check::Load, || loaded(pair.on(Node::Alpha).query(GuestCommand::Load)?));
     // Run one test in each machine, in parallel.
-    let test = |pair: &mut Pair, node: Node, name: &str| {
-        pair.on(node).begin(GuestCommand::Test { name: name.to_owned(), limit_s: TEST_TIMEOUT.as_secs() })
-    };
+    let test = |pair: &mut Pair, node: Node, name: &str| pair.on(node).begin(test_command(EBPF_TESTS, name));
     let frames = test(pair, Node::Alpha, "xdp_verdict");
     let gates = test(pair, Node::Beta, "gate_verdict");
     let timeout = TEST_TIMEOUT + Duration::from_secs(10);

@@ -59,8 +59,9 @@ const IPVS_MODULES: &[&str] = &["nf_defrag_ipv4", "nf_defrag_ipv6", "nf_conntrac
 pub const MODULES_DIRECTORY: &str = "modules";
 /// The eBPF objects, by their file names.
 pub const OBJECTS: [&str; 2] = ["xbeat.bpf.o", "xbeat-selftest.bpf.o"];
-/// The binary of the integration tests. A machine runs the modules that test the eBPF programs.
-pub const TESTS: &str = "integration";
+/// The test binaries of which a machine runs modules: for the eBPF programs, and for drains.
+pub const EBPF_TESTS: &str = "basic";
+pub const DRAIN_TESTS: &str = "integration";
 /// Host programs that the checks run in the guest, from `/bin`.
 const TOOLS: [&str; 3] = ["ip", "tc", "ethtool"];
 /// The agent of the last release, and a second copy of the current one.
@@ -77,7 +78,7 @@ pub struct Inputs<'a> {
     pub qemu: &'a Path,
     /// The directory of `vmlinuz` and of `modules`, unpacked.
     pub kernel: &'a Path,
-    /// The directory of `xbeat`, `xbeat-vm-guest`, and [`TESTS`].
+    /// The directory of `xbeat`, `xbeat-vm-guest`, and the test binaries.
     pub programs: &'a Path,
     pub objects: &'a Path,
     pub keys: &'a str,
@@ -142,8 +143,10 @@ pub fn build(inputs: Inputs<'_>) -> Result<Vec<u8>> {
         ("init".to_owned(), inputs.programs.join("xbeat-vm-guest")),
         ("xbeat".to_owned(), inputs.programs.join("xbeat")),
     ];
-    if inputs.parts.contains(&Part::Ebpf) || inputs.parts.contains(&Part::Drain) {
-        programs.push((format!("tests/{TESTS}"), inputs.programs.join(TESTS)));
+    for (part, tests) in [(Part::Ebpf, EBPF_TESTS), (Part::Drain, DRAIN_TESTS)] {
+        if inputs.parts.contains(&part) {
+            programs.push((format!("tests/{tests}"), inputs.programs.join(tests)));
+        }
     }
     if let Some(last) = inputs.old_release {
         programs.push((RELEASES[0].to_owned(), last.to_owned()));

@@ -39,6 +39,7 @@ pub enum GuestCommand {
     Load,
     /// Runs a module of the integration tests. Returns [`TestResult`].
     Test {
+        binary: String,
         /// The name of the module.
         name: String,
         /// Timeout in seconds.

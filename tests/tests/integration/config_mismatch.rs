@@ -5,6 +5,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
 use std::process::Command;
 
+use agent_tests::lab::stability::StabilityCheck;
 use agent_tests::lab::{Cluster, Policy, Port, Spec, TIMEOUT, clock, scenario};
 use anyhow::{Result, ensure};
 
@@ -154,7 +155,7 @@ fn a_node_gets_another_address_on_the_only_link() -> Result<()> {
         // As under systemd, the secondary address is promoted when the primary one is removed.
         let promote = || Ok(std::fs::write("/proc/sys/net/ipv4/conf/all/promote_secondaries", "1")?);
         cluster.host(node)?.run(promote)?;
-        let mut steady = cluster.check_stability(holder, &[])?;
+        let mut steady = StabilityCheck::start(cluster, holder, &[])?;
         for (from, to, is_first) in [(&old, &new, true), (&new, &old, false)] {
             let moved = |text: String| text.replace(&format!("\"{old}\""), &format!("\"{to}\""));
             cluster.host(node)?.ip(&format!("addr add {to}/24 dev eth0\n"))?;

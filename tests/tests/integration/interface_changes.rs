@@ -8,6 +8,7 @@ use std::time::Duration;
 use agent_tests::lab::bpf::{attachment, links_of};
 use agent_tests::lab::capture::{Capture, Captured, Direction};
 use agent_tests::lab::events::Events;
+use agent_tests::lab::stability::StabilityCheck;
 use agent_tests::lab::{Cast, Cluster, LinkSpec, Port, Spec, TIMEOUT, Xdp, clock, scenario};
 use anyhow::{Result, ensure};
 use serde_json::json;
@@ -28,7 +29,7 @@ fn expect_links_recover(xdp: Xdp, mode: &str) -> Result<()> {
         let ports = [1, 2, 3].map(|bridge| Port { host: holder, bridge });
         let before = cluster.interface(holder, "eth1")?;
         ensure!(before["state"] == "up" && before["receives"] == mode, "{before}");
-        let mut steady = cluster.check_stability(holder, &nodes)?;
+        let mut steady = StabilityCheck::start(cluster, holder, &nodes)?;
         for _ in 0..2 {
             let from_ns = clock::now_ns();
             let mut macs = Vec::new();

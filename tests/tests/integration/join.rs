@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use agent_tests::lab::client::MEDIUM;
+use agent_tests::lab::stability::StabilityCheck;
 use agent_tests::lab::{Cast, Cluster, LinkSpec, Policy, Spec, TIMEOUT, clock, scenario};
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
@@ -95,7 +96,7 @@ fn a_node_joins_as_a_non_voter_without_downtime() -> Result<()> {
     scenario(spec(), |cluster| {
         let holder = start_three(cluster)?;
         assert_eq!(seen(cluster, 0, "delta")?, None);
-        let mut steady = cluster.check_stability(holder, &[0])?;
+        let mut steady = StabilityCheck::start(cluster, holder, &[0])?;
         let from_ns = steady.from_ns;
         start_delta(cluster)?;
         let joined = [("event", "node"), ("node", "delta"), ("to", "joined")];
@@ -165,7 +166,7 @@ fn a_graceful_restart_keeps_joined_nodes() -> Result<()> {
         let holder = start_three(cluster)?;
         start_delta(cluster)?;
         let witness = (holder + 1) % 3;
-        let mut steady = cluster.check_stability(holder, &[witness])?;
+        let mut steady = StabilityCheck::start(cluster, holder, &[witness])?;
         for node in [holder, DELTA] {
             cluster.agent(node)?.cli(&["restart"])?;
             let delta = wait_up(cluster, holder, "delta")?;

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use agent_common::wire::at;
 use agent_tests::lab::agent::{new_keys, xbeat_binary};
+use agent_tests::lab::stability::StabilityCheck;
 use agent_tests::lab::{Cluster, Spec, TIMEOUT, clock, frame, scenario};
 use anyhow::{Context as _, Result, ensure};
 use base64::Engine as _;
@@ -73,7 +74,7 @@ fn rollover(by: By) -> Result<()> {
         let before = [refused(cluster, 0)?, refused(cluster, 1)?];
         let received = |node| cluster.count(node, "xbeat_heartbeats_received_total", &[]);
         let received_before = [received(0)?, received(1)?];
-        let mut steady = cluster.check_stability(holder, &[0, 1])?;
+        let mut steady = StabilityCheck::start(cluster, holder, &[0, 1])?;
         let both = [(1, old.as_str()), (2, new.as_str())];
         for (keys, signs) in
             [(key_file(1, &both), 1), (key_file(2, &both), 2), (key_file(2, &[(2, &new)]), 2)]

@@ -1,4 +1,4 @@
-//! The integration tests. They share one binary, because each binary costs a link. `xtask/src/suites/table.rs` assigns each module to a suite.
+//! The integration tests beyond those of `tests/basic`. They share one binary, because each binary costs a link. `xtask/src/suites/table.rs` assigns each module to a suite.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "tests")]
 
@@ -13,7 +13,6 @@ mod clones;
 mod config_mismatch;
 mod connections;
 mod defense;
-mod demo;
 mod diagnosis;
 mod doctor;
 mod drain;
@@ -22,19 +21,13 @@ mod drill;
 mod duplicate_node;
 mod executor;
 mod fabric;
-mod failover;
 mod fence;
 mod filesystems;
-mod fixtures;
-mod gate;
-mod gate_routes;
-mod gate_verdict;
 mod gateways;
 mod group;
 mod guides;
 mod hooks;
 mod hosts;
-mod init;
 mod interface_changes;
 mod interfaces;
 mod join;
@@ -58,7 +51,6 @@ mod migration;
 mod needless_clones;
 mod notice;
 mod operators;
-mod package;
 mod packet_loss;
 mod pgbackrest;
 mod ping;
@@ -66,7 +58,6 @@ mod placement;
 mod postgresql;
 mod postgresql_backups;
 mod probe_port;
-mod probe_port_verdict;
 mod probes;
 mod push;
 mod ready;
@@ -98,14 +89,10 @@ mod services_postgresql;
 mod stall;
 mod state_directory;
 mod stop_warnings;
-mod systemd;
 mod third_node;
 mod tune;
 mod unit;
 mod unit_restart;
 mod web;
 mod why;
-mod without_systemd;
 mod witness;
-mod xdp_digest;
-mod xdp_verdict;

@@ -271,13 +271,13 @@ impl Site {
         Ok(successes)
     }
 
-    fn operate(&mut self, rng: &mut Rng) -> Result<()> {
+    /// Runs rounds of commands until `is_done`, which gets the number of commands, and whether each has succeeded.
+    fn operate(&mut self, rng: &mut Rng, is_done: impl Fn(usize, bool) -> bool) -> Result<()> {
         self.go_back()?;
-        let end_ns = clock::now_ns() + clock::ns(DURATION);
         let mut successes = BTreeMap::from(COMMANDS.map(|(command, _)| (command, 0)));
         successes.insert(DRILL_WEB, self.drill_web_alone()?);
         let mut count = 0;
-        while clock::now_ns() < end_ns || successes.values().any(|count| *count == 0) {
+        while !is_done(count, successes.values().all(|count| *count > 0)) {
             for position in 0..=rng.below(3) {
                 let (command, needs_health) = rng.pick(&COMMANDS);
                 let any = rng.below(NODES as u64) as usize;
@@ -309,15 +309,27 @@ impl Site {
     }
 }
 
-#[test]
-fn no_command_leaves_a_state_that_no_command_ends() -> Result<()> {
+fn run(seed: u64, is_done: impl Fn(usize, bool) -> bool) -> Result<()> {
     if privileged::skip() {
         return Ok(());
     }
     let mut site = Site::start()?;
-    let seed = std::env::var("XBEAT_TEST_SEED").map_or(Ok(0), |text| text.parse())?;
-    site.operate(&mut Rng::new(seed)).inspect_err(|_| {
+    site.operate(&mut Rng::new(seed), is_done).inspect_err(|_| {
         site.statuses().iter().for_each(|status| println!("{}: {:?}", status.node, status.problems));
         site.machines.print_logs(60);
     })
+}
+
+#[test]
+fn no_command_leaves_a_state_that_no_command_ends() -> Result<()> {
+    let seed = std::env::var("XBEAT_TEST_SEED").map_or(Ok(0), |text| text.parse())?;
+    let end_ns = clock::now_ns() + clock::ns(DURATION);
+    run(seed, |_, has_each_succeeded| has_each_succeeded && clock::now_ns() >= end_ns)
+}
+
+mod sample {
+    #[test]
+    fn ten_commands_leave_no_state_that_no_command_ends() -> anyhow::Result<()> {
+        super::run(1, |count, _| count >= 10)
+    }
 }

@@ -11,8 +11,6 @@ use agent_tests::privileged;
 use anyhow::{Result, bail, ensure};
 
 const DATA_DIRECTORY: &str = Kind::POSTGRESQL.directory();
-/// Each round has a switchover and a failover.
-const ROUNDS: u32 = 10;
 /// Written before each promotion, so that the archiver has a segment to work on.
 const BURST_MEGABYTES: u32 = 16;
 const PGBACKREST: &str = "runuser -u postgres -- pgbackrest --stanza=db";
@@ -40,6 +38,18 @@ fn fail_over(pair: &mut Pair, holder: usize, clients: &Clients) -> Result<()> {
 
 #[test]
 fn a_backup_restores_every_row_after_ten_switchovers_and_ten_failovers() -> Result<()> {
+    restore_after(10)
+}
+
+mod sample {
+    #[test]
+    fn a_backup_restores_every_row_after_a_switchover_and_a_failover() -> anyhow::Result<()> {
+        super::restore_after(1)
+    }
+}
+
+/// Each round has a switchover and a failover.
+fn restore_after(rounds: u32) -> Result<()> {
     if privileged::skip() {
         return Ok(());
     }
@@ -52,7 +62,7 @@ fn a_backup_restores_every_row_after_ten_switchovers_and_ten_failovers() -> Resu
     let mut holder = pair.wait_healthy(TIMEOUT)?;
     pair.sh(holder, &format!("{PGBACKREST} stanza-create; {PGBACKREST} backup --type=full"))?;
     let clients = Clients::start(&pair)?;
-    for round in 0..ROUNDS {
+    for round in 0..rounds {
         // The order alternates, so that each node gets both faults.
         let mut promotions = [switch_over, fail_over];
         promotions.rotate_left(round as usize % 2);

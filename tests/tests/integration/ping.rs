@@ -11,6 +11,7 @@ use std::os::fd::AsRawFd as _;
 use std::time::Duration;
 
 use agent_tests::lab::config::PingSpec;
+use agent_tests::lab::stability::StabilityCheck;
 use agent_tests::lab::{Cluster, Policy, Port, Spec, TIMEOUT, clock, scenario};
 use anyhow::{Context as _, Result, ensure};
 use nix::sys::socket::{
@@ -55,7 +56,7 @@ fn a_group_moves_to_the_node_that_reaches_the_router_after_reachtime_and_not_bac
         ensure!(others.find(cut_ns, &dead).is_none(), "the other reaches it all the time");
         ensure!(cluster.count(holder, "xbeat_ping_up", &["ping=\"router0\""])? < 0.5);
 
-        let mut steady = cluster.check_stability(other, &[holder])?;
+        let mut steady = StabilityCheck::start(cluster, other, &[holder])?;
         cluster.network().heal(to_router(holder))?;
         wait_ping(cluster, holder, "up")?;
         clock::pause(REACHTIME + Duration::from_secs(1))?;

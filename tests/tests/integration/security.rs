@@ -32,7 +32,7 @@ impl<'c> Attack<'c> {
         let target = cluster.other(holder);
         let injector = Injector::new(cluster.network(), Port { host: target, bridge: 0 })?;
         let incarnation = cluster.peer_status(target, holder)?["incarnation"].clone();
-        let steady = cluster.check_stability(holder, &[target])?;
+        let steady = StabilityCheck::start(cluster, holder, &[target])?;
         Ok(Self { cluster, holder, target, injector, steady, incarnation })
     }
 

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use agent_tests::lab::serial::{SerialSpec, Shape, Side};
+use agent_tests::lab::stability::StabilityCheck;
 use agent_tests::lab::{Cluster, LinkSpec, Policy, Port, Spec, TIMEOUT, clock, scenario};
 use anyhow::{Context as _, Result, ensure};
 
@@ -63,7 +64,7 @@ fn side(node: usize) -> Side {
 fn a_serial_link_alone_keeps_peers_up_across_a_restart() -> Result<()> {
     scenario(pair(), |cluster| {
         let nodes @ [holder, other] = start_pair(cluster)?;
-        let mut steady = cluster.check_stability(holder, &[other])?;
+        let mut steady = StabilityCheck::start(cluster, holder, &[other])?;
         cluster.network().cut(Port { host: holder, bridge: HEARTBEATS })?;
         cluster.wait_link(nodes, NETWORK, "dead")?;
         let before = [received(cluster, 0)?, received(cluster, 1)?];
@@ -96,7 +97,7 @@ fn a_serial_link_alone_keeps_peers_up_across_a_restart() -> Result<()> {
 fn a_cut_or_unplugged_line_affects_only_its_link() -> Result<()> {
     scenario(pair(), |cluster| {
         let nodes @ [holder, other] = start_pair(cluster)?;
-        let mut steady = cluster.check_stability(holder, &nodes)?;
+        let mut steady = StabilityCheck::start(cluster, holder, &nodes)?;
         cluster.cable(0)?.cut();
         cluster.wait_link(nodes, LINE, "dead")?;
         cluster.wait_link(nodes, NETWORK, "up")?;
@@ -125,7 +126,7 @@ fn a_cut_or_unplugged_line_affects_only_its_link() -> Result<()> {
 fn a_link_counts_line_noise_and_recovers() -> Result<()> {
     scenario(pair(), |cluster| {
         let nodes @ [holder, other] = start_pair(cluster)?;
-        let mut steady = cluster.check_stability(holder, &nodes)?;
+        let mut steady = StabilityCheck::start(cluster, holder, &nodes)?;
         // Half a frame, a login prompt, and more bytes than any frame has.
         let cable = cluster.cable(0)?;
         cable.inject(side(other), b"\0\x05XB\0\r\nlogin: \0")?;
@@ -169,7 +170,7 @@ fn a_missing_device_is_opened_when_it_appears() -> Result<()> {
 fn a_blocked_line_does_not_delay_other_links() -> Result<()> {
     scenario(pair(), |cluster| {
         let nodes @ [holder, other] = start_pair(cluster)?;
-        let mut steady = cluster.check_stability(holder, &nodes)?;
+        let mut steady = StabilityCheck::start(cluster, holder, &nodes)?;
         let sent = || cluster.count(holder, "xbeat_heartbeats_sent_total", &["link=\"ucast:eth1\""]);
         cluster.cable(0)?.hold(side(holder), true)?;
         let (before, from_ns) = (sent()?, clock::now_ns());
@@ -198,7 +199,7 @@ fn a_blocked_line_does_not_delay_other_links() -> Result<()> {
 fn a_ring_survives_any_single_cable_failure() -> Result<()> {
     scenario(ring(), |cluster| {
         let holder = cluster.start()?;
-        let mut steady = cluster.check_stability(holder, &[0, 1, 2])?;
+        let mut steady = StabilityCheck::start(cluster, holder, &[0, 1, 2])?;
         let total = |name: &str, labels: &[&str]| -> Result<u64> {
             (0..3).map(|node| count(cluster, node, name, labels)).sum()
         };

@@ -41,7 +41,7 @@ pub(crate) struct Suite {
 
 #[derive(Debug)]
 pub(crate) enum Work {
-    /// The tests in these packages or modules, except those in a submodule that another suite names.
+    /// These tests, and those in these packages or modules, except what another suite names more exactly.
     Tests(Load, &'static [&'static str]),
     /// An xtask command with its arguments, preceded by environment variables. `{seed}` stands for the run's
     /// seed.
@@ -67,7 +67,9 @@ pub(crate) enum Prerequisite {
     Installed(Need),
     /// The unoptimized `xbeat`.
     Agent,
-    /// A Debian package of that binary.
+    /// The program that `cargo xtask demo` runs.
+    Demo,
+    /// A Debian package of the unoptimized `xbeat`.
     Package,
     /// The binary of the last release, from the history.
     LastRelease,
@@ -135,10 +137,10 @@ impl PartialEq for Suite {
     }
 }
 
-/// Returns the suite of a module's tests, and its longest entry that contains the module.
-pub(crate) fn suite_of<'s>(suites: &'s [Suite], module: &str) -> Option<(&'s Suite, &'static str)> {
+/// Returns the suite of a test, and its longest entry that contains the test.
+pub(crate) fn suite_of<'s>(suites: &'s [Suite], test: &str) -> Option<(&'s Suite, &'static str)> {
     let entries = suites.iter().flat_map(|suite| suite.modules().iter().map(move |entry| (suite, *entry)));
-    entries.filter(|(_, entry)| contains(entry, module)).max_by_key(|(_, entry)| entry.len())
+    entries.filter(|(_, entry)| contains(entry, test)).max_by_key(|(_, entry)| entry.len())
 }
 
 /// Returns a list for `--suite`.
@@ -186,6 +188,23 @@ mod tests {
         ] {
             assert_eq!(suite_of(&suites, module).map(|(suite, _)| suite.name), expected, "{module}");
         }
+    }
+
+    #[test]
+    fn all_suites_fit_into_a_working_session() {
+        assert!(
+            Tier::All.estimated_minutes() <= 135,
+            "move a search or a variant to the long tier, and keep a sample"
+        );
+    }
+
+    #[test]
+    fn the_default_tier_builds_no_package_of_tests_that_it_mostly_skips() {
+        let packages = SUITES.iter().filter(|suite| Tier::Default.runs(suite)).flat_map(Suite::packages);
+        assert!(
+            packages.into_iter().all(|package| package != INTEGRATION_PACKAGE),
+            "put them into tests/basic"
+        );
     }
 
     #[test]

@@ -46,26 +46,31 @@ mod tests {
     use crate::suites::{SUITES, Tier};
 
     const WORKFLOW: &str = include_str!("../../../.github/workflows/all-tests.yml");
-    /// What each job needs besides its suites: the build, the earlier releases, and the servers' images.
+    /// What each job needs besides its suites: the build, the last release, and the servers' images.
     const PREPARATION_MINUTES: u32 = 35;
     /// The ratio of a slow runner's times to the table's.
     const SLOWDOWN: u32 = 2;
 
-    fn setting(key: &str) -> &'static str {
-        WORKFLOW.lines().find_map(|line| line.trim().strip_prefix(key)).unwrap()
+    fn setting<'a>(job: &'a str, key: &str) -> &'a str {
+        job.lines().find_map(|line| line.trim().strip_prefix(key)).unwrap()
     }
 
     #[test]
     fn the_nightly_jobs_run_each_suite_once_and_fit_their_time_limit() {
-        let limit: u32 = setting("timeout-minutes: ").parse().unwrap();
-        let all: Vec<&Suite> = SUITES.iter().filter(|suite| suite.tier <= Tier::All).collect();
-        let mut left = all.clone();
-        for shard in setting("shard: ").trim_matches(['[', ']']).split(", ") {
-            let part = shard.parse::<Shard>().unwrap().select(all.clone());
-            let minutes =
-                PREPARATION_MINUTES + SLOWDOWN * part.iter().map(|suite| suite.seconds).sum::<u32>() / 60;
-            assert!(minutes <= limit, "{shard} may take {minutes} minutes: add a shard to all-tests.yml");
-            assert_eq!(left.extract_if(.., |suite| part.contains(suite)).count(), part.len(), "{shard}");
+        let mut left: Vec<&Suite> = SUITES.iter().collect();
+        for tier in [Tier::All, Tier::Long] {
+            // Blank lines separate the jobs.
+            let command = format!("cargo xtask test --{} ", tier.name());
+            let job = WORKFLOW.split("\n\n").find(|job| job.contains(&command)).unwrap();
+            let limit: u32 = setting(job, "timeout-minutes: ").parse().unwrap();
+            let suites: Vec<&Suite> = SUITES.iter().filter(|suite| tier.runs(suite)).collect();
+            for shard in setting(job, "shard: ").trim_matches(['[', ']']).split(", ") {
+                let part = shard.parse::<Shard>().unwrap().select(suites.clone());
+                let minutes =
+                    PREPARATION_MINUTES + SLOWDOWN * part.iter().map(|suite| suite.seconds).sum::<u32>() / 60;
+                assert!(minutes <= limit, "{shard} may take {minutes} minutes: add a shard to all-tests.yml");
+                assert_eq!(left.extract_if(.., |suite| part.contains(suite)).count(), part.len(), "{shard}");
+            }
         }
         assert!(left.is_empty(), "{left:?}");
     }

@@ -22,6 +22,13 @@ pub(super) struct Test {
     pub(super) is_selected: bool,
 }
 
+impl Test {
+    /// Returns the name without its last part.
+    pub(super) fn module(&self) -> &str {
+        self.name.trim_end_matches(|character| character != ':')
+    }
+}
+
 /// Returns the path by which the table of suites, the list of allowed skips and the report name a test.
 pub(super) fn path(binary: &str, name: &str) -> String {
     let is_integration = binary.split_once("::") == Some((INTEGRATION_PACKAGE, INTEGRATION));
@@ -43,7 +50,7 @@ impl Inventory {
             for (name, case) in listed["testcases"].as_object().into_iter().flatten() {
                 let path = path(binary, name);
                 let module = path.rsplit_once("::").map_or("", |(module, _)| module);
-                let Some((suite, entry)) = suite_of(suites, module) else {
+                let Some((suite, entry)) = suite_of(suites, &path) else {
                     unassigned.insert(module.to_owned());
                     continue;
                 };

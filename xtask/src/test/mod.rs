@@ -114,6 +114,7 @@ pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
     }
     let mut phases = Phases::start();
     let mut plan = Plan::from_args(args)?;
+    let workspace = if plan.tier.is_some() { &workspace.for_one_build() } else { workspace };
     let passed = Passed::new(workspace);
     let whole_run = if plan.is_resumable { plan.suites.clone() } else { Vec::new() };
     if args.again {
@@ -193,7 +194,9 @@ impl Plan {
         );
 
         let mut packages = args.packages.clone();
-        if packages.is_empty() && !named.is_empty() {
+        // The slow tiers build everything, which finds the tests that are in no suite.
+        let knows_packages = !named.is_empty() || tier == Tier::Default && filters.is_empty();
+        if packages.is_empty() && knows_packages {
             packages = suites.iter().flat_map(|suite| suite.packages()).map(str::to_owned).collect();
         }
         packages.sort();
@@ -216,7 +219,10 @@ impl Plan {
         let done: Vec<&Suite> = self.suites.extract_if(.., |suite| passed.contains(suite)).collect();
         if !done.is_empty() {
             let names = suites::names(&done);
-            progress::warn("resuming", &format!("these passed earlier, perhaps on other code: {names}. --again starts over"));
+            progress::warn(
+                "resuming",
+                &format!("these passed earlier, perhaps on other code: {names}. --again starts over"),
+            );
         }
     }
 

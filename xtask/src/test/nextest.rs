@@ -187,8 +187,7 @@ impl Stages {
 }
 
 fn command(workspace: &Workspace, subcommand: &str, plan: &Plan) -> Result<Command> {
-    let mut command = shell::command(Need::Nextest.ensure(workspace)?);
-    command.current_dir(workspace.root()).env("CARGO_TARGET_DIR", workspace.target());
+    let mut command = workspace.command(Need::Nextest.ensure(workspace)?);
     command.args(["nextest", subcommand]).args(cargo_options(plan)).args(&plan.filters);
     Ok(command)
 }
@@ -240,17 +239,20 @@ fn profile(prepared: &Prepared, results: &Path, capacity: u32) -> Result<String>
     Ok(text)
 }
 
-/// Returns an expression for the modules that have the suite's tests, without their submodules.
+/// Returns an expression for the suite's tests. It names a module, without its submodules, if no other suite has a test there.
 fn filter(inventory: &Inventory, suite: &Suite) -> String {
-    let mut modules: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
+    let others = inventory.tests.iter().filter(|test| test.suite != suite);
+    let shared: BTreeSet<_> = others.map(|test| (&test.binary, test.module())).collect();
+    let mut patterns: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
     for test in inventory.selected_in(suite) {
-        let module = test.name.rsplit_once("::").map(|(module, _)| format!("{module}::"));
-        modules.entry(&test.binary).or_default().insert(module.unwrap_or_default());
+        let is_shared = shared.contains(&(&test.binary, test.module()));
+        let pattern = if is_shared { test.name.clone() } else { format!("{}[^:]+", test.module()) };
+        patterns.entry(&test.binary).or_default().insert(pattern);
     }
-    let of_binary = |(binary, modules): (&str, BTreeSet<String>)| {
-        format!("(binary_id(={binary}) & test(/^({})[^:]+$/))", Vec::from_iter(modules).join("|"))
+    let of_binary = |(binary, patterns): (&str, BTreeSet<String>)| {
+        format!("(binary_id(={binary}) & test(/^({})$/))", Vec::from_iter(patterns).join("|"))
     };
-    modules.into_iter().map(of_binary).collect::<Vec<_>>().join(" | ")
+    patterns.into_iter().map(of_binary).collect::<Vec<_>>().join(" | ")
 }
 
 /// Returns cargo's variable for what starts the host's test binaries: `CARGO_TARGET_X86_64_UNKNOWN_LINUX_GNU_RUNNER`.

@@ -100,7 +100,7 @@ impl Machine {
             },
             Prerequisite::Installed(need) => need.ensure(workspace).map(drop),
             Prerequisite::LastRelease => old_releases::find(workspace, old_releases::LAST),
-            Prerequisite::Agent | Prerequisite::Package | Prerequisite::Dist => Ok(()),
+            Prerequisite::Agent | Prerequisite::Demo | Prerequisite::Package | Prerequisite::Dist => Ok(()),
         };
         self.0.entry(prerequisite).or_insert_with(|| attempt().err().map(|error| format!("{error:#}")));
     }
@@ -124,13 +124,22 @@ fn build_tests(workspace: &Workspace, plan: &Plan) -> Result<()> {
 /// Builds the programs and packages that tests start.
 fn build_artifacts(workspace: &Workspace, suites: &[&Suite], phases: &mut Phases) -> Result<()> {
     let is_needed = |prerequisite| suites.iter().any(|suite| suite.needs.contains(&prerequisite));
-    if is_needed(Prerequisite::Package) {
-        binaries::debug(workspace, &[("xbeat", "xbeat"), ("manual", "manual")])?;
-        dist::for_tests(workspace)?;
-        phases.end("package");
-    } else if is_needed(Prerequisite::Agent) {
-        binaries::debug(workspace, &[("xbeat", "xbeat")])?;
-        phases.end("agent");
+    let mut programs = Vec::new();
+    for (prerequisite, binaries) in [
+        (Prerequisite::Agent, &[("xbeat", "xbeat")][..]),
+        (Prerequisite::Demo, &[("xbeat-lab", "xbeat-demo")]),
+        (Prerequisite::Package, &[("xbeat", "xbeat"), ("manual", "manual")]),
+    ] {
+        programs.extend(binaries.iter().filter(|_| is_needed(prerequisite)));
+    }
+    programs.sort_unstable();
+    programs.dedup();
+    if !programs.is_empty() {
+        binaries::debug(workspace, &programs)?;
+        if is_needed(Prerequisite::Package) {
+            dist::for_tests(workspace)?;
+        }
+        phases.end("programs");
     }
     if is_needed(Prerequisite::LastRelease) {
         old_releases::build(workspace, old_releases::LAST)?;

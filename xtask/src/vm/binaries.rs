@@ -14,8 +14,8 @@ use serde_json::Value;
 use crate::{arch::Arch, binaries, dist, progress, setup::StaticTarget, shell, workspace::Workspace};
 
 const TARGET: &str = "x86_64-unknown-linux-gnu";
-/// The test binary that runs in the machines.
-const TESTS: &str = "integration";
+/// The test binaries that run in the machines.
+const TESTS: [&str; 2] = ["basic", "integration"];
 
 /// Locations of the built programs.
 pub(super) struct Programs {
@@ -50,12 +50,12 @@ pub(super) fn build_unoptimized(workspace: &Workspace, with_tests: bool) -> Resu
 }
 
 /// Copies the guests' programs into one directory, and returns it.
-fn collect(workspace: &Workspace, built: &Path, tests: Option<PathBuf>) -> Result<PathBuf> {
+fn collect(workspace: &Workspace, built: &Path, tests: Option<Vec<(&str, PathBuf)>>) -> Result<PathBuf> {
     let directory = workspace.target().join("vm-programs");
     fs::create_dir_all(&directory)?;
     let agent = env::var_os("XBEAT_BINARY").map_or_else(|| built.join("xbeat"), PathBuf::from);
     let programs = [("xbeat", agent), ("xbeat-vm-guest", built.join("xbeat-vm-guest"))];
-    for (name, from) in programs.into_iter().chain(tests.map(|tests| (TESTS, tests))) {
+    for (name, from) in programs.into_iter().chain(tests.into_iter().flatten()) {
         fs::copy(&from, directory.join(name)).with_context(|| format!("cannot copy {}", from.display()))?;
     }
     Ok(directory)
@@ -94,18 +94,22 @@ fn foreign(workspace: &Workspace, arch: Arch) -> Result<Programs> {
     Ok(Programs { guest, host: workspace.target().join("debug") })
 }
 
-/// Builds the test binary. Its name has a hash, which only cargo knows.
-fn tests(mut command: Command) -> Result<PathBuf> {
-    command.args(["--package", "agent-tests", "--no-run", "--message-format=json-render-diagnostics"]);
-    let text = shell::output(command.args(["--test", TESTS]))?;
-    text.lines().find_map(executable).with_context(|| format!("cargo built no test binary {TESTS}"))
+/// Builds the test binaries. Their file names have a hash, which only cargo knows.
+fn tests(mut command: Command) -> Result<Vec<(&'static str, PathBuf)>> {
+    command.args(["--package", "basic", "--package", "agent-tests", "--tests", "--no-run"]);
+    let text = shell::output(command.arg("--message-format=json-render-diagnostics"))?;
+    let files = TESTS.into_iter().map(|name| {
+        let file = text.lines().find_map(|line| executable(line, name));
+        Ok((name, file.with_context(|| format!("cargo built no test binary {name}"))?))
+    });
+    files.collect()
 }
 
-/// Returns the file if this message of cargo is about the test binary.
-fn executable(line: &str) -> Option<PathBuf> {
+/// Returns the file if this message of cargo is about the test binary of this name.
+fn executable(line: &str, name: &str) -> Option<PathBuf> {
     let message: Value = serde_json::from_str(line).ok()?;
     let file = message.get("executable")?.as_str()?;
-    (message["target"]["name"] == TESTS).then(|| Path::new(file).to_owned())
+    (message["target"]["name"] == name).then(|| Path::new(file).to_owned())
 }
 
 fn static_cargo(workspace: &Workspace, arch: Arch, subcommand: &str) -> Result<Command> {
@@ -134,9 +138,13 @@ mod tests {
     #[test]
     fn the_binary_of_a_test_is_read_from_cargos_messages() {
         let line = r#"{"reason":"compiler-artifact","target":{"name":"integration"},"executable":"/t/integration-1a"}"#;
-        assert_eq!(executable(line), Some("/t/integration-1a".into()));
-        assert!(executable(r#"{"target":{"name":"integration"},"executable":null}"#).is_none());
-        assert!(executable(r#"{"target":{"name":"other"},"executable":"/t/other"}"#).is_none());
-        assert!(executable("not JSON").is_none());
+        assert_eq!(executable(line, "integration"), Some("/t/integration-1a".into()));
+        assert!(
+            executable(r#"{"target":{"name":"integration"},"executable":null}"#, "integration").is_none()
+        );
+        assert!(
+            executable(r#"{"target":{"name":"other"},"executable":"/t/other"}"#, "integration").is_none()
+        );
+        assert!(executable("not JSON", "integration").is_none());
     }
 }

@@ -11,10 +11,10 @@ use self::load::Load;
 pub use self::load::Tally;
 use self::recipe::LOAD_BALANCER;
 pub use self::recipe::{DRAIN_GUIDE, Proxy};
+use super::Nodes as _;
 use super::echo::Echo;
 use super::machines::{Machines, NODES, SERVERS};
 use super::manual::block;
-use super::nodes::Nodes as _;
 use super::worker::Workers;
 use super::{clock, http_backend, installation};
 

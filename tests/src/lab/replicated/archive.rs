@@ -6,10 +6,10 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 
 use super::{Kind, POLL, Pair};
+use crate::lab::Code;
 use crate::lab::clock::{self, TIMEOUT};
 use crate::lab::machines::{Machines, SERVERS};
 use crate::lab::netns::Netns;
-use crate::lab::nodes::Code;
 use crate::lab::postgresql::{checksum, query};
 use crate::lab::shared_directory::SharedDirectory;
 use crate::lab::systemd::{Disk, Systemd};

@@ -9,11 +9,11 @@ use anyhow::Result;
 use super::Samples;
 use super::datagrams::datagrams;
 use super::handover::Handover;
+use crate::lab::Nodes as _;
 use crate::lab::clock::{self, TIMEOUT};
 use crate::lab::cluster::Cluster;
 use crate::lab::config::{GROUP, Spec};
 use crate::lab::connections::{IdleClient, Service};
-use crate::lab::nodes::Nodes as _;
 
 const ALPHA: usize = 0;
 const BETA: usize = 1;

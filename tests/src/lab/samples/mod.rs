@@ -1,7 +1,7 @@
 //! Records samples of every file, message and output format of a release, from running clusters of its
 //! binary.
 //!
-//! Later releases must be able to read them (`agent/cli/tests/releases.rs`).
+//! The next release must understand all of them, and every later one the stored files (`agent/cli/tests/releases.rs`).
 
 mod databases;
 mod datagrams;

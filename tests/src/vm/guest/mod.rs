@@ -30,7 +30,7 @@ use serde_json::{Value, json};
 
 use self::writer::Writer;
 use super::config::FILES;
-use super::initramfs::{KEYS, OBJECTS, TESTS};
+use super::initramfs::{KEYS, OBJECTS};
 use super::protocol::{COMMAND_PORT, GuestCommand, INTERFACE, ProbeStats, Reply, Request, TestResult};
 use super::verifier;
 use crate::lab::agent::Agent;
@@ -41,7 +41,6 @@ use crate::lab::observer::{self, Answer, Observer, Protocol};
 use crate::lab::upgrade::replace_binary;
 use crate::lab::worker::Workers;
 use crate::lab::{TIMEOUT, clock};
-use crate::vm::protocol::BPFFS;
 
 /// Number of final output lines of a test binary that are reported.
 const TAIL_LINES: usize = 40;
@@ -112,9 +111,9 @@ impl Guest {
             GuestCommand::Load => with_locked_memory(|| {
                 Ok(serde_json::to_value(verifier::load_programs(&Path::new("/").join(OBJECTS[0]))?)?)
             }),
-            GuestCommand::Test { name, limit_s } => {
-                with_locked_memory(|| Ok(serde_json::to_value(test(&name, Duration::from_secs(limit_s))?)?))
-            }
+            GuestCommand::Test { binary, name, limit_s } => with_locked_memory(|| {
+                Ok(serde_json::to_value(test(&binary, &name, Duration::from_secs(limit_s))?)?)
+            }),
             GuestCommand::Start { config } => {
                 // Drop the previous agent first, which kills it if it still runs.
                 self.agent = None;
@@ -293,10 +292,10 @@ fn shell(script: &str, limit_s: u64) -> Result<String> {
     Ok(text(&output.stdout))
 }
 
-fn test(name: &str, limit: Duration) -> Result<TestResult> {
+fn test(binary: &str, name: &str, limit: Duration) -> Result<TestResult> {
     let output = format!("/tmp/{name}.out");
     let file = File::create(&output)?;
-    let mut child = Command::new(format!("/tests/{TESTS}"))
+    let mut child = Command::new(format!("/tests/{binary}"))
         .args([&format!("{name}::"), "--test-threads=1"])
         .env("XBEAT_EBPF_OBJECT", format!("/{}", OBJECTS[0]))
         .env(crate::privileged::REQUIRE, "1")

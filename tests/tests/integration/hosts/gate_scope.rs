@@ -6,6 +6,7 @@ use std::net::{Ipv4Addr, UdpSocket};
 use std::thread;
 
 use agent_tests::lab::connections::{PORT, Service, connect_from, round_trip};
+use agent_tests::lab::foreign_bpf::tc;
 use agent_tests::lab::foreign_bpf::{ForeignProgram, classifiers};
 use agent_tests::lab::netns::Netns;
 use agent_tests::lab::{Cluster, Port, Spec, TIMEOUT, bpf, clock, scenario};
@@ -13,7 +14,6 @@ use anyhow::{Result, ensure};
 
 use super::{ALPHA, BETA, VIP, check, edit_all, separate_networks, unwatched};
 use crate::doctor::Report;
-use crate::gate::tc;
 
 const CLIENT: usize = 2;
 /// Number of repairs under traffic.

@@ -586,3 +586,20 @@ fn the_causes_of_a_failed_login_are_named() -> Result<()> {
     ensure!(printed.contains("nothing to do"), "{printed}");
     Ok(())
 }
+
+mod sample {
+    use super::*;
+
+    #[test]
+    fn one_change_of_each_kind() -> Result<()> {
+        run(&[
+            ("move an address", Trouble::None, |file| {
+                file.set_vips("web", &[102]);
+                file.set_vips("mail", &[100, 101]);
+            }),
+            ("append a service", Trouble::None, |file| file.set_units("web", &["a", "b"])),
+            ("rename a group", Trouble::None, |file| file.rename("mail", "smtp")),
+            ("a longer deadtime", Trouble::KilledAt("beta"), |file| file.deadtime = "3s"),
+        ])
+    }
+}

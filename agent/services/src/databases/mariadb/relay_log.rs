@@ -210,6 +210,7 @@ fn event_length(owner: &Owner, file: &Path, offset: u64) -> io::Result<u64> {
 mod tests {
     use proptest::collection::vec;
     use proptest::prelude::*;
+    use proptest::string::string_regex;
 
     use super::*;
 
@@ -270,7 +271,7 @@ mod tests {
         /// Users control the text of the statements, and a crash may end the log anywhere.
         #[test]
         fn only_complete_transactions_count_whatever_they_contain(
-            transactions in vec(vec("COMMIT|BEGIN GTID 0-1-99|.{0,40}", 0..4), 1..8),
+            transactions in vec(vec(string_regex("COMMIT|BEGIN GTID 0-1-99|.{0,40}").unwrap(), 0..4), 1..8),
             applied in 0..8_u64,
             written in 0..40_usize,
         ) {

@@ -206,6 +206,7 @@ pub(super) fn format_lsn(position: u64) -> String {
 mod tests {
     use proptest::collection::{btree_set, vec};
     use proptest::prelude::*;
+    use proptest::string::string_regex;
 
     use super::*;
     use crate::util::testing::with_memory_limit;
@@ -280,7 +281,7 @@ mod tests {
     proptest! {
         #[test]
         fn any_history_takes_little_memory(
-            lines in vec("[0-4]\t(0|1|20000|FFFFFFFF)/(0|3000000|FFFFFFFF)|.{0,30}", 0..50),
+            lines in vec(string_regex("[0-4]\t(0|1|20000|FFFFFFFF)/(0|3000000|FFFFFFFF)|.{0,30}").unwrap(), 0..50),
             present in btree_set((0..5_u32, 0..8_u64), 0..30),
             size in prop_oneof![Just(1 << 20), Just(SIZE), Just(1 << 30)],
             position in any::<u64>(),

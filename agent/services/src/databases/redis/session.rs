@@ -369,6 +369,7 @@ pub(super) fn explain(file: &Path, error: &RedisError) -> String {
 mod tests {
     use proptest::collection::vec;
     use proptest::prelude::*;
+    use proptest::string::string_regex;
     use tokio::io::AsyncWriteExt as _;
     use tokio::task::LocalSet;
 
@@ -429,13 +430,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_reply_takes_little_memory(parts in vec("[*$%~>|=!:+_,(-](-1|0|1|3|65536|4294967296|9223372036854775807|.{0,4})\r\n", 0..200)) {
+        fn any_reply_takes_little_memory(parts in vec(string_regex("[*$%~>|=!:+_,(-](-1|0|1|3|65536|4294967296|9223372036854775807|.{0,4})\r\n").unwrap(), 0..200)) {
             let _ = with_memory_limit(4 << 20, || query(parts.concat().as_bytes()));
         }
 
         #[test]
         fn any_info_takes_little_memory(
-            lines in vec("(slave[0-3]|role|process_id|maxmemory|master_[a-z_]{0,9}):(ip=a,offset=1,lag=)?(-1|18446744073709551615|.{0,9})", 0..100),
+            lines in vec(string_regex("(slave[0-3]|role|process_id|maxmemory|master_[a-z_]{0,9}):(ip=a,offset=1,lag=)?(-1|18446744073709551615|.{0,9})").unwrap(), 0..100),
         ) {
             let text = lines.join("\r\n");
             let reply = format!("${}\r\n{text}\r\n", text.len());

@@ -94,6 +94,7 @@ pub(super) fn read_expression(name: &str) -> String {
 mod tests {
     use proptest::collection::vec;
     use proptest::prelude::*;
+    use proptest::string::string_regex;
 
     use super::*;
     use crate::util::testing::with_memory_limit;
@@ -102,7 +103,7 @@ mod tests {
         #[test]
         fn any_status_takes_little_memory(
             size in "16777216|1048576|0|-1|99999999999",
-            values in vec("[0-9]{1,19}|[0-9A-F]{24}|1e999|NaN|-1|[^|]{0,9}", 10),
+            values in vec(string_regex("[0-9]{1,19}|[0-9A-F]{24}|1e999|NaN|-1|[^|]{0,9}").unwrap(), 10),
         ) {
             let text = format!("{}|{size}|{}", values[..2].join("|"), values[2..].join("|"));
             if let Some(status) = with_memory_limit(4 << 10, || ArchiverStatus::parse(&text)) {

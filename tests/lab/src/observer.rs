@@ -204,7 +204,7 @@ fn send_probes(socket: &OwnedFd, own: [u8; 6], from: Ipv4Addr, shared: &Shared, 
     }
 }
 
-pub(crate) fn arp_request(to: [u8; 6], own: [u8; 6], from: Ipv4Addr, target: Ipv4Addr) -> Vec<u8> {
+pub fn arp_request(to: [u8; 6], own: [u8; 6], from: Ipv4Addr, target: Ipv4Addr) -> Vec<u8> {
     let mut frame = [to, own].concat();
     frame.extend([8, 6, 0, 1, 8, 0, 6, 4, 0, 1]);
     frame.extend(own);

@@ -77,7 +77,7 @@ pub fn configure(machine: &Systemd, config: &str) -> Result<()> {
 /// Installs the binary and its units, without a configuration.
 pub fn install_package(machine: &Systemd) -> Result<()> {
     machine.copy(&xbeat_binary()?, "/usr/sbin/xbeat")?;
-    let configs = Path::new(env!("CARGO_MANIFEST_DIR")).join("../configs");
+    let configs = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../configs");
     for unit in UNITS {
         machine.copy(&configs.join(unit), &format!("/etc/systemd/system/{unit}"))?;
     }

@@ -18,7 +18,7 @@ pub fn with_fifo<T>(priority: i32, work: impl FnOnce() -> T) -> T {
 
 /// Sets the scheduling policy of a thread, or of the calling one for 0. Returns whether that was permitted.
 /// Uses the raw system call, because musl's wrapper always fails.
-pub(crate) fn schedule(thread: i32, policy: i32, priority: i32) -> bool {
+pub fn schedule(thread: i32, policy: i32, priority: i32) -> bool {
     // SAFETY: the kernel reads one integer through the pointer. A thread that has exited is only an error.
     unsafe { libc::syscall(libc::SYS_sched_setscheduler, thread, policy, &raw const priority) == 0 }
 }

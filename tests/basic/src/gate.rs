@@ -11,6 +11,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::time::Duration;
 
 use agent_tests::lab::foreign_bpf::classifiers;
+use agent_tests::lab::foreign_bpf::tc;
 use agent_tests::lab::netns::Netns;
 use agent_tests::lab::observer::{Observer, Tenure};
 use agent_tests::lab::{Cluster, GROUP, LinkSpec, Port, Spec, TIMEOUT, Xdp, bpf, clock, realtime, scenario};
@@ -355,12 +356,6 @@ fn an_existing_priority_1_ingress_filter_is_preserved() -> Result<()> {
         ensure!(String::from_utf8(listed.stdout)?.contains("bytecode"), "the other filter is gone");
         Ok(())
     })
-}
-
-pub(crate) fn tc(host: &Netns, line: &str) -> Result<String> {
-    let output = host.command("tc").args(line.split(' ')).output()?;
-    ensure!(output.status.success(), "tc {line}: {}", String::from_utf8_lossy(&output.stderr));
-    Ok(String::from_utf8(output.stdout)?)
 }
 
 /// Damages the first node's gate, waits for the repair, and kills its agent.

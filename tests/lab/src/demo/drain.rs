@@ -8,11 +8,11 @@ use std::net::TcpStream;
 use anyhow::{Result, ensure};
 
 use super::screen::Screen;
-use crate::lab::clock::TIMEOUT;
-use crate::lab::cluster::Cluster;
-use crate::lab::config::{GROUP, Spec};
-use crate::lab::http_backend::{self, DOWNLOAD_BYTES};
-use crate::lab::nodes::Nodes as _;
+use crate::clock::TIMEOUT;
+use crate::cluster::Cluster;
+use crate::config::{GROUP, Spec};
+use crate::http_backend::{self, DOWNLOAD_BYTES};
+use crate::nodes::Nodes as _;
 
 /// The number of steps in which the progress is shown.
 const PARTS: usize = 5;

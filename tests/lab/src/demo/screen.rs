@@ -9,11 +9,11 @@ use anyhow::Result;
 
 use super::report::Modes;
 use super::{Options, Report};
-use crate::lab::client::Answer;
-use crate::lab::clock;
-use crate::lab::cluster::Cluster;
-use crate::lab::failover::{Kill, Stages};
-use crate::lab::frame::Kind;
+use crate::client::Answer;
+use crate::clock;
+use crate::cluster::Cluster;
+use crate::failover::{Kill, Stages};
+use crate::frame::Kind;
 
 /// Interval between two lines of the timeline on a terminal.
 const LIVE: Duration = Duration::from_millis(250);
@@ -196,7 +196,7 @@ impl Screen {
 /// Returns how many heartbeats of `node` have reached the switch since `from_ns`.
 fn count_heartbeats(cluster: &Cluster, node: usize, from_ns: u64) -> Result<usize> {
     let id = u8::try_from(node)?;
-    let from_host = crate::lab::capture::Direction::FromHost;
+    let from_host = crate::capture::Direction::FromHost;
     let is_wanted = |kind: Kind| kind.is_heartbeat_from(id);
     let frames =
         cluster.capture(node)?.frames(from_ns, |frame| frame.direction == from_host && is_wanted(frame.kind));

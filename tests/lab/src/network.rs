@@ -151,7 +151,7 @@ impl Port {
     }
 
     /// Returns the `ip` commands that create this port in the switch. The host's interface gets `options`.
-    pub(super) fn plug(self, host: &Netns, options: &str) -> String {
+    pub fn plug(self, host: &Netns, options: &str) -> String {
         let (name, interface, path) = (self.name(), self.interface(), host.path().display().to_string());
         format!(
             "link add {name} type veth peer name {interface} {options} netns {path}\n\
@@ -161,7 +161,7 @@ impl Port {
     }
 
     /// Returns the `ip` commands that add the port's addresses in the host.
-    pub(super) fn addresses(self) -> String {
+    pub fn addresses(self) -> String {
         let (interface, v4, v6, local) = (self.interface(), self.ipv4(), self.ipv6(), self.link_local());
         format!(
             "link set {interface} up\naddr add {v4}/24 broadcast + dev {interface}\n\
@@ -183,13 +183,13 @@ fn to_u8(number: usize) -> u8 {
 }
 
 /// Opens a socket for netdevice(7) ioctls in the calling thread's namespace.
-pub(crate) fn datagram_socket() -> Result<OwnedFd> {
+pub fn datagram_socket() -> Result<OwnedFd> {
     let flags = SockFlag::SOCK_CLOEXEC;
     socket(AddressFamily::Inet, SockType::Datagram, flags, None).context("cannot open a control socket")
 }
 
 /// Sets an interface up or down with `SIOCSIFFLAGS` (netdevice(7)). That takes microseconds, while starting `ip` takes milliseconds.
-pub(crate) fn set_interface_up(socket: &OwnedFd, name: &str, up: bool) -> Result<()> {
+pub fn set_interface_up(socket: &OwnedFd, name: &str, up: bool) -> Result<()> {
     let mut request = interface_request(name);
     interface_ioctl(socket, libc::SIOCGIFFLAGS, &mut request)?;
     // SAFETY: SIOCGIFFLAGS has filled this variant of the union.
@@ -200,7 +200,7 @@ pub(crate) fn set_interface_up(socket: &OwnedFd, name: &str, up: bool) -> Result
 }
 
 /// Gives an interface an IPv4 address in a /24.
-pub(crate) fn set_interface_address(socket: &OwnedFd, name: &str, address: Ipv4Addr) -> Result<()> {
+pub fn set_interface_address(socket: &OwnedFd, name: &str, address: Ipv4Addr) -> Result<()> {
     for (code, value) in
         [(libc::SIOCSIFADDR, address), (libc::SIOCSIFNETMASK, Ipv4Addr::new(255, 255, 255, 0))]
     {
@@ -214,7 +214,7 @@ pub(crate) fn set_interface_address(socket: &OwnedFd, name: &str, address: Ipv4A
 }
 
 /// Removes the IPv4 address from an interface.
-pub(crate) fn clear_interface_address(socket: &OwnedFd, name: &str) -> Result<()> {
+pub fn clear_interface_address(socket: &OwnedFd, name: &str) -> Result<()> {
     let mut request = interface_request(name);
     let none = SockaddrIn::from(std::net::SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, 0));
     // SAFETY: a `sockaddr_in` is as long as a `sockaddr`.
@@ -235,7 +235,7 @@ const SIOCSIFVLAN: libc::Ioctl = 0x8983;
 const ADD_VLAN_CMD: i32 = 0;
 
 /// Adds the VLAN `id` to an interface. Its name is `NAME.ID`.
-pub(crate) fn add_vlan(socket: &OwnedFd, name: &str, id: u16) -> Result<()> {
+pub fn add_vlan(socket: &OwnedFd, name: &str, id: u16) -> Result<()> {
     let mut request =
         VlanRequest { command: ADD_VLAN_CMD, interface: [0; 24], id: i32::from(id), rest: [0; 24] };
     // The last byte stays zero.
@@ -250,7 +250,7 @@ pub(crate) fn add_vlan(socket: &OwnedFd, name: &str, id: u16) -> Result<()> {
     Ok(())
 }
 
-pub(super) fn interface_request(name: &str) -> libc::ifreq {
+pub fn interface_request(name: &str) -> libc::ifreq {
     // SAFETY: all-zero is a valid `ifreq`.
     let mut request: libc::ifreq = unsafe { std::mem::zeroed() };
     for (to, from) in request.ifr_name.iter_mut().zip(name.bytes().take(libc::IFNAMSIZ - 1)) {

@@ -17,7 +17,7 @@ pub fn cgroup2() -> Result<PathBuf> {
 }
 
 /// Returns the cgroup of the executor that listens at `socket`. It is below the cgroup of this process.
-pub(super) fn for_executor(socket: &Path) -> Result<PathBuf> {
+pub fn for_executor(socket: &Path) -> Result<PathBuf> {
     Ok(own()?.join(name(socket)))
 }
 
@@ -33,7 +33,7 @@ pub(super) fn kill_executors(root: &Path) {
 }
 
 /// Kills all processes in a cgroup, and removes it.
-pub(super) fn kill(cgroup: &Path) {
+pub fn kill(cgroup: &Path) {
     let _ = clock::wait_for("an executor to exit", Duration::from_secs(10), || {
         let _ = fs::write(cgroup.join("cgroup.kill"), "1");
         remove(cgroup);

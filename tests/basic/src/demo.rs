@@ -4,6 +4,7 @@ use std::path::Path;
 use std::process::{Command, ExitStatus, Stdio};
 
 use agent_tests::lab::TIMEOUT;
+use agent_tests::lab::artifacts::find_artifact;
 use agent_tests::lab::clock;
 use agent_tests::privileged;
 use anyhow::{Context as _, Result, ensure};
@@ -11,13 +12,16 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
 
-const LAB: &str = env!("CARGO_BIN_EXE_xbeat-lab");
 /// Slow enough for a busy machine.
 const TIMING: [&str; 4] = ["--keepalive", "50ms", "--deadtime", "1s"];
 
+fn program() -> Command {
+    Command::new(find_artifact("xbeat-demo", "cargo xtask demo").expect("the demo"))
+}
+
 fn demo(args: &[&str]) -> Command {
-    let mut command = Command::new(LAB);
-    command.arg("demo").args(TIMING).args(args).stdin(Stdio::null());
+    let mut command = program();
+    command.args(TIMING).args(args).stdin(Stdio::null());
     command
 }
 
@@ -132,7 +136,7 @@ mod drain {
         if privileged::skip() {
             return Ok(());
         }
-        let output = Command::new(LAB).args(["demo", "--drain"]).output()?;
+        let output = program().arg("--drain").output()?;
         let text = String::from_utf8_lossy(&output.stdout);
         ensure!(output.status.success(), "{text}{}", String::from_utf8_lossy(&output.stderr));
         ensure!(text.contains("is broken") && text.contains("has drained all its connections"), "{text}");

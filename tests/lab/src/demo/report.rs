@@ -6,10 +6,10 @@ use anyhow::{Context as _, Result};
 use serde_json::{Value, json};
 
 use super::Options;
-use crate::lab::client::Gap;
-use crate::lab::clock::ms_between;
-use crate::lab::cluster::Cluster;
-use crate::lab::failover::Stages;
+use crate::client::Gap;
+use crate::clock::ms_between;
+use crate::cluster::Cluster;
+use crate::failover::Stages;
 
 /// The mode in which heartbeats are received, by node and interface.
 pub(super) type Modes = BTreeMap<String, BTreeMap<String, String>>;

@@ -13,10 +13,10 @@ use nix::unistd::Pid;
 
 use super::Options;
 use super::screen::Screen;
-use crate::lab::clock;
-use crate::lab::installation::install;
-use crate::lab::network::{Network, Port};
-use crate::lab::systemd::Systemd;
+use crate::clock;
+use crate::installation::install;
+use crate::network::{Network, Port};
+use crate::systemd::Systemd;
 
 const NODES: [&str; 2] = ["alpha", "beta"];
 const ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 100);

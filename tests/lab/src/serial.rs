@@ -280,7 +280,7 @@ mod tests {
     use std::io::{Read as _, Write as _};
 
     use super::{Cable, Side};
-    use crate::lab::clock;
+    use crate::clock;
 
     fn open(cable: &Cable, side: Side) -> File {
         File::options().read(true).write(true).open(cable.device(side)).unwrap()
