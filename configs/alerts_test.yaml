@@ -30,6 +30,7 @@ tests:
       - { series: 'xbeat_group_owner{cluster="west",node="beta",group="web",owner="alpha"}', values: 0x30 }
       - { series: 'xbeat_group_state{cluster="east",node="alpha",group="web",state="serving"}', values: 1x30 }
       - { series: 'xbeat_group_owner{cluster="east",node="alpha",group="web",owner="alpha"}', values: 1x30 }
+      - { series: 'xbeat_group_served{cluster="east",node="alpha",group="web"}', values: 1x30 }
     alert_rule_test:
       - alertname: XbeatGroupNotServed
         eval_time: 2m
@@ -141,6 +142,7 @@ tests:
       - { series: 'xbeat_group_state{cluster="west",node="alpha",group="web",state="serving"}', values: 1x3 stale }
       - { series: 'xbeat_group_state{cluster="west",node="beta",group="web",state="serving"}', values: 0x30 }
       - { series: 'xbeat_group_owner{cluster="west",node="beta",group="web",owner="alpha"}', values: 1x30 }
+      - { series: 'xbeat_group_served{cluster="west",node="beta",group="web"}', values: 1x30 }
       - { series: 'up{job="xbeat",instance="alpha:9694"}', values: 1x3 0x27 }
     alert_rule_test:
       - { alertname: XbeatGroupNotServed, eval_time: 2m }
