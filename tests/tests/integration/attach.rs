@@ -104,8 +104,9 @@ fn the_receive_mode_changes_between_two_starts() -> Result<()> {
         // The agent is killed, so its pins still exist when the next one starts.
         for (xdp, expected, left) in [
             ("native", "native", &["gate_in", "gate_out", "xdp"][..]),
-            ("auto", "tcx", &["gate_in", "gate_out", "tcx"]),
+            ("auto", "native", &["gate_in", "gate_out", "xdp"]),
             ("tcx", "tcx", &["gate_in", "gate_out", "tcx"]),
+            ("auto", "tcx", &["gate_in", "gate_out", "tcx"]),
             ("generic", "generic", &["gate_in", "gate_out", "xdp"]),
             ("off", "socket", &[]),
             ("tcx", "tcx", &["gate_in", "gate_out", "tcx"]),
