@@ -2,6 +2,8 @@
 
 use core::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 use super::time::Instant;
 
 /// The initial backoff is the fence timeout divided by this number. It doubles with each consecutive failure,
@@ -12,24 +14,23 @@ const FAILURES_MAX: u32 = 3;
 
 /// The fencing state of one peer. It is passed to the next process at a restart, so its serialized names are
 /// fixed.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fence {
     /// The pending request: its time, and the peer's incarnation at that time.
-    #[cfg_attr(feature = "serde", serde(rename = "ordered"))]
+    #[serde(rename = "ordered")]
     pending: Option<(Instant, u64)>,
     /// True if that request was cancelled.
-    #[cfg_attr(feature = "serde", serde(rename = "is_taken_back", default))]
+    #[serde(rename = "is_taken_back", default)]
     is_cancelled: bool,
     /// The time of the latest successful request. `None` if the peer has been seen since.
     off_since: Option<Instant>,
     /// The time of the latest failed request.
-    #[cfg_attr(feature = "serde", serde(rename = "failed"))]
+    #[serde(rename = "failed")]
     failed_at: Instant,
     /// The number of consecutive failures.
     failures: u32,
     /// The end of the backoff.
-    #[cfg_attr(feature = "serde", serde(rename = "next"))]
+    #[serde(rename = "next")]
     retry_at: Instant,
 }
 

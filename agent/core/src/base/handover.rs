@@ -9,6 +9,7 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use agent_common::{Claim, Maintenance, NodeId, NodeSet, NodeState};
+use serde::{Deserialize, Serialize};
 
 use super::drain::HandoverDrain;
 use super::fence::Fence;
@@ -22,12 +23,8 @@ use super::time::Instant;
 
 /// The node state that survives a process restart. If it is incomplete, from another boot, or older than the
 /// last heartbeat sent, the caller uses [`crate::config::Start::Fresh`] with a higher incarnation instead.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[cfg_attr(
-    feature = "serde",
-    derive(serde::Serialize, serde::Deserialize),
-    serde(default)
-)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct HandoverState {
     /// The incarnation that the next process keeps.
     pub incarnation: u64,
@@ -36,7 +33,7 @@ pub struct HandoverState {
     /// The version of this node's claim table.
     pub votes_version: u32,
     /// The cluster membership.
-    #[cfg_attr(feature = "serde", serde(rename = "settled"))]
+    #[serde(rename = "settled")]
     pub membership: Membership,
     /// The end of the hold-off, during which this node does not vote. [`Instant::ZERO`] if there is none.
     pub held_off_until: Instant,
@@ -46,7 +43,7 @@ pub struct HandoverState {
     /// The latest tie-break results, in a two-node cluster.
     pub tie_break: TieBreakState,
     /// The end of the deadtime's backoff, if it is on.
-    #[cfg_attr(feature = "serde", serde(skip_serializing_if = "Option::is_none"))]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub backoff_ends_at: Option<Instant>,
     /// Heartbeats sent, oldest first.
     pub sent: Vec<HandoverHeartbeat>,
@@ -56,30 +53,22 @@ pub struct HandoverState {
 }
 
 /// The latest results of the two-node tie-break.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[cfg_attr(
-    feature = "serde",
-    derive(serde::Serialize, serde::Deserialize),
-    serde(default)
-)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct TieBreakState {
     /// The send time of the last echo request that the ping group answered.
     pub reached: Option<Instant>,
     /// The typical response time of the ping group.
-    #[cfg_attr(feature = "serde", serde(rename = "usual_answer"))]
+    #[serde(rename = "usual_answer")]
     pub typical_rtt: Duration,
     /// The expiry of etcd's vote for this node.
-    #[cfg_attr(feature = "serde", serde(rename = "register_until"))]
+    #[serde(rename = "register_until")]
     pub etcd_vote_until: Instant,
 }
 
 /// An entry of the log of sent heartbeats.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[cfg_attr(
-    feature = "serde",
-    derive(serde::Serialize, serde::Deserialize),
-    serde(default)
-)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct HandoverHeartbeat {
     pub seq: u64,
     /// The time just before the first copy was passed to the kernel.
@@ -89,79 +78,71 @@ pub struct HandoverHeartbeat {
 }
 
 /// The handover state of one group.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[cfg_attr(
-    feature = "serde",
-    derive(serde::Serialize, serde::Deserialize),
-    serde(default)
-)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct HandoverGroup {
     /// This node's claim, which includes its vote.
     pub vote: Claim,
     /// The epoch at which this node began its campaign, if it votes for itself. The epoch of `vote` may have
     /// been raised since.
-    #[cfg_attr(feature = "serde", serde(rename = "asked"))]
+    #[serde(rename = "asked")]
     pub campaign_epoch: u64,
     /// The start of the campaign.
-    #[cfg_attr(feature = "serde", serde(rename = "asked_at"))]
+    #[serde(rename = "asked_at")]
     pub campaign_started_at: Instant,
     /// The time until which a majority's promises have supported this node's lease.
-    #[cfg_attr(feature = "serde", serde(rename = "borne_until"))]
+    #[serde(rename = "borne_until")]
     pub promised_until: Instant,
     /// The highest epoch seen.
-    #[cfg_attr(feature = "serde", serde(rename = "seen"))]
+    #[serde(rename = "seen")]
     pub highest_epoch: u64,
     /// The promises that this node has received as a candidate.
     pub promises: Vec<HandoverPromise>,
     /// True if the group was being served.
     pub serves: bool,
     /// The operator's override for this group on this node.
-    #[cfg_attr(feature = "serde", serde(rename = "ordered"))]
+    #[serde(rename = "ordered")]
     pub operator_override: OperatorOverride,
     /// True if a switchover failed because the services did not stop, so that the group stays here.
-    #[cfg_attr(feature = "serde", serde(rename = "stays"))]
+    #[serde(rename = "stays")]
     pub switchover_failed: bool,
     /// The start of `failback_delay`, if it has begun.
-    #[cfg_attr(feature = "serde", serde(skip_serializing_if = "Option::is_none"))]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub ready_since: Option<Instant>,
     /// The number of ping groups that this node reached when it acquired the group, if any.
-    #[cfg_attr(feature = "serde", serde(skip_serializing_if = "Option::is_none"))]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub initial_score: Option<u8>,
     /// Absent if this node has never been on probation.
-    #[cfg_attr(feature = "serde", serde(skip_serializing_if = "Option::is_none"))]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub probation: Option<Probation>,
     /// True if the gateways of the client interfaces have answered this incarnation.
-    #[cfg_attr(feature = "serde", serde(skip_serializing_if = "core::ops::Not::not"))]
+    #[serde(skip_serializing_if = "core::ops::Not::not")]
     pub has_reached_gateway: bool,
-    #[cfg_attr(feature = "serde", serde(skip_serializing_if = "Option::is_none"))]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub drain: Option<HandoverDrain>,
     /// True if no other node has all of the group's data. Only this node may then hold the group, and its
     /// lease does not expire.
     pub has_newest_data: bool,
     pub services: HandoverServices,
     /// The nodes that have confirmed, since the campaign began, that they do not run the group's services.
-    #[cfg_attr(feature = "serde", serde(rename = "proofs"))]
+    #[serde(rename = "proofs")]
     pub confirmed_stopped: NodeSet,
     /// The promise to an earlier incarnation of a peer.
-    #[cfg_attr(feature = "serde", serde(skip_serializing_if = "Option::is_none"))]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub predecessor: Option<Predecessor>,
 }
 
 /// The last command for a group's services, and their known state.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[cfg_attr(
-    feature = "serde",
-    derive(serde::Serialize, serde::Deserialize),
-    serde(default)
-)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct HandoverServices {
-    #[cfg_attr(feature = "serde", serde(rename = "order"))]
+    #[serde(rename = "order")]
     pub command: ServicesCommand,
     /// The sequence number of the command, or 0 if there is none.
     pub number: u32,
     pub state: LocalServicesState,
     /// The time until which the required health checks allow this node to serve.
-    #[cfg_attr(feature = "serde", serde(rename = "passes_until"))]
+    #[serde(rename = "passes_until")]
     pub healthy_until: Instant,
 }
 
@@ -178,15 +159,14 @@ impl Default for HandoverServices {
 
 /// The operator's last `takeover` or `standby` for a group on this node. It applies until it is replaced or
 /// cannot be honoured.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum OperatorOverride {
     #[default]
     Nothing,
     /// `takeover`: the group switches over to this node, and is pinned there.
     Takeover,
     /// `standby`, while this node still holds the group.
-    #[cfg_attr(feature = "serde", serde(rename = "HandOver"))]
+    #[serde(rename = "HandOver")]
     StandbyPending,
     /// `standby`: this node serves the group only as a last resort.
     Standby,
@@ -208,8 +188,7 @@ impl OperatorOverride {
 
 /// A promise that this node has received. The struct has no default, since a promise needs a voter, so a new
 /// field needs its own `serde(default)`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HandoverPromise {
     pub voter: NodeId,
     /// The expiry of the promise.
@@ -217,24 +196,20 @@ pub struct HandoverPromise {
 }
 
 /// The last known state of a peer.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[cfg_attr(
-    feature = "serde",
-    derive(serde::Serialize, serde::Deserialize),
-    serde(default)
-)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct PeerRecord {
     pub node: NodeId,
     pub state: PeerState,
     /// The lifecycle state that the peer last advertised.
-    #[cfg_attr(feature = "serde", serde(rename = "life"))]
+    #[serde(rename = "life")]
     pub lifecycle: NodeState,
     /// The flags of the peer's heartbeats.
     pub flags: u8,
     /// The number of ping groups that the peer reaches.
     pub score: u8,
     /// The expiry of the last local heartbeat that the peer acknowledged, regardless of its vote.
-    #[cfg_attr(feature = "serde", serde(rename = "heard_until"))]
+    #[serde(rename = "heard_until")]
     pub acked_until: Instant,
     /// The peer's incarnation, or 0 if it has never been seen.
     pub incarnation: u64,
@@ -244,20 +219,20 @@ pub struct PeerRecord {
     /// means that the slot was recreated.
     pub accepted: u64,
     /// The receive time of the last valid heartbeat.
-    #[cfg_attr(feature = "serde", serde(rename = "counts_at"))]
+    #[serde(rename = "counts_at")]
     pub valid_at: Option<Instant>,
     /// True once a valid heartbeat of the current incarnation has been received.
-    #[cfg_attr(feature = "serde", serde(rename = "is_counted"))]
+    #[serde(rename = "is_counted")]
     pub has_valid_heartbeat: bool,
     /// The peer's advertised deadtime, in microseconds.
     pub deadtime_us: u32,
     /// The membership that the peer advertises.
-    #[cfg_attr(feature = "serde", serde(rename = "settled"))]
+    #[serde(rename = "settled")]
     pub membership: Membership,
     /// The baselines for the delay measurement, indexed by link id.
     pub baselines: Vec<Option<Baseline>>,
     /// The version of `claims`, or 0 if no claim table has been received.
-    #[cfg_attr(feature = "serde", serde(rename = "table"))]
+    #[serde(rename = "table")]
     pub claims_version: u32,
     /// The peer's claim table, indexed by group id.
     pub claims: Vec<Claim>,
@@ -267,7 +242,7 @@ pub struct PeerRecord {
     /// The latest maintenance command that the peer knows.
     pub maintenance: Maintenance,
     /// The holder of the reboot lock, according to the peer.
-    #[cfg_attr(feature = "serde", serde(rename = "turn"))]
+    #[serde(rename = "turn")]
     pub reboot_lock: Option<NodeId>,
     pub fence: Fence,
 }
@@ -302,12 +277,8 @@ impl Default for PeerRecord {
 }
 
 /// A heartbeat that arrived without delay, against which the delay of later ones is measured.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[cfg_attr(
-    feature = "serde",
-    derive(serde::Serialize, serde::Deserialize),
-    serde(default)
-)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Baseline {
     /// The local receive time minus the peer's send time, modulo 2^64.
     pub(crate) difference: u64,

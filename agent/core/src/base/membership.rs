@@ -1,21 +1,21 @@
 //! Defines the cluster membership: the versioned set of voters, as one node knows it.
 
 use agent_common::{NodeSet, VoterChange, VoterConfig};
+use serde::{Deserialize, Serialize};
 
 /// A node's view of the voters, and the next change that it wants. It is persistent; a node that has lost it
 /// must learn it from a peer.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Membership {
     /// The membership version, starting at 1. At 0 no membership is established, and `voter_config` only
     /// reflects the local configuration.
-    #[cfg_attr(feature = "serde", serde(rename = "number"))]
+    #[serde(rename = "number")]
     pub version: u16,
     /// The voters, and the next change that this node wants or has agreed to.
-    #[cfg_attr(feature = "serde", serde(rename = "electorate"))]
+    #[serde(rename = "electorate")]
     pub voter_config: VoterConfig,
     /// The two-node mode. Heartbeats do not include it, so it is [`PairMode::No`] in the record of a peer.
-    #[cfg_attr(feature = "serde", serde(default))]
+    #[serde(default)]
     pub pair: PairMode,
 }
 
@@ -24,8 +24,7 @@ pub struct Membership {
 /// ```text
 /// Yes ──▶ Ending ──▶ No, with a third vote
 /// ```
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PairMode {
     /// Not a two-node cluster, as far as this node knows.
     #[default]

@@ -1,8 +1,9 @@
 //! Defines the liveness states of peers and links.
 
+use serde::{Deserialize, Serialize};
+
 /// The liveness of a peer. The protocol treats `Late` like `Up`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum PeerState {
     /// Not seen since this node started, and initdead has not passed yet.
     #[default]

@@ -4,6 +4,7 @@
 use core::time::Duration;
 
 use agent_common::{Beat, NodeId};
+use serde::{Deserialize, Serialize};
 
 use super::slew::Slew;
 use super::time::Instant;
@@ -12,8 +13,7 @@ use super::time::Instant;
 const DRIFT_DIVISOR: u32 = 64;
 
 /// The latest known heartbeat of one host.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sighting {
     pub(crate) incarnation: u64,
     /// The send time on the host's clock.
@@ -43,8 +43,7 @@ impl Sighting {
 }
 
 /// An earlier incarnation of a node, which may still have the lease of one group.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Predecessor {
     pub(crate) node: NodeId,
     /// Its latest heartbeat from the time when it served the group.

@@ -10,6 +10,7 @@
 use core::time::Duration;
 
 use agent_common::{Fault, Health, NodeId};
+use serde::{Deserialize, Serialize};
 
 use super::time::Instant;
 
@@ -22,8 +23,7 @@ const MAX_RESCUE_DELAY: Duration = Duration::from_secs(30);
 const MEMORY_MIN: Duration = Duration::from_secs(60);
 
 /// A delay that doubles with each repetition.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Backoff {
     since: Instant,
     duration: Duration,
@@ -63,8 +63,7 @@ impl Backoff {
 }
 
 /// The time of one node as the holder.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Tenure {
     node: NodeId,
     since: Instant,
@@ -76,12 +75,8 @@ struct Tenure {
 }
 
 /// One node's probation for one group. It is part of the handover state.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[cfg_attr(
-    feature = "serde",
-    derive(serde::Serialize, serde::Deserialize),
-    serde(default)
-)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Probation {
     backoff: Backoff,
     /// The health with which this node gave the group up, while the probation lasts.

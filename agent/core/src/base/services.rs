@@ -3,16 +3,13 @@
 //! restart them in place.
 
 use agent_common::NodeSet;
+use serde::{Deserialize, Serialize};
 
 use super::time::Instant;
 
 /// The command that the core gives the executor for a group's services.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[cfg_attr(
-    feature = "serde",
-    derive(serde::Serialize, serde::Deserialize),
-    serde(rename_all = "lowercase")
-)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
 pub enum ServicesCommand {
     Run,
     Stop,
@@ -21,23 +18,19 @@ pub enum ServicesCommand {
     Kill,
     /// Leave the services unmanaged: the cluster is in maintenance, or no command has been given yet.
     #[default]
-    #[cfg_attr(feature = "serde", serde(rename = "leave"))]
+    #[serde(rename = "leave")]
     Unmanage,
 }
 
 /// The state of a group's services, as the executor reports it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[cfg_attr(
-    feature = "serde",
-    derive(serde::Serialize, serde::Deserialize),
-    serde(rename_all = "lowercase")
-)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
 pub enum ServicesState {
     /// The executor has not reported yet, or does not answer.
     #[default]
     Unknown,
     /// Every service was stopped successfully.
-    #[cfg_attr(feature = "serde", serde(rename = "atrest"))]
+    #[serde(rename = "atrest")]
     Stopped,
     Starting,
     /// Every service runs.
@@ -75,19 +68,15 @@ impl ServicesKind {
 }
 
 /// The state of a group's services on this node, as far as the core can be certain of it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[cfg_attr(
-    feature = "serde",
-    derive(serde::Serialize, serde::Deserialize),
-    serde(rename_all = "snake_case")
-)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum LocalServicesState {
     /// Cleanly stopped: none of the services can be running.
-    #[cfg_attr(feature = "serde", serde(rename = "at_rest"))]
+    #[serde(rename = "at_rest")]
     Stopped,
     /// A stop was requested, but some services may still run.
     #[default]
-    #[cfg_attr(feature = "serde", serde(rename = "may_run"))]
+    #[serde(rename = "may_run")]
     MightRun,
     /// A start was requested, but not all services run yet.
     Started,
@@ -106,8 +95,7 @@ impl LocalServicesState {
 }
 
 /// The failing checks with `mode = "prefer"` of one node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FailedChecks {
     /// The sum of their weights.
     pub weight: u16,
@@ -116,8 +104,7 @@ pub struct FailedChecks {
 }
 
 /// The total weights of the checks with `mode = "prefer"` that may be about to change their state.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UnsettledChecks {
     /// Those that are on their way to `fall`, or have no state yet.
     pub falling: u16,

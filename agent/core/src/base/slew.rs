@@ -4,6 +4,8 @@
 
 use core::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 use super::time::Instant;
 
 /// The margin by which a promise is shorter than the deadtime: 1000 ppm for each of the two clocks.
@@ -14,12 +16,8 @@ const SLEW_MAX_PPM: u32 = 500;
 const PPM: u32 = 1_000_000;
 
 /// The slew of CLOCK_MONOTONIC.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[cfg_attr(
-    feature = "serde",
-    derive(serde::Serialize, serde::Deserialize),
-    serde(default)
-)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Slew {
     /// The current rate from adjtimex(2), in ppm.
     pub ppm: u32,

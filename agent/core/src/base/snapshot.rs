@@ -6,6 +6,7 @@ use core::time::Duration;
 
 use agent_common::ids::{MAX_LINKS, MAX_NODES};
 use agent_common::{GroupId, GroupSet, Health, Maintenance, NodeId, NodeSet, Progress, VersionedSyncSet};
+use serde::{Deserialize, Serialize};
 
 use super::config::{CommonSection, PersistentNodeState};
 use super::event::AddressRef;
@@ -16,12 +17,8 @@ use super::reboot_lock::RebootLock;
 use super::time::Instant;
 
 /// A group's state on this node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
-#[cfg_attr(
-    feature = "serde",
-    derive(serde::Serialize, serde::Deserialize),
-    serde(rename_all = "lowercase")
-)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
 pub enum GroupState {
     #[default]
     Stopped,
