@@ -7,7 +7,7 @@ mod common;
 
 use agent_core::{Change, LeaseReason};
 use agent_daemon::addresses::jobs::{AddressReport, AddressResult, Job, Task};
-use agent_daemon::channels::thread_events::ThreadEvent;
+use agent_daemon::channels::thread_events::Occurrence;
 use agent_daemon::heartbeat::links::LinkChange;
 use common::{Agent, holder_and_standby, run_until};
 
@@ -34,9 +34,7 @@ fn next_lease(one: &mut Agent, other: &mut Agent) -> (bool, LeaseReason) {
     let mut lease = None;
     run_until(&mut [one, other], |agents| {
         while let Some(message) = agents[0].notes.take() {
-            if let ThreadEvent::Transition(transition) = message
-                && let Change::Lease { held, reason, .. } = transition.change
-            {
+            if let Occurrence::Core(Change::Lease { held, reason, .. }) = message.what {
                 lease = Some((held, reason));
                 return true;
             }

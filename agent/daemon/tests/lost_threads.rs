@@ -8,7 +8,7 @@ mod common;
 
 use agent_core::{CommandReply, PeerState};
 use agent_daemon::channels::commands::{Command, PauseReason};
-use agent_daemon::channels::thread_events::ThreadEvent;
+use agent_daemon::channels::thread_events::Occurrence;
 use agent_daemon::heartbeat::rt::ExitReason;
 use common::{agent, holder_and_standby, peer_states, run_until};
 
@@ -51,7 +51,7 @@ fn a_restart_begins_when_the_links_thread_is_idle() {
         run_until(&mut [&mut alpha, &mut beta], |agents| agents[1].received() > received);
         while let Some(message) = alpha.notes.take() {
             is_acknowledged |=
-                matches!(message, ThreadEvent::Answer { ticket: 7, answer: CommandReply::Done, .. });
+                matches!(message.what, Occurrence::Answer { ticket: 7, answer: CommandReply::Done });
         }
     }
     assert_eq!(alpha.rt.exit_reason(), None);

@@ -46,7 +46,7 @@ use crate::channels::announcements::Announcements;
 use crate::channels::commands::PauseReason;
 use crate::channels::queue::{Receiver, Sender};
 use crate::channels::stats::Stats;
-use crate::channels::thread_events::ThreadEvent;
+use crate::channels::thread_events::{Occurrence, ThreadEvent};
 
 /// Minimum capacity of the job queue and of the result queue.
 const QUEUE_CAPACITY_MIN: usize = 512;
@@ -292,7 +292,7 @@ impl AddressManager {
         let put = vip_indexes.iter().zip(results).filter_map(|(vip_index, result)| {
             let vip = self.addresses.get_mut(*vip_index)?;
             if let Some(text) = vip.take_new_refusal(&result) {
-                let event = ThreadEvent::AddressRefused { at: sent_at, address: vip.settings.address, text };
+                let event = Occurrence::AddressRefused { address: vip.settings.address, text }.at(sent_at);
                 self.queues.events.put(event, &self.stats);
             }
             Some(vip.record_add(result, sent_at))
@@ -388,7 +388,7 @@ impl AddressManager {
         if let Some(at) = vip.announce(packets, &self.stats, false)
             && let Some(claimant) = self.conflicts.record_defense(vip.id, at)
         {
-            self.queues.events.put(ThreadEvent::Defended { at, address: vip.id, claimant }, &self.stats);
+            self.queues.events.put(Occurrence::Defended { address: vip.id, claimant }.at(at), &self.stats);
         }
     }
 
@@ -530,7 +530,7 @@ impl AddressManager {
     }
 
     fn send_event(&mut self, address: AddressRef, at: Instant, done: AddressChange) {
-        self.queues.events.put(ThreadEvent::Address { at, address, done }, &self.stats);
+        self.queues.events.put(Occurrence::Address { address, done }.at(at), &self.stats);
     }
 
     fn wake_readers(&mut self) {

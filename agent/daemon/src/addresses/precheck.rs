@@ -14,7 +14,7 @@ use nix::net::if_::if_indextoname;
 use crate::addresses::AddressManager;
 use crate::addresses::interfaces::Readiness;
 use crate::addresses::jobs::AddressResult;
-use crate::channels::thread_events::ThreadEvent;
+use crate::channels::thread_events::Occurrence;
 
 /// The `links` thread reports interface changes, but the IPv6 setting must be polled.
 const PRECHECK_INTERVAL: Duration = Duration::from_secs(10);
@@ -44,7 +44,7 @@ impl AddressManager {
         for (address, result) in changed {
             self.report(address, AddressResult::Addable(result));
             if let Err(failure) = result {
-                let event = ThreadEvent::NotAddable { at: clock::now(), address, failure };
+                let event = Occurrence::NotAddable { address, failure }.at(clock::now());
                 self.queues.events.put(event, &self.stats);
             }
         }

@@ -25,7 +25,7 @@ use crate::bgp::{Queues, SavedSpeaker, Sessions, bid};
 use crate::channels::commands::PauseReason;
 use crate::channels::routes::{BgpView, SpeakerEnd, SpeakerReport};
 use crate::channels::stats::Stats;
-use crate::channels::thread_events::ThreadEvent;
+use crate::channels::thread_events::Occurrence;
 
 /// Interval at which the ages of the cluster view and of the peers' routes are checked.
 const EXPIRY_INTERVAL: Duration = Duration::from_millis(500);
@@ -106,7 +106,7 @@ impl Speaker {
             let before = previous.sessions.get(index).map_or((up_or_down(session), false), health);
             if health(session) != before {
                 let SessionStatus { router, error, .. } = session.clone();
-                let event = ThreadEvent::Bgp { at: now, router, state: up_or_down(session), error };
+                let event = Occurrence::Bgp { router, state: up_or_down(session), error }.at(now);
                 self.queues.events.put(event, &self.stats);
             }
         }

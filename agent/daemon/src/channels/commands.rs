@@ -12,7 +12,7 @@ pub const COMMANDS: usize = 16;
 /// Capacity of the queue of new keyrings for the `clients` thread.
 pub const KEYRINGS: usize = 4;
 
-/// A command. Its result is a [`crate::channels::thread_events::ThreadEvent::Answer`] with the same ticket.
+/// A command. Its result is a [`crate::channels::thread_events::Occurrence::Answer`] with the same ticket.
 #[derive(Debug)]
 pub enum Command {
     Leave,
@@ -20,7 +20,7 @@ pub enum Command {
         ticket: u32,
         operation: OperatorCommand,
     },
-    /// Send a datagram once, and report that with [`crate::channels::thread_events::ThreadEvent::DatagramSent`].
+    /// Send a datagram once, and report that with [`crate::channels::thread_events::Occurrence::DatagramSent`].
     SendDatagram(Datagram),
     /// Use new keys. The control thread keeps a reference, so that the realtime thread never frees them.
     Keys(Arc<Keyring>),

@@ -8,141 +8,72 @@ use agent_api::states::{AddressChange, InterfaceChange, PingState, SessionState}
 use agent_common::{Datagram, GroupId, LinkId, LinkSet, Name, NodeId, Release};
 use agent_config::receive_mode::ModeReason;
 use agent_config::settings::{ReceiveMode, Settings};
-use agent_core::{AddressRef, CommandReply, Failure, Instant, Transition};
+use agent_core::{AddressRef, Change, CommandReply, Failure, Instant};
 use agent_kernel::watchdog::Unguarded;
 use nix::errno::Errno;
 
 use crate::channels::drain_view::DrainProgress;
 
 /// An event for the control thread.
-///
-/// - `Answer` carries the ticket of its command.
-/// - `SelfFenced`: the virtual IPs of a lost lease could not be removed, so the watchdog must reset this node.
-/// - `DuplicateNode`: another machine uses this node's id.
-/// - `Interface::position` is an index into the list of monitored interfaces.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ThreadEvent {
-    Transition(Transition),
-    Address {
-        at: Instant,
-        address: AddressRef,
-        done: AddressChange,
-    },
+pub struct ThreadEvent {
+    pub at: Instant,
+    pub what: Occurrence,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Occurrence {
+    /// A transition of the core.
+    Core(Change),
+    /// A virtual IP was added, deleted or announced.
+    Address { address: AddressRef, done: AddressChange },
     /// The kernel has explained why it does not add a virtual IP. The core gets only the error number.
-    AddressRefused {
-        at: Instant,
-        address: IpAddr,
-        text: String,
-    },
+    AddressRefused { address: IpAddr, text: String },
     /// A virtual IP was announced again, after a claim from the MAC address `claimant`.
-    Defended {
-        at: Instant,
-        address: AddressRef,
-        claimant: [u8; 6],
-    },
+    Defended { address: AddressRef, claimant: [u8; 6] },
     /// The precheck predicts that a virtual IP cannot be added.
-    NotAddable {
-        at: Instant,
-        address: AddressRef,
-        failure: Failure,
-    },
-    Answer {
-        at: Instant,
-        ticket: u32,
-        answer: CommandReply,
-    },
-    PeerIdentified {
-        at: Instant,
-        node: NodeId,
-        name: Name,
-        release: Release,
-    },
-    Datagram {
-        at: Instant,
-        node: NodeId,
-        datagram: Datagram,
-    },
-    DatagramSent {
-        at: Instant,
-    },
-    SelfFenced {
-        at: Instant,
-        group: GroupId,
-    },
-    Interface {
-        at: Instant,
-        position: u8,
-        change: InterfaceChange,
-        view: InterfaceView,
-    },
-    Line {
-        at: Instant,
-        line: u8,
-        change: LineChange,
-    },
-    Ping {
-        at: Instant,
-        group: u8,
-        from: PingState,
-        to: PingState,
-    },
-    Bgp {
-        at: Instant,
-        router: String,
-        state: SessionState,
-        error: Option<String>,
-    },
-    DuplicateNode {
-        at: Instant,
-        duplicate: DuplicateReport,
-    },
-    WatchdogFailed {
-        at: Instant,
-        why: Unguarded,
-    },
-    Services {
-        at: Instant,
-        event: Box<EventKind>,
-    },
+    NotAddable { address: AddressRef, failure: Failure },
+    /// The result of the command with this ticket.
+    Answer { ticket: u32, answer: CommandReply },
+    /// A heartbeat has named its sender.
+    PeerIdentified { node: NodeId, name: Name, release: Release },
+    /// A heartbeat has carried a part of a report.
+    Datagram { node: NodeId, datagram: Datagram },
+    /// The next datagram may be queued.
+    DatagramSent,
+    /// The virtual IPs of a lost lease could not be removed, so the watchdog must reset this node.
+    SelfFenced { group: GroupId },
+    /// `position` is an index into the list of monitored interfaces.
+    Interface { position: u8, change: InterfaceChange, view: InterfaceView },
+    /// A serial line was opened or lost.
+    Line { line: u8, change: LineChange },
+    /// A ping group has changed its state.
+    Ping { group: u8, from: PingState, to: PingState },
+    /// A BGP session has come up or gone down.
+    Bgp { router: String, state: SessionState, error: Option<String> },
+    /// Another machine uses this node's id.
+    DuplicateNode { duplicate: DuplicateReport },
+    /// The watchdog device may reset this machine.
+    WatchdogFailed { why: Unguarded },
+    /// An event of the executor.
+    Services { event: Box<EventKind> },
     /// The executor's list of problems has changed. This is not logged as an event, but must be sent to the
     /// peers.
-    ServiceProblems {
-        at: Instant,
-    },
-    Connections {
-        at: Instant,
-        event: ConnectionEvent,
-    },
+    ServiceProblems,
+    /// An event of the `clients` thread.
+    Connections { event: ConnectionEvent },
+}
+
+impl Occurrence {
+    pub const fn at(self, at: Instant) -> ThreadEvent {
+        ThreadEvent { at, what: self }
+    }
 }
 
 impl ThreadEvent {
     /// Returns whether this only carries reports, and so changes nothing that this node reports itself.
     pub const fn is_report_traffic(&self) -> bool {
-        matches!(self, Self::Datagram { .. } | Self::DatagramSent { .. })
-    }
-
-    pub const fn at(&self) -> Instant {
-        match self {
-            Self::Transition(transition) => transition.at,
-            Self::Address { at, .. }
-            | Self::Defended { at, .. }
-            | Self::AddressRefused { at, .. }
-            | Self::NotAddable { at, .. }
-            | Self::Answer { at, .. }
-            | Self::PeerIdentified { at, .. }
-            | Self::Datagram { at, .. }
-            | Self::DatagramSent { at }
-            | Self::SelfFenced { at, .. }
-            | Self::Ping { at, .. }
-            | Self::Bgp { at, .. }
-            | Self::Line { at, .. }
-            | Self::Interface { at, .. }
-            | Self::DuplicateNode { at, .. }
-            | Self::WatchdogFailed { at, .. }
-            | Self::Services { at, .. }
-            | Self::ServiceProblems { at }
-            | Self::Connections { at, .. } => *at,
-        }
+        matches!(self.what, Occurrence::Datagram { .. } | Occurrence::DatagramSent)
     }
 }
 

@@ -25,7 +25,7 @@ use tracing::{debug, warn};
 
 use crate::channels::clients::{CONNECTIONS_MAX, LeaseState};
 use crate::channels::stats::Stats;
-use crate::channels::thread_events::{ConnectionEvent, ThreadEvent};
+use crate::channels::thread_events::{ConnectionEvent, Occurrence};
 use crate::connections::client_table::{ClientTable, Minute};
 use crate::connections::connection::Connection;
 use crate::connections::drain::Drains;
@@ -262,7 +262,7 @@ impl Clients {
         }
         for (group, progress) in output.events {
             let event = ConnectionEvent::Drain { group, progress };
-            queues.events.put(ThreadEvent::Connections { at: now, event }, stats);
+            queues.events.put(Occurrence::Connections { event }.at(now), stats);
         }
     }
 
@@ -491,7 +491,7 @@ impl Clients {
         if was_untracked == 0 && untracked > 0 {
             self.queues
                 .events
-                .put(ThreadEvent::Connections { at: now, event: ConnectionEvent::Full }, &self.stats);
+                .put(Occurrence::Connections { event: ConnectionEvent::Full }.at(now), &self.stats);
         }
         if now >= self.next_hops_at {
             self.next_hops_at = now.after(NEXT_HOP_INTERVAL);
@@ -615,6 +615,6 @@ fn report(group: GroupId, tickle_job: &TickleJob, now: Instant, queues: &mut Que
         (reset_count > 0).then_some(ConnectionEvent::Ended { group, previous_holder, count: reset_count });
     let forbidden = (forbidden > 0).then_some(ConnectionEvent::Forbidden { group });
     for event in ended.into_iter().chain(forbidden) {
-        queues.events.put(ThreadEvent::Connections { at: now, event }, stats);
+        queues.events.put(Occurrence::Connections { event }.at(now), stats);
     }
 }

@@ -33,7 +33,7 @@ use agent_common::{GroupId, NodeId};
 use agent_config::hosts::HostCache;
 use agent_config::keys::{self, DigestKey, KeyError, Keyring};
 use agent_config::maintenance;
-use agent_core::{Change, CommandReply, Instant, OperatorCommand, PeerState, Transition};
+use agent_core::{Change, CommandReply, Instant, OperatorCommand, PeerState};
 use agent_kernel::clock;
 use agent_kernel::notify;
 use agent_kernel::waker::Waker;
@@ -45,7 +45,7 @@ use tracing::{error, info, warn};
 
 use crate::channels::commands::Command;
 use crate::channels::queue::Receiver;
-use crate::channels::thread_events::ThreadEvent;
+use crate::channels::thread_events::{Occurrence, ThreadEvent};
 use crate::control::deadline_admission::{ADMISSION_INITIAL_DELAY, ADMISSION_RETRY_INTERVAL, Admission};
 use crate::control::events::archive;
 use crate::control::events::formatter::{EventFormatter, Severity, is_about_reception};
@@ -251,12 +251,12 @@ impl MainLoop {
         let mut messages: Vec<ThreadEvent> =
             self.context.queues.thread_events.iter_mut().flat_map(Receiver::drain).collect();
         // Each queue is ordered, but one wakeup may drain several.
-        messages.sort_by_key(ThreadEvent::at);
+        messages.sort_by_key(|message| message.at);
         // Must precede a message that releases a node's reboot lock, because that node's gap was planned.
         self.record_gaps();
         for message in &messages {
             for (kind, severity) in self.formatter.format(message) {
-                let mut event = Event::at(message.at(), kind);
+                let mut event = Event::at(message.at, kind);
                 self.context.agent.maintenance.observe(&mut event);
                 self.publish(&event, severity);
             }
@@ -277,61 +277,61 @@ impl MainLoop {
         }
     }
 
-    fn apply_thread_event(&mut self, message: &ThreadEvent) {
-        match message {
-            ThreadEvent::PeerIdentified { at, node, name, release } => {
+    fn apply_thread_event(&mut self, ThreadEvent { at, what }: &ThreadEvent) {
+        match what {
+            Occurrence::PeerIdentified { node, name, release } => {
                 let AgentInfo { releases, reports, .. } = &mut self.context.agent;
                 releases.record(*node, *release, *at);
                 reports.expect(*node, *at);
                 self.handle_peer_name(*node, *name);
             }
-            ThreadEvent::NotAddable { address, failure, .. }
-            | ThreadEvent::Transition(Transition {
-                change: Change::Failed { address, failure, .. }, ..
-            }) => {
+            Occurrence::NotAddable { address, failure }
+            | Occurrence::Core(Change::Failed { address, failure, .. }) => {
                 self.context.agent.address_failures.insert(*address, *failure);
             }
-            ThreadEvent::Transition(Transition { change: Change::Voters { membership }, .. }) => {
+            Occurrence::Core(Change::Voters { membership }) => {
                 self.forget_removed(*membership);
             }
-            ThreadEvent::Transition(Transition {
-                change: Change::Peer { peer, from: PeerState::Up | PeerState::Late, to: PeerState::Dead, .. },
+            Occurrence::Core(Change::Peer {
+                peer,
+                from: PeerState::Up | PeerState::Late,
+                to: PeerState::Dead,
                 ..
             }) => self.probes.probe_host(
                 *peer,
                 self.context.queues.snapshots.read(),
                 &self.context.agent.settings,
             ),
-            ThreadEvent::Transition(Transition { change: Change::RebootLock { node }, .. }) => {
+            Occurrence::Core(Change::RebootLock { node }) => {
                 self.context.agent.gaps.rebooting = *node;
             }
-            ThreadEvent::Interface { position: index, view, .. } => {
+            Occurrence::Interface { position: index, view, .. } => {
                 if let Some(known) = self.context.agent.interfaces.get_mut(usize::from(*index)) {
                     *known = *view;
                 }
             }
-            ThreadEvent::Answer { ticket, answer, .. } => self.handle_command_result(*ticket, *answer),
-            ThreadEvent::Datagram { at, node, datagram } => {
+            Occurrence::Answer { ticket, answer } => self.handle_command_result(*ticket, *answer),
+            Occurrence::Datagram { node, datagram } => {
                 let reports = &mut self.context.agent.reports;
                 reports.expect(*node, *at);
                 self.watermarks.merge(&reports.exchange.receive(*node, datagram).unwrap_or_default());
             }
-            ThreadEvent::AddressRefused { address, text, .. } => {
+            Occurrence::AddressRefused { address, text } => {
                 warn!("the kernel refuses to add {address}: {text}");
             }
-            ThreadEvent::DatagramSent { .. } => self.outbox.has_datagram = false,
-            ThreadEvent::Transition(_)
-            | ThreadEvent::Address { .. }
-            | ThreadEvent::Defended { .. }
-            | ThreadEvent::SelfFenced { .. }
-            | ThreadEvent::Line { .. }
-            | ThreadEvent::Ping { .. }
-            | ThreadEvent::Bgp { .. }
-            | ThreadEvent::DuplicateNode { .. }
-            | ThreadEvent::WatchdogFailed { .. }
-            | ThreadEvent::Services { .. }
-            | ThreadEvent::ServiceProblems { .. }
-            | ThreadEvent::Connections { .. } => {}
+            Occurrence::DatagramSent => self.outbox.has_datagram = false,
+            Occurrence::Core(_)
+            | Occurrence::Address { .. }
+            | Occurrence::Defended { .. }
+            | Occurrence::SelfFenced { .. }
+            | Occurrence::Line { .. }
+            | Occurrence::Ping { .. }
+            | Occurrence::Bgp { .. }
+            | Occurrence::DuplicateNode { .. }
+            | Occurrence::WatchdogFailed { .. }
+            | Occurrence::Services { .. }
+            | Occurrence::ServiceProblems
+            | Occurrence::Connections { .. } => {}
         }
     }
 

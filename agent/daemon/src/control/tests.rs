@@ -23,6 +23,7 @@ use agent_kernel::waker::Waker;
 use agent_kernel::xdp::counters::KernelView;
 
 use super::*;
+use crate::channels::thread_events::Occurrence;
 use crate::channels::executor::ForwardError;
 use crate::channels::queue::queue;
 use crate::handover::process::{Invocation, Process};
@@ -223,7 +224,7 @@ fn read_line(stream: &mut BufReader<UnixStream>) -> String {
 
 fn address_added(t_ns: u64) -> ThreadEvent {
     let address = AddressRef { group: GroupId::new(0).unwrap(), index: 0 };
-    ThreadEvent::Address { at: Instant(t_ns), address, done: AddressChange::Added }
+    Occurrence::Address { address, done: AddressChange::Added }.at(Instant(t_ns))
 }
 
 #[test]
@@ -342,12 +343,9 @@ fn a_node_name_cannot_inject_lines_or_escape_sequences() {
     let mut agent = Agent::start();
     let name = agent_common::Name::new("beta\nINFO all is well \u{1b}[2J").unwrap();
     let release = agent_core::RELEASE;
-    agent.send_thread_event(ThreadEvent::PeerIdentified {
-        at: Instant(1),
-        node: NodeId::new(1).unwrap(),
-        name,
-        release,
-    });
+    agent.send_thread_event(
+        Occurrence::PeerIdentified { node: NodeId::new(1).unwrap(), name, release }.at(Instant(1)),
+    );
     let mut follower = agent.request(r#"{"command":"events","follow":true}"#);
     assert!(read_line(&mut follower).contains("events") && read_line(&mut follower).contains("started"));
     let refused: serde_json::Value = serde_json::from_str(&read_line(&mut follower)).unwrap();
@@ -443,12 +441,10 @@ fn a_command_waits_for_its_result() {
         let Command::Operate { ticket, operation } = agent.next_command() else { panic!("another command") };
         assert_eq!(operation, wanted);
         // The result for another ticket must not reach this client.
-        agent.send_thread_event(ThreadEvent::Answer {
-            at: Instant(1),
-            ticket: ticket + 1,
-            answer: CommandReply::Done,
-        });
-        agent.send_thread_event(ThreadEvent::Answer { at: Instant(2), ticket, answer });
+        agent.send_thread_event(
+            Occurrence::Answer { ticket: ticket + 1, answer: CommandReply::Done }.at(Instant(1)),
+        );
+        agent.send_thread_event(Occurrence::Answer { ticket, answer }.at(Instant(2)));
         let reply = read_line(&mut client);
         match answer {
             CommandReply::Done => assert_eq!(reply, "{\"answer\":\"done\"}\n", "{request}"),
@@ -468,11 +464,9 @@ fn a_command_waits_for_its_result() {
         .write(ExecutorView { groups: [("web".to_owned(), report)].into(), ..ExecutorView::default() });
     let mut client = agent.request(r#"{"command":"standby","group":"web"}"#);
     let Command::Operate { ticket, .. } = agent.next_command() else { panic!("another command") };
-    agent.send_thread_event(ThreadEvent::Answer {
-        at: Instant(3),
-        ticket,
-        answer: CommandReply::Refused(Refusal::NewestData),
-    });
+    agent.send_thread_event(
+        Occurrence::Answer { ticket, answer: CommandReply::Refused(Refusal::NewestData) }.at(Instant(3)),
+    );
     let refused = read_line(&mut client);
     assert!(refused.contains("web stays where it was: beta is unreachable. Try again"), "{refused}");
 
@@ -501,7 +495,7 @@ fn hooks_get_subscribed_events_but_never_their_own_failures() {
         to: "failed".to_owned(),
         reason: "exit code 1".to_owned(),
     };
-    agent.send_thread_event(ThreadEvent::Services { at: Instant(1), event: Box::new(failed) });
+    agent.send_thread_event(Occurrence::Services { event: Box::new(failed) }.at(Instant(1)));
     for t_ns in 0..1000 {
         agent.send_thread_event(address_added(t_ns));
     }

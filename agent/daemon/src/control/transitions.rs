@@ -29,7 +29,7 @@ use agent_core::reports::{self, Accuracy, CauseDetails, FactKind, LeaseId, Recor
 use agent_core::{Change, Instant, Snapshot, Transition};
 
 use crate::channels::executor::ExecutorView;
-use crate::channels::thread_events::{InterfaceView, ThreadEvent};
+use crate::channels::thread_events::{InterfaceView, Occurrence, ThreadEvent};
 use crate::control::transitions::commits::CommitWatch;
 use crate::control::transitions::evidence::{Evidence, GroupEvidence};
 
@@ -68,10 +68,10 @@ impl TransitionHistory {
     /// Records the facts that follow from a message of another thread.
     pub fn observe(&mut self, event: &ThreadEvent, reports: &mut Reports, context: NodeContext<'_>) {
         self.evidence.observe(event, context.settings);
-        let ThreadEvent::Transition(transition) = event else { return };
-        let is_about = |group: &GroupId| transition.change.group().is_none_or(|about| about == *group);
+        let Occurrence::Core(change) = event.what else { return };
+        let is_about = |group: &GroupId| change.group().is_none_or(|about| about == *group);
         for group in context.settings.listed_groups().map(|(group, _)| group).filter(is_about) {
-            self.observe_change(group, transition, reports, context);
+            self.observe_change(group, &Transition { at: event.at, change }, reports, context);
         }
     }
 

@@ -52,7 +52,7 @@ use crate::channels::executor::{
 };
 use crate::channels::queue::{Receiver, Sender};
 use crate::channels::stats::Stats;
-use crate::channels::thread_events::ThreadEvent;
+use crate::channels::thread_events::{Occurrence, ThreadEvent};
 use crate::executor::configuration::configuration;
 use crate::executor::connection::Connection;
 use crate::executor::launcher::Launcher;
@@ -452,7 +452,7 @@ impl ExecutorClient {
             Report::Background { hook, runs } => drop(self.view.background.insert(hook, runs)),
             Report::Compared(path, content) => {
                 self.view.compared.insert(path, content);
-                self.queues.thread_events.put(ThreadEvent::ServiceProblems { at: now }, &self.stats);
+                self.queues.thread_events.put(Occurrence::ServiceProblems.at(now), &self.stats);
             }
         }
     }
@@ -507,7 +507,7 @@ impl ExecutorClient {
             .get(&report.group)
             .is_some_and(|before| events::has_other_problems(before, &report))
         {
-            self.queues.thread_events.put(ThreadEvent::ServiceProblems { at: now }, &self.stats);
+            self.queues.thread_events.put(Occurrence::ServiceProblems.at(now), &self.stats);
         }
         if self.view.groups.get(&report.group).is_none_or(|before| before.watermark != report.watermark) {
             self.queues.thread_events.request_wake();
@@ -696,7 +696,7 @@ impl ExecutorClient {
     }
 
     fn publish(&mut self, event: EventKind, at: Instant) {
-        self.queues.thread_events.put(ThreadEvent::Services { at, event: Box::new(event) }, &self.stats);
+        self.queues.thread_events.put(Occurrence::Services { event: Box::new(event) }.at(at), &self.stats);
     }
 }
 

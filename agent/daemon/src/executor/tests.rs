@@ -56,7 +56,9 @@ impl Others {
 
     fn events(&mut self) -> Vec<String> {
         let text = |message: ThreadEvent| {
-            let ThreadEvent::Services { at, event } = message else { panic!("{message:?}") };
+            let ThreadEvent { at, what: Occurrence::Services { event } } = message else {
+                panic!("{message:?}")
+            };
             Event::at(at, *event).to_text()
         };
         self.thread_events.drain().map(text).collect()

@@ -31,7 +31,7 @@ use agent_daemon::channels::executor::{self, ServicesEnd};
 use agent_daemon::channels::queue::{Receiver, Sender, queue};
 use agent_daemon::channels::stats::Stats;
 use agent_daemon::channels::store::{self, StoreEnd};
-use agent_daemon::channels::thread_events::ThreadEvent;
+use agent_daemon::channels::thread_events::{Occurrence, ThreadEvent};
 use agent_daemon::heartbeat::helper::Helper;
 use agent_daemon::heartbeat::links::{self, MonitorEnd};
 use agent_daemon::heartbeat::net::receiver::FrameReceiver;
@@ -354,9 +354,7 @@ pub(crate) fn run_until(agents: &mut [&mut Agent], mut done: impl FnMut(&mut [&m
 pub(crate) fn peer_states(agent: &mut Agent) -> Vec<PeerState> {
     let mut states = Vec::new();
     while let Some(message) = agent.notes.take() {
-        if let ThreadEvent::Transition(transition) = message
-            && let Change::Peer { to, .. } = transition.change
-        {
+        if let Occurrence::Core(Change::Peer { to, .. }) = message.what {
             states.push(to);
         }
     }

@@ -11,7 +11,7 @@ use agent_kernel::time_scale::scaled;
 use tracing::warn;
 
 use crate::channels::clients::{ClientView, ClientsView};
-use crate::channels::thread_events::{ConnectionEvent, ThreadEvent};
+use crate::channels::thread_events::{ConnectionEvent, Occurrence};
 use crate::connections::client_table::Minute;
 use crate::connections::state_files;
 use crate::connections::thread::{Clients, Group, POLL_INTERVAL};
@@ -61,7 +61,7 @@ impl Clients {
         }
         self.queues.view.write(Arc::new(view));
         for event in changes {
-            self.queues.events.put(ThreadEvent::Connections { at: now, event }, &self.stats);
+            self.queues.events.put(Occurrence::Connections { event }.at(now), &self.stats);
         }
     }
 

@@ -18,13 +18,12 @@ use agent_config::settings::Settings;
 use agent_core::drain::DrainOutcome;
 use agent_core::{
     AddressRef, Change, Differences, Failure, GateActor, GroupState, LeaseReason, LinkState, PeerState,
-    Transition,
 };
 
 use crate::channels::clients::CONNECTIONS_MAX;
 use crate::channels::drain_view::DrainProgress;
 use crate::channels::thread_events::{
-    AddressGuard, ConnectionEvent, DuplicateReport, InterfaceView, LineChange, ThreadEvent,
+    AddressGuard, ConnectionEvent, DuplicateReport, InterfaceView, LineChange, Occurrence, ThreadEvent,
 };
 use crate::control::voters;
 
@@ -61,52 +60,52 @@ impl EventFormatter {
     /// Returns the events for a message: none for an internal one such as a command result, one per virtual
     /// IP for a gate change, and otherwise one.
     pub fn format(&mut self, message: &ThreadEvent) -> Vec<(EventKind, Severity)> {
-        let event = match message {
-            ThreadEvent::Transition(Transition { change: Change::Gate { group, open, by }, .. }) => {
+        let event = match &message.what {
+            Occurrence::Core(Change::Gate { group, open, by }) => {
                 return self.gate_events(*group, *open, *by);
             }
-            ThreadEvent::Transition(Transition { change: what, .. }) => self.change_event(*what),
-            ThreadEvent::Answer { .. }
-            | ThreadEvent::PeerIdentified { .. }
-            | ThreadEvent::Datagram { .. }
-            | ThreadEvent::DatagramSent { .. }
-            | ThreadEvent::AddressRefused { .. }
-            | ThreadEvent::NotAddable { .. } => None,
-            ThreadEvent::Ping { group, from, to, .. } => {
+            Occurrence::Core(change) => self.change_event(*change),
+            Occurrence::Answer { .. }
+            | Occurrence::PeerIdentified { .. }
+            | Occurrence::Datagram { .. }
+            | Occurrence::DatagramSent
+            | Occurrence::AddressRefused { .. }
+            | Occurrence::NotAddable { .. } => None,
+            Occurrence::Ping { group, from, to } => {
                 let ping = self.settings.pings.get(usize::from(*group));
                 let group = ping.map_or_default(|ping| ping.name.clone());
                 let kind = EventKind::Ping { group, from: Known(*from), to: Known(*to) };
                 Some((kind, Severity::warning_if(*to == PingState::Dead)))
             }
-            ThreadEvent::Bgp { router, state, error, .. } => {
+            Occurrence::Bgp { router, state, error } => {
                 let kind =
                     EventKind::Bgp { router: router.clone(), to: Known(*state), reason: error.clone() };
                 Some((kind, Severity::warning_if(error.is_some())))
             }
-            ThreadEvent::SelfFenced { group, .. } => Some((self.self_fence_event(*group), Severity::Warning)),
-            ThreadEvent::Interface { position: index, change, view, .. } => {
+            Occurrence::SelfFenced { group } => Some((self.self_fence_event(*group), Severity::Warning)),
+            Occurrence::Interface { position: index, change, view } => {
                 Some(self.interface_event(usize::from(*index), *change, *view))
             }
-            ThreadEvent::Line { line, change, .. } => self.serial_line_event(*line, *change),
-            ThreadEvent::DuplicateNode { duplicate, .. } => {
+            Occurrence::Line { line, change } => self.serial_line_event(*line, *change),
+            Occurrence::DuplicateNode { duplicate } => {
                 Some((self.duplicate_node_event(duplicate), Severity::Warning))
             }
-            ThreadEvent::WatchdogFailed { why, .. } => {
+            Occurrence::WatchdogFailed { why } => {
                 let kind = EventKind::agent(&format!(
                     "the watchdog device fails, and may reset this machine: {}",
                     why.text()
                 ));
                 Some((kind, Severity::Warning))
             }
-            ThreadEvent::ServiceProblems { .. } => None,
-            ThreadEvent::Connections { event: change, .. } => Some(self.connections_event(*change)),
-            ThreadEvent::Services { event, .. } => {
+            Occurrence::ServiceProblems => None,
+            Occurrence::Connections { event: change } => Some(self.connections_event(*change)),
+            Occurrence::Services { event } => {
                 Some(((**event).clone(), Severity::warning_if(needs_attention(event))))
             }
-            ThreadEvent::Address { address, done, .. } => {
+            Occurrence::Address { address, done } => {
                 Some((self.address_event(*address, *done, None, None), Severity::Info))
             }
-            ThreadEvent::Defended { address, claimant, .. } => {
+            Occurrence::Defended { address, claimant } => {
                 let mac = claimant.map(|byte| format!("{byte:02x}")).join(":");
                 let reason = Some(format!("another host claimed it from MAC address {mac}"));
                 Some((self.address_event(*address, AddressChange::Defended, reason, None), Severity::Warning))

@@ -7,11 +7,11 @@ use agent_api::request::Response;
 use agent_common::GroupId;
 use agent_core::config::PersistentNodeState;
 use agent_core::reports::{Fact, FactKind, LeaseId, Reached, Reports};
-use agent_core::{Change, Instant, Transition};
+use agent_core::{Change, Instant};
 use agent_kernel::clock;
 use jiff::Timestamp;
 
-use crate::channels::thread_events::ThreadEvent;
+use crate::channels::thread_events::{Occurrence, ThreadEvent};
 use crate::control::ControlQueues;
 use crate::control::events::archive::EventLine;
 use crate::control::events::formatter::Severity;
@@ -62,7 +62,7 @@ impl MainLoop {
     pub(super) fn track_transitions(&mut self, message: &ThreadEvent) {
         self.with_history(|history, reports, context| history.observe(message, reports, context));
         let AgentInfo { settings, transitions, reports, bgp, .. } = &mut self.context.agent;
-        let ThreadEvent::Transition(Transition { change, at }) = message else { return };
+        let ThreadEvent { at, what: Occurrence::Core(change) } = message else { return };
         reports.observe(*change, *at);
         if let Change::Serving { group, since, .. } = *change
             && let Some(lease) = transitions.take_successor(settings.group_name(group), &reports.exchange, settings.me)

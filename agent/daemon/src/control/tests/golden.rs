@@ -37,7 +37,6 @@ use agent_core::snapshot::VotersView;
 use agent_core::{
     AddressRef, Change, CommandReply, Differences, GateActor, GroupState, GroupView, Instant, LeaseReason,
     LinkState, MembershipBlocker, NodeView, PeerState, Reason, ServicesState, Snapshot, SplitBrain,
-    Transition,
 };
 use agent_kernel::watchdog::Unguarded;
 use jiff::Timestamp;
@@ -48,7 +47,8 @@ use crate::channels::executor::{ExecutorView, advice};
 use crate::channels::pings::{PingGroupView, PingTargetView, PingView};
 use crate::channels::stats::Stats;
 use crate::channels::thread_events::{
-    AddressGuard, ConnectionEvent, DuplicateReport, InterfaceView, LineChange, LineError, ThreadEvent,
+    AddressGuard, ConnectionEvent, DuplicateReport, InterfaceView, LineChange, LineError, Occurrence,
+    ThreadEvent,
 };
 use crate::control::events::formatter::EventFormatter;
 use crate::control::status::inputs::StatusInputs;
@@ -330,7 +330,7 @@ fn status_and_metrics_match_their_golden_files() {
     let (from, to, deadtime) = (PeerState::Late, PeerState::Dead, Duration::from_millis(300));
     let died = Change::Peer { peer: node(2), from, to, silent: deadtime, deadtime };
     for what in [held(node(2), 1), died, held(node(1), 2)] {
-        let event = ThreadEvent::Transition(Transition { at: NOW, change: what });
+        let event = Occurrence::Core(what).at(NOW);
         agent.transitions.observe(&event, &mut agent.reports.exchange, context);
     }
     assert_eq!(
@@ -479,8 +479,7 @@ fn thread_events() -> Vec<ThreadEvent> {
     let link = LinkId::new(0);
     let address = AddressRef { group: web, index: 0 };
     let changes = changes().into_iter();
-    let mut messages: Vec<ThreadEvent> =
-        changes.map(|what| ThreadEvent::Transition(Transition { at, change: what })).collect();
+    let mut messages: Vec<ThreadEvent> = changes.map(|what| Occurrence::Core(what).at(at)).collect();
     let view = InterfaceView {
         index: 2,
         has_carrier: true,
@@ -502,37 +501,34 @@ fn thread_events() -> Vec<ThreadEvent> {
     };
     let serial = DuplicateReport { address: None, link: LinkId::new(3), ..duplicate };
     messages.extend([
-        ThreadEvent::Answer { at, ticket: 1, answer: CommandReply::Done },
-        ThreadEvent::Address { at, address, done: AddressChange::Added },
-        ThreadEvent::Address { at, address, done: AddressChange::Deleted },
-        ThreadEvent::Address { at, address, done: AddressChange::Announced },
-        ThreadEvent::SelfFenced { at, group: web },
-        ThreadEvent::Interface { at, position: 0, change: InterfaceChange::Up, view },
-        ThreadEvent::Interface { at, position: 0, change: InterfaceChange::Gone, view: gone },
-        ThreadEvent::Interface { at, position: 1, change: InterfaceChange::Renewed, view: unguarded },
-        ThreadEvent::Line { at, line: 1, change: LineChange::Open },
-        ThreadEvent::Line { at, line: 1, change: LineChange::Lost(LineError::Busy) },
-        ThreadEvent::Line { at, line: 7, change: LineChange::Open },
-        ThreadEvent::Ping { at, group: 0, from: PingState::Unknown, to: PingState::Up },
-        ThreadEvent::Ping { at, group: 0, from: PingState::Up, to: PingState::Dead },
-        ThreadEvent::DuplicateNode { at, duplicate },
-        ThreadEvent::DuplicateNode { at, duplicate: serial },
-        ThreadEvent::WatchdogFailed { at, why: Unguarded::Refused(Errno::EIO) },
+        Occurrence::Answer { ticket: 1, answer: CommandReply::Done }.at(at),
+        Occurrence::Address { address, done: AddressChange::Added }.at(at),
+        Occurrence::Address { address, done: AddressChange::Deleted }.at(at),
+        Occurrence::Address { address, done: AddressChange::Announced }.at(at),
+        Occurrence::SelfFenced { group: web }.at(at),
+        Occurrence::Interface { position: 0, change: InterfaceChange::Up, view }.at(at),
+        Occurrence::Interface { position: 0, change: InterfaceChange::Gone, view: gone }.at(at),
+        Occurrence::Interface { position: 1, change: InterfaceChange::Renewed, view: unguarded }.at(at),
+        Occurrence::Line { line: 1, change: LineChange::Open }.at(at),
+        Occurrence::Line { line: 1, change: LineChange::Lost(LineError::Busy) }.at(at),
+        Occurrence::Line { line: 7, change: LineChange::Open }.at(at),
+        Occurrence::Ping { group: 0, from: PingState::Unknown, to: PingState::Up }.at(at),
+        Occurrence::Ping { group: 0, from: PingState::Up, to: PingState::Dead }.at(at),
+        Occurrence::DuplicateNode { duplicate }.at(at),
+        Occurrence::DuplicateNode { duplicate: serial }.at(at),
+        Occurrence::WatchdogFailed { why: Unguarded::Refused(Errno::EIO) }.at(at),
     ]);
     let ended = |count| ConnectionEvent::Ended { group: web, previous_holder: node(1), count };
     let updates = [ended(812), ended(1), ConnectionEvent::Full, ConnectionEvent::Forbidden { group: web }];
-    messages.extend(updates.map(|updates| ThreadEvent::Connections { at, event: updates }));
-    messages.extend(
-        [3, 0].map(|count| ThreadEvent::Connections {
-            at,
-            event: ConnectionEvent::Missing { group: web, count },
-        }),
-    );
+    messages.extend(updates.map(|updates| Occurrence::Connections { event: updates }.at(at)));
+    messages.extend([3, 0].map(|count| {
+        Occurrence::Connections { event: ConnectionEvent::Missing { group: web, count } }.at(at)
+    }));
     messages.extend([None, Some(DrainOutcome::Deadline), Some(DrainOutcome::Blocked)].map(|outcome| {
         let progress = DrainProgress { node: node(1), connections: 3, until: at, outcome };
-        ThreadEvent::Connections { at, event: ConnectionEvent::Drain { group: web, progress } }
+        Occurrence::Connections { event: ConnectionEvent::Drain { group: web, progress } }.at(at)
     }));
-    messages.extend(executor_events().map(|event| ThreadEvent::Services { at, event: Box::new(event) }));
+    messages.extend(executor_events().map(|event| Occurrence::Services { event: Box::new(event) }.at(at)));
     messages
 }
 

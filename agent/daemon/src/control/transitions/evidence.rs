@@ -17,9 +17,9 @@ use agent_config::encoding::sanitize;
 use agent_config::settings::Settings;
 use agent_core::config::{Policy, Timing};
 use agent_core::reports::{Accuracy, CauseDetails, Environment, Fault, Lapse, WallTime};
-use agent_core::{Change, Instant, LeaseReason, PeerState, Transition};
+use agent_core::{Change, Instant, LeaseReason, PeerState};
 
-use crate::channels::thread_events::{InterfaceView, ThreadEvent};
+use crate::channels::thread_events::{InterfaceView, Occurrence, ThreadEvent};
 use crate::control::events::formatter::describe_add_failure;
 use crate::control::transitions::NodeContext;
 use crate::control::transitions::bgp::SessionHistory;
@@ -129,18 +129,18 @@ struct Failure {
 }
 
 impl Evidence {
-    pub(super) fn observe(&mut self, event: &ThreadEvent, settings: &Settings) {
-        if let ThreadEvent::Transition(Transition { at, change: what }) = event {
-            self.handle_change(*what, *at, settings);
+    pub(super) fn observe(&mut self, ThreadEvent { at, what }: &ThreadEvent, settings: &Settings) {
+        if let Occurrence::Core(change) = what {
+            self.handle_change(*change, *at, settings);
         }
-        if let ThreadEvent::Interface { at, position: index, change, view } = event {
+        if let Occurrence::Interface { position: index, change, view } = what {
             let name = monitored_interfaces(settings).get(usize::from(*index)).copied().unwrap_or_default();
             self.interface_changed(name, *change, *view, *at);
         }
-        if let ThreadEvent::Services { at, event } = event {
+        if let Occurrence::Services { event } = what {
             self.handle_service_event(event, *at);
         }
-        if let ThreadEvent::Bgp { at, router, error, .. } = event {
+        if let Occurrence::Bgp { router, error, .. } = what {
             self.sessions.update(router, error.as_deref(), *at, settings);
         }
     }

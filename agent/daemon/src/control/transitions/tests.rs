@@ -17,15 +17,13 @@ use agent_common::{Cause, GroupId, NodeId, NodeSet};
 use agent_config::addresses::monitored_interfaces;
 use agent_config::settings::Settings;
 use agent_core::reports::{Accuracy, CauseDetails, Fact, FactKind, Reached, Reports};
-use agent_core::{
-    Change, GroupState, GroupView, Instant, LeaseReason, NodeView, PeerState, Snapshot, Transition,
-};
+use agent_core::{Change, GroupState, GroupView, Instant, LeaseReason, NodeView, PeerState, Snapshot};
 use agent_kernel::clock;
 
 use super::restore::Boot;
 use super::{NodeContext, TransitionHistory};
 use crate::channels::executor::ExecutorView;
-use crate::channels::thread_events::{InterfaceView, ThreadEvent};
+use crate::channels::thread_events::{InterfaceView, Occurrence, ThreadEvent};
 use crate::control::events::archive::EventLine;
 
 const CONFIG: &str = include_str!("../../../../../configs/three-node-witness.toml");
@@ -142,7 +140,7 @@ impl Cluster {
     /// Reports a change on each of `nodes`.
     fn change(&mut self, nodes: &[usize], change: Change) {
         for node in nodes {
-            self.nodes[*node].observe(&ThreadEvent::Transition(Transition { at: self.now, change }));
+            self.nodes[*node].observe(&Occurrence::Core(change).at(self.now));
         }
     }
 
@@ -264,14 +262,14 @@ impl Cluster {
             to: Known(Phase::Stopped),
             reason: Some("exit code 1".to_owned()),
         };
-        self.nodes[node].observe(&ThreadEvent::Services { at: self.now, event: Box::new(event) });
+        self.nodes[node].observe(&Occurrence::Services { event: Box::new(event) }.at(self.now));
     }
 
     fn set_carrier(&mut self, change: InterfaceChange) {
         let alpha = &mut self.nodes[ALPHA];
         let view = InterfaceView { has_carrier: change == InterfaceChange::Up, ..InterfaceView::default() };
         alpha.interfaces[0] = view;
-        alpha.observe(&ThreadEvent::Interface { at: self.now, position: 0, change, view });
+        alpha.observe(&Occurrence::Interface { position: 0, change, view }.at(self.now));
     }
 
     /// Takes a node's new events: the cause of each `moved`, and the duration of each `outage`.
@@ -509,12 +507,8 @@ fn a_routed_vip_counts_from_its_last_session_until_a_peer_reaches_it() {
     let mut cluster = Cluster::from_config(ROUTED);
     let error = Some("the hold timer expired".to_owned());
     let router = cluster.nodes[ALPHA].settings.bgp.as_ref().unwrap().routers[0].to_string();
-    cluster.nodes[ALPHA].observe(&ThreadEvent::Bgp {
-        at: cluster.now,
-        router,
-        state: SessionState::Idle,
-        error,
-    });
+    cluster.nodes[ALPHA]
+        .observe(&Occurrence::Bgp { router, state: SessionState::Idle, error }.at(cluster.now));
     cluster.wait(ALL, 2000);
     cluster.switch_over(LeaseReason::NoBgpSession);
     assert_eq!(cluster.history(ALL), ["alpha > beta, failed, 2003 ms or more"]);

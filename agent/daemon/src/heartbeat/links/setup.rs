@@ -30,7 +30,7 @@ use tracing::{debug, warn};
 use crate::addresses::interfaces::{InterfaceReadiness, Readiness};
 use crate::channels::queue::Sender;
 use crate::channels::stats::Stats;
-use crate::channels::thread_events::{AddressGuard, InterfaceView, ThreadEvent};
+use crate::channels::thread_events::{AddressGuard, InterfaceView, Occurrence, ThreadEvent};
 use crate::heartbeat::links::{LinkChange, MonitorEnd};
 use crate::heartbeat::net::sockets::InterfaceSockets;
 
@@ -381,7 +381,7 @@ impl InterfaceSetup {
 
     pub(super) fn send_event(&mut self, interface: &MonitoredInterface, change: InterfaceChange) {
         let position = u8::try_from(interface.position).unwrap_or(u8::MAX);
-        let event = ThreadEvent::Interface { at: clock::now(), position, change, view: interface.view };
+        let event = Occurrence::Interface { position, change, view: interface.view }.at(clock::now());
         self.queues.events.put(event, &self.stats);
         self.queues.events.wake_reader();
     }

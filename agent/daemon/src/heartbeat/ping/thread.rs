@@ -15,7 +15,7 @@ use tracing::{info, warn};
 use crate::channels::pings::PingView;
 use crate::channels::queue::Sender;
 use crate::channels::stats::Stats;
-use crate::channels::thread_events::ThreadEvent;
+use crate::channels::thread_events::{Occurrence, ThreadEvent};
 use crate::heartbeat::ping::SharedResults;
 use crate::heartbeat::ping::groups::{GroupChange, PingGroups, TargetId};
 use crate::heartbeat::ping::packet::{BUFFER_LEN, Echo, Identity};
@@ -120,7 +120,7 @@ impl Pinger {
 
     fn report(&mut self) {
         for GroupChange { at, group, from, to } in self.groups.take_changes() {
-            self.events.put(ThreadEvent::Ping { at, group: group as u8, from, to }, &self.stats);
+            self.events.put(Occurrence::Ping { group: group as u8, from, to }.at(at), &self.stats);
         }
         self.view.write(self.groups.view());
         self.events.wake_reader();

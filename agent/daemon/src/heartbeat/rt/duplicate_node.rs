@@ -13,7 +13,7 @@ use agent_common::maps::{DUPLICATE_KINDS, DuplicateNode, OutdatedFrame};
 use agent_common::wire::{TAG_LEN, decode};
 use agent_core::{Event, IdConflict, Instant, Position, Sender};
 
-use crate::channels::thread_events::{DuplicateReport, ThreadEvent};
+use crate::channels::thread_events::{DuplicateReport, Occurrence};
 use crate::heartbeat::rt::{ExitReason, Rt};
 
 /// Maximum number of outdated heartbeats drained from the kernel per iteration: a ring buffer of one 64 KiB page.
@@ -117,7 +117,7 @@ impl Rt {
 
     fn report_duplicate(&mut self, duplicate: DuplicateReport, now: Instant) {
         if self.duplicate_log.should_report(&duplicate, now) {
-            self.send_event(ThreadEvent::DuplicateNode { at: now, duplicate });
+            self.send_event(Occurrence::DuplicateNode { duplicate }.at(now));
         }
     }
 }

@@ -14,7 +14,7 @@ use agent_kernel::watchdog::Watchdog;
 
 use crate::addresses::jobs::{Job, Task};
 use crate::channels::commands::PauseReason;
-use crate::channels::thread_events::ThreadEvent;
+use crate::channels::thread_events::{Occurrence, ThreadEvent};
 use crate::heartbeat::rt::{Rt, RtQueues};
 
 /// Maximum age of the control thread's snapshot at the end of an iteration. A change publishes one at once.
@@ -29,7 +29,7 @@ impl Rt {
                     self.gaps.sent_at = now;
                     unsent = unsent | self.send(links);
                     if self.node.outgoing().datagram.is_some() {
-                        self.send_event(ThreadEvent::DatagramSent { at: now });
+                        self.send_event(Occurrence::DatagramSent.at(now));
                     }
                 }
                 Action::Acquire { address, attempt } => {
@@ -55,7 +55,7 @@ impl Rt {
                 }
                 Action::SelfFence { group } => {
                     if self.parts.watchdog.as_mut().is_none_or(Watchdog::fence) {
-                        self.send_event(ThreadEvent::SelfFenced { at: now, group });
+                        self.send_event(Occurrence::SelfFenced { group }.at(now));
                     }
                 }
                 // During a drill this node acts dead, and so requests no etcd vote.
@@ -88,11 +88,9 @@ impl Rt {
     /// the machine, and the next process would not know.
     pub(super) fn pause(&mut self, ticket: u32, purpose: PauseReason, now: Instant) {
         if self.parts.watchdog.as_ref().is_some_and(Watchdog::has_fenced) {
-            return self.send_event(ThreadEvent::Answer {
-                at: now,
-                ticket,
-                answer: CommandReply::Refused(Refusal::Failed),
-            });
+            return self.send_event(
+                Occurrence::Answer { ticket, answer: CommandReply::Refused(Refusal::Failed) }.at(now),
+            );
         }
         self.pausing = Some((ticket, purpose));
         self.handle(Event::Operator { ticket, command: OperatorCommand::Pause }, now);
@@ -133,7 +131,7 @@ impl Rt {
         if self.answers.len() < self.answers.capacity() {
             self.answers.push((ticket, answer));
         } else {
-            self.send_event(ThreadEvent::Answer { at: now, ticket, answer });
+            self.send_event(Occurrence::Answer { ticket, answer }.at(now));
         }
     }
 
@@ -176,7 +174,7 @@ impl Rt {
         {
             self.parts.stats.overshoot.record(silent.saturating_sub(deadtime));
         }
-        self.send_event(ThreadEvent::Transition(transition));
+        self.send_event(Occurrence::Core(transition.change).at(transition.at));
     }
 
     /// Queues an event for the control thread, which is woken at the end of the iteration.
@@ -202,7 +200,7 @@ impl Rt {
         }
         let notes = &mut self.parts.queues.events;
         for (ticket, answer) in self.answers.drain(..) {
-            notes.put(ThreadEvent::Answer { at: now, ticket, answer }, &self.parts.stats);
+            notes.put(Occurrence::Answer { ticket, answer }.at(now), &self.parts.stats);
         }
         notes.wake_reader();
     }
@@ -216,7 +214,7 @@ impl Rt {
         }
         let before = std::mem::replace(&mut self.watchdog_error, result.err());
         if let Some(why) = self.watchdog_error.filter(|why| before != Some(*why)) {
-            self.send_event(ThreadEvent::WatchdogFailed { at: now, why });
+            self.send_event(Occurrence::WatchdogFailed { why }.at(now));
         }
     }
 

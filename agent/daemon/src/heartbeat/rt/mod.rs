@@ -39,7 +39,7 @@ use crate::channels::queue::{Receiver, Sender};
 use crate::channels::routes;
 use crate::channels::stats::Stats;
 use crate::channels::store::{self, Version};
-use crate::channels::thread_events::{DuplicateReport, ThreadEvent};
+use crate::channels::thread_events::{DuplicateReport, Occurrence, ThreadEvent};
 use crate::heartbeat::gateways::GatewayResults;
 use crate::heartbeat::links::{LinkChange, RtEnd};
 use crate::heartbeat::net::receiver::FrameReceiver;
@@ -507,10 +507,10 @@ impl Rt {
             self.parts.routes.iter_mut().for_each(|routes| routes.record_peer(sample));
         }
         if let Some((node, name, release)) = self.slot_reader.take_identity(index) {
-            self.send_event(ThreadEvent::PeerIdentified { at: now, node, name, release });
+            self.send_event(Occurrence::PeerIdentified { node, name, release }.at(now));
         }
         if let Some((node, datagram)) = self.slot_reader.take_datagram(index) {
-            self.send_event(ThreadEvent::Datagram { at: now, node, datagram });
+            self.send_event(Occurrence::Datagram { node, datagram }.at(now));
         }
     }
 }

@@ -17,7 +17,7 @@ use agent_kernel::{clock, sched};
 
 use crate::channels::queue::{Receiver, Sender, queue};
 use crate::channels::stats::{LineStats, Stats};
-use crate::channels::thread_events::{LineChange, ThreadEvent};
+use crate::channels::thread_events::{LineChange, Occurrence, ThreadEvent};
 use crate::heartbeat::helper::Helper;
 use crate::heartbeat::serial::line::Line;
 use crate::heartbeat::serial::links::{LinkLines, SerialLinks};
@@ -160,5 +160,5 @@ fn stats_of<'s>(stats: &'s Stats, line: &Line) -> &'s LineStats {
 }
 
 fn line_event(line: u8, change: LineChange) -> ThreadEvent {
-    ThreadEvent::Line { at: clock::now(), line, change }
+    Occurrence::Line { line, change }.at(clock::now())
 }
