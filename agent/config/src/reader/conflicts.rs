@@ -25,7 +25,9 @@ pub(super) struct ListedService {
 /// Reports the conflicts of each replicated database. `vips` are the virtual IPs of all groups.
 pub(super) fn check(listed: &[ListedService], vips: &[IpAddr], findings: &Findings<'_>) {
     for database in listed {
-        let Some(addresses) = database.service.kind.addresses() else { continue };
+        let Some(addresses) = database.service.kind.replication().map(|settings| settings.addresses) else {
+            continue;
+        };
         let is_vip = |address: &&String| address.parse().is_ok_and(|address| vips.contains(&address));
         if let Some(address) = addresses.values().find(is_vip) {
             let message = format!("{address} in `addresses` is a virtual IP, which moves to another node");

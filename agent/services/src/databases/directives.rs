@@ -1,6 +1,5 @@
 //! Defines the runner's input from its group, and derives the controller's desired state from it.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use agent_api::executor::protocol::ClusterState;
@@ -52,16 +51,17 @@ impl Directives {
             (ServicesCommand::Stop | ServicesCommand::Kill, _) => Goal::Replica,
         };
         let node = self.cluster.as_ref().map_or_default(|(node, _)| node.clone());
-        let nodes = self.settings.addresses().into_iter().flat_map(BTreeMap::keys);
+        let settings = self.settings.replication();
+        let nodes = settings.iter().flat_map(|settings| settings.addresses.keys());
         DesiredState {
             goal,
             peers: nodes.filter(|peer| **peer != node).cloned().collect(),
             node,
-            is_synchronous: self.settings.is_synchronous(),
+            is_synchronous: settings.is_some_and(|settings| settings.is_synchronous),
             in_maintenance: self.in_maintenance,
-            stall_timeout: self.settings.stall_timeout(),
-            recovery_timeout: self.settings.recovery_timeout(),
-            max_lag: self.settings.max_lag(),
+            stall_timeout: settings.map_or(Duration::MAX, |settings| settings.stall_timeout),
+            recovery_timeout: settings.and_then(|settings| settings.recovery_timeout),
+            max_lag: settings.and_then(|settings| settings.max_lag),
             cluster: self.cluster.as_ref().map(|(_, view)| ClusterView {
                 holder: view.holder.clone(),
                 dead: view.dead.clone(),

@@ -269,11 +269,7 @@ impl Database {
 
     /// Disables synchronous replication, so that the primary can keep running after its group is removed.
     pub(crate) async fn release(self: Rc<Self>) {
-        self.update_directives(|directives| {
-            if let Some(synchronous) = directives.settings.synchronous_mut() {
-                *synchronous = false;
-            }
-        });
+        self.update_directives(|directives| directives.settings.make_asynchronous());
         let released = self.wait_for_status(|status| {
             let role = status.replication.as_ref().map(|replication| &replication.role);
             !matches!(role, Some(ReplicationRole::Primary { commits, .. }) if *commits != Commits::Local)

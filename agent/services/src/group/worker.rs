@@ -507,7 +507,7 @@ impl Worker {
 }
 
 /// Returns whether the service runs on every node, and is only promoted and demoted.
-const fn is_promotable(kind: &ServiceKind) -> bool {
+fn is_promotable(kind: &ServiceKind) -> bool {
     matches!(kind, ServiceKind::Ocf(agent) if agent.promotable) || kind.replicates()
 }
 
