@@ -3,8 +3,9 @@
 
 use agent_common::ids::MAX_GROUPS;
 use agent_common::wire::votes_fit;
-use agent_config::settings::{AddressSettings, Generation, Settings, XdpSetting};
+use agent_config::settings::{AddressSettings, Settings};
 use agent_core::config::Policy;
+use serde::Serialize;
 
 use crate::handover::config_snapshot::{
     ConfigSnapshot, FixedSettings, GroupSnapshot, LinkSnapshot, NONE, StoredPolicy,
@@ -47,41 +48,21 @@ fn compare_fixed(was: &FixedSettings, now: &FixedSettings) -> Vec<String> {
     // A device may be added. Removing one would reset the machine, because it would no longer be kicked.
     let watchdog = if was.watchdog == NONE { &now.watchdog } else { &was.watchdog };
     let changes = [
-        ("[cluster] name", Remedy::StopAll, change(&was.cluster, &now.cluster, String::clone)),
-        ("[cluster] node", Remedy::StopThis, change(&was.node, &now.node, String::clone)),
-        ("[quorum.etcd] key", Remedy::StopAll, change(&was.etcd_key, &now.etcd_key, String::clone)),
-        (
-            "[quorum] policy",
-            Remedy::StopAll,
-            change(&was.policy, &now.policy, |value| policy(*value).to_owned()),
-        ),
-        (
-            "[runtime] bpffs",
-            Remedy::StopThis,
-            change(&was.bpffs, &now.bpffs, |value| value.display().to_string()),
-        ),
-        (
-            "[runtime] generation",
-            Remedy::StopThis,
-            change(&was.generation, &now.generation, |value| generation(*value).to_owned()),
-        ),
-        (
-            "[runtime] state_dir",
-            Remedy::StopThis,
-            change(&was.state_dir, &now.state_dir, |value| value.display().to_string()),
-        ),
-        ("[runtime] xdp", Remedy::StopThis, change(&was.xdp, &now.xdp, |value| xdp(*value).to_owned())),
+        ("[cluster] name", Remedy::StopAll, change(&was.cluster, &now.cluster)),
+        ("[cluster] node", Remedy::StopThis, change(&was.node, &now.node)),
+        ("[quorum.etcd] key", Remedy::StopAll, change(&was.etcd_key, &now.etcd_key)),
+        ("[quorum] policy", Remedy::StopAll, change(&was.policy, &now.policy)),
+        ("[runtime] bpffs", Remedy::StopThis, change(&was.bpffs, &now.bpffs)),
+        ("[runtime] generation", Remedy::StopThis, change(&was.generation, &now.generation)),
+        ("[runtime] state_dir", Remedy::StopThis, change(&was.state_dir, &now.state_dir)),
+        ("[runtime] xdp", Remedy::StopThis, change(&was.xdp, &now.xdp)),
         (
             "[timing] initdead, which follows `deadtime` by default,",
             Remedy::Push,
-            change(&was.initdead, &now.initdead, |value| value.0.clone()),
+            change(&was.initdead, &now.initdead),
         ),
-        ("[watchdog] device", Remedy::StopThis, change(watchdog, &now.watchdog, String::clone)),
-        (
-            "[watchdog] fence and timeout",
-            Remedy::StopAll,
-            change(&was.watchdog_fences, &now.watchdog_fences, |value| value.0.clone()),
-        ),
+        ("[watchdog] device", Remedy::StopThis, change(watchdog, &now.watchdog)),
+        ("[watchdog] fence and timeout", Remedy::StopAll, change(&was.watchdog_fences, &now.watchdog_fences)),
     ];
     changes
         .into_iter()
@@ -95,39 +76,12 @@ fn describe_change(key: &str, remedy: Remedy, [was, now]: &[String; 2]) -> Strin
         Remedy::StopThis => "while the node runs: stop the agent, then start it",
         Remedy::Push => "on one node alone: run `xbeat push`",
     };
-    format!("{key} cannot change from \"{was}\" to \"{now}\" {remedy}")
+    format!("{key} cannot change from {was} to {now} {remedy}")
 }
 
-/// Formats both values, if they differ.
-fn change<T: PartialEq>(was: &T, now: &T, show: impl Fn(&T) -> String) -> Option<[String; 2]> {
-    (was != now).then(|| [was, now].map(show))
-}
-
-const fn policy(policy: StoredPolicy) -> &'static str {
-    match policy {
-        StoredPolicy::Majority => "majority",
-        StoredPolicy::Fence => "two-node, fence",
-        StoredPolicy::Etcd => "two-node, etcd",
-        StoredPolicy::Ping => "two-node, ping",
-        StoredPolicy::Always => "two-node, always",
-    }
-}
-
-const fn generation(generation: Generation) -> &'static str {
-    match generation {
-        Generation::File => "file",
-        Generation::Time => "time",
-    }
-}
-
-const fn xdp(xdp: XdpSetting) -> &'static str {
-    match xdp {
-        XdpSetting::Auto => "auto",
-        XdpSetting::Native => "native",
-        XdpSetting::Generic => "generic",
-        XdpSetting::Tcx => "tcx",
-        XdpSetting::Off => "off",
-    }
+/// Returns both values as they are stored, in quotes, if they differ.
+fn change<T: PartialEq + Serialize>(was: &T, now: &T) -> Option<[String; 2]> {
+    (was != now).then(|| [was, now].map(|value| serde_json::to_string(value).unwrap_or_default()))
 }
 
 fn node_names(snapshot: &ConfigSnapshot) -> String {
