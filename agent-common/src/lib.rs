@@ -29,6 +29,7 @@ pub mod reject;
 pub mod route_bid;
 #[cfg(not(target_arch = "bpf"))]
 pub mod wire;
+mod word_enum;
 
 pub use auth::{screen, sha256};
 pub use beat::{

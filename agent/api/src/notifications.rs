@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::states::{State, Word};
+use crate::states::{Word, impl_state};
 use crate::time::millis;
 
 /// The delivery status for one mail address or webhook, as `xbeat notice` reports it to the agent.
@@ -32,26 +32,16 @@ pub struct Alarm {
     pub name: String,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum AlarmKind {
-    /// The group is not served.
-    Unserved,
-    /// The group has a problem, but may still be served.
-    Group,
-    Node,
-    /// A problem that only this node observes.
-    Here,
-}
-
-impl State for AlarmKind {
-    const ALL: &'static [Self] = &[Self::Unserved, Self::Group, Self::Node, Self::Here];
-
-    fn word(self) -> &'static str {
-        match self {
-            Self::Unserved => "unserved",
-            Self::Group => "group",
-            Self::Node => "node",
-            Self::Here => "here",
-        }
+agent_common::word_enums! {
+    pub enum AlarmKind {
+        /// The group is not served.
+        Unserved => "unserved",
+        /// The group has a problem, but may still be served.
+        Group => "group",
+        Node => "node",
+        /// A problem that only this node observes.
+        Here => "here",
     }
 }
+
+impl_state!(AlarmKind);

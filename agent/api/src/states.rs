@@ -7,7 +7,7 @@ use std::ops::Deref;
 use crate::executor::protocol::{Commits, OffReason, ReplicationRole};
 use crate::executor::service::Phase;
 use crate::problem::{Code, Severity};
-use agent_common::{Cause, Fault, Progress};
+use agent_common::{Cause, Fault, Progress, word_enums};
 use agent_core::config::GateKind;
 use agent_core::drain::DrainOutcome;
 use agent_core::reports::Accuracy;
@@ -23,22 +23,28 @@ pub trait State: Copy + 'static {
     fn word(self) -> &'static str;
 }
 
-impl State for Code {
-    const ALL: &'static [Self] = Self::ALL;
+/// Implements [`State`] for enums that were declared with their words.
+macro_rules! impl_state {
+    ($($state:ident),+) => {$(
+        impl $crate::states::State for $state {
+            const ALL: &'static [Self] = Self::ALL;
 
-    fn word(self) -> &'static str {
-        Self::word(self)
-    }
+            fn word(self) -> &'static str {
+                Self::word(self)
+            }
+        }
+    )+};
 }
 
-impl State for Severity {
-    const ALL: &'static [Self] = &Self::ALL;
+pub(crate) use impl_state;
 
-    fn word(self) -> &'static str {
-        Self::word(self)
-    }
+impl_state! {
+    AddressChange, Cause, CheckState, ClientState, Code, ConnectionState, ConnectionsChange,
+    DeviceState, FenceChange, GapCause, GateState, InstanceState, InterfaceChange, InterfaceState,
+    LeaseChange, LineState, MaintenanceChange, NodeChange, PingState, ProgramState, SessionState, Severity
 }
 
+/// Implements [`State`] for enums of the layers that have no use for words.
 macro_rules! words {
     ($($state:ident { $($variant:ident = $word:literal),+ })+) => {$(
         impl State for $state {
@@ -58,12 +64,6 @@ words! {
         Down = "down", Unreachable = "unreachable", Checks = "checks", MissingVip = "missing_vip",
         PartlyUnreachable = "partly_unreachable", Standby = "standby", Lossy = "lossy"
     }
-    PingState { Unknown = "unknown", Up = "up", Dead = "dead" }
-    SessionState {
-        Idle = "idle", Connect = "connect", OpenSent = "open_sent", OpenConfirm = "open_confirm",
-        Established = "established"
-    }
-    InterfaceChange { Gone = "gone", Back = "back", Up = "up", Down = "down", Renewed = "renewed" }
     GroupState { Stopped = "stopped", Starting = "starting", Serving = "serving", Stopping = "stopping", Failed = "failed" }
     Progress {
         Serving = "serving", Starting = "starting", Waiting = "waiting", Failed = "failed", Stopping = "stopping",
@@ -74,35 +74,11 @@ words! {
         Failed = "failed", Stuck = "stuck"
     }
     Phase { Unknown = "unknown", Stopped = "stopped", Starting = "starting", Running = "running", Stopping = "stopping" }
-    DeviceState { Unknown = "unknown", Ready = "ready", Failed = "failed", Fencing = "ordered" }
-    InstanceState {
-        Unknown = "unknown", Stopped = "stopped", Primary = "primary", Replicating = "follows", Disconnected = "disconnected",
-        Rewinding = "rewinding", Cloning = "copying"
-    }
     Commits { Local = "local", Replicated = "replicated", Degraded = "alone" }
     OffReason { Found = "found", Fenced = "fenced", Disks = "disks" }
     GateKind { Kernel = "kernel", Userspace = "userspace" }
     GateActor { Agent = "agent", Kernel = "kernel" }
     SchedulingClass { Plain = "other", Fifo = "fifo", Deadline = "deadline" }
-    CheckState { Unknown = "unknown", Passed = "passed", Failed = "failed" }
-    ProgramState { Running = "running", Ended = "ended" }
-    ConnectionState { Reached = "reached", Lost = "lost" }
-    LineState { Open = "open", Lost = "lost" }
-    InterfaceState { Up = "up", Down = "down", Gone = "gone" }
-    AddressChange {
-        Added = "added", Deleted = "deleted", Announced = "announced", Failed = "failed", Vanished = "vanished",
-        Defended = "defended"
-    }
-    LeaseChange { Held = "held", Lost = "lost" }
-    GateState { Open = "open", Closed = "closed" }
-    NodeChange {
-        Joined = "joined", Added = "added", Removed = "removed", Refused = "refused",
-        Duplicated = "duplicated", Unique = "unique"
-    }
-    FenceChange {
-        Requested = "ordered", Off = "off", Cancelled = "spared", Failed = "failed", DeviceFailed = "device_failed",
-        DeviceWorks = "device_works", SelfFence = "unavoidable"
-    }
     Reason {
         Joining = "joining", Leaving = "leaving", NoQuorum = "no_quorum", TieBreak = "tie_break",
         SendFailed = "unsent", HeldElsewhere = "held_elsewhere", PinnedElsewhere = "ordered_elsewhere",
@@ -116,64 +92,183 @@ words! {
         Duplicate = "duplicate", Superseded = "superseded", Unreachable = "unreachable", Lossy = "lossy",
         NoBgpSession = "no_bgp_session", NoProbePort = "no_probe_port"
     }
-    Cause {
-        Unknown = "unknown", Silent = "silent", Standby = "standby", Takeover = "takeover", Stopped = "stopped",
-        Crashed = "crashed", Rebooted = "rebooted", Reset = "reset", Stalled = "stalled", Link = "link",
-        OneWayLink = "unheard", Interface = "interface", Failed = "failed", Fenced = "off", Failback = "failback",
-        Connectivity = "connectivity", Configuration = "configuration", Duplicate = "duplicate", Replica = "replica"
-    }
     Accuracy { Measured = "measured", AtMost = "at_most", AtLeast = "at_least", Estimated = "estimated" }
-    MaintenanceChange { On = "on", Off = "off", Reserved = "reserved", Unreserved = "free", RebootLocked = "reboots", RebootUnlocked = "back" }
-    ConnectionsChange { Full = "full", Forbidden = "forbidden" }
     DrainOutcome {
         Finished = "finished", Returned = "returned", Deadline = "deadline", Cancelled = "cancelled", Refused = "refused",
         Blocked = "blocked", Moved = "moved", NoHolder = "no_holder", NoGate = "no_gate", Lost = "lost"
     }
-    GapCause { Sender = "sender", Link = "link", Receiver = "receiver", Delay = "delay" }
-    ClientState { ShortLived = "passing", LongLived = "regular", Reconnecting = "awaited", Missing = "missing" }
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum InterfaceChange {
-    Gone,
-    /// The interface has appeared, again or for the first time.
-    Back,
-    Up,
-    /// Administratively down, or without a carrier.
-    Down,
-    /// Its sockets were reopened, or its eBPF programs reattached.
-    Renewed,
-}
+word_enums! {
+    pub enum InterfaceChange {
+        Gone => "gone",
+        /// The interface has appeared, again or for the first time.
+        Back => "back",
+        Up => "up",
+        /// Administratively down, or without a carrier.
+        Down => "down",
+        /// Its sockets were reopened, or its eBPF programs reattached.
+        Renewed => "renewed",
+    }
 
-/// The state of a BGP session (RFC 4271, section 8.2.2). xbeat never listens, so there is no `Active`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SessionState {
-    Idle,
-    Connect,
-    OpenSent,
-    OpenConfirm,
-    Established,
-}
+    /// The state of a BGP session (RFC 4271, section 8.2.2). xbeat never listens, so there is no `Active`.
+    pub enum SessionState {
+        Idle => "idle",
+        Connect => "connect",
+        OpenSent => "open_sent",
+        OpenConfirm => "open_confirm",
+        Established => "established",
+    }
 
-/// The state of a ping group, or of one of its targets.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
-pub enum PingState {
-    /// No reply since the agent started.
-    #[default]
-    Unknown,
-    Up,
-    /// No reply within its deadtime.
-    Dead,
-}
+    /// The state of a ping group, or of one of its targets.
+    #[derive(Default)]
+    pub enum PingState {
+        /// No reply since the agent started.
+        #[default]
+        Unknown => "unknown",
+        Up => "up",
+        /// No reply within its deadtime.
+        Dead => "dead",
+    }
 
-/// The state of a fence device, of all devices of a node, or of etcd.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum DeviceState {
-    Unknown,
-    Ready,
-    Failed,
-    /// The node is being fenced.
-    Fencing,
+    /// The state of a fence device, of all devices of a node, or of etcd.
+    pub enum DeviceState {
+        Unknown => "unknown",
+        Ready => "ready",
+        Failed => "failed",
+        /// The node is being fenced.
+        Fencing => "ordered",
+    }
+
+    /// The replication state of a database on one node.
+    pub enum InstanceState {
+        /// Unknown to this node; another node may know it.
+        Unknown => "unknown",
+        Stopped => "stopped",
+        Primary => "primary",
+        /// The replica is replicating from the primary.
+        Replicating => "follows",
+        /// The replica should replicate, but receives nothing.
+        Disconnected => "disconnected",
+        /// The replica is rewinding writes that the primary never received.
+        Rewinding => "rewinding",
+        /// The replica is being cloned.
+        Cloning => "copying",
+    }
+
+    /// The state of a health check. It is unknown on nodes where the check does not run.
+    pub enum CheckState { Unknown => "unknown", Passed => "passed", Failed => "failed" }
+
+    /// The state of a supervised program (`[[program]]`).
+    pub enum ProgramState { Running => "running", Ended => "ended" }
+
+    /// The state of the agent's connection to the executor or to etcd.
+    pub enum ConnectionState { Reached => "reached", Lost => "lost" }
+
+    /// The state of a serial line.
+    pub enum LineState {
+        Open => "open",
+        /// The agent tries to open it twice a second.
+        Lost => "lost",
+    }
+
+    /// The state of a network interface.
+    pub enum InterfaceState {
+        Up => "up",
+        /// Administratively down, or without a carrier.
+        Down => "down",
+        Gone => "gone",
+    }
+
+    /// A change of a virtual IP on this node.
+    pub enum AddressChange {
+        Added => "added",
+        Deleted => "deleted",
+        /// The first gratuitous ARP or unsolicited NA was sent.
+        Announced => "announced",
+        /// The address could not be added or deleted.
+        Failed => "failed",
+        /// The address was removed outside xbeat.
+        Vanished => "vanished",
+        /// The address was announced again, because another host had claimed it.
+        Defended => "defended",
+    }
+
+    pub enum LeaseChange { Held => "held", Lost => "lost" }
+
+    /// The state of the gate, which passes or drops the packets of a virtual IP.
+    pub enum GateState { Open => "open", Closed => "closed" }
+
+    /// A membership change of a node that the configuration file does not list, or a conflict over a node's ID.
+    pub enum NodeChange {
+        Joined => "joined",
+        Added => "added",
+        Removed => "removed",
+        Refused => "refused",
+        /// Two hosts use the node's ID.
+        Duplicated => "duplicated",
+        /// Only one does again.
+        Unique => "unique",
+    }
+
+    /// The progress of fencing a node, or a state change of its fence devices.
+    pub enum FenceChange {
+        Requested => "ordered",
+        Off => "off",
+        /// Fencing was cancelled, because the node is reachable again.
+        Cancelled => "spared",
+        Failed => "failed",
+        DeviceFailed => "device_failed",
+        DeviceWorks => "device_works",
+        /// The agent could not withdraw the addresses of a lost lease, and stops kicking the watchdog.
+        SelfFence => "unavoidable",
+    }
+
+    pub enum MaintenanceChange {
+        On => "on",
+        Off => "off",
+        /// The group is reserved for one node, and no other can take it.
+        Reserved => "reserved",
+        /// The reservation has ended.
+        Unreserved => "free",
+        /// A node has the reboot lock.
+        RebootLocked => "reboots",
+        /// The reboot lock is free.
+        RebootUnlocked => "back",
+    }
+
+    /// The reason why some clients get no TCP reset after a failover.
+    pub enum ConnectionsChange {
+        /// The connection table is full.
+        Full => "full",
+        /// The node's own firewall drops the packets.
+        Forbidden => "forbidden",
+    }
+
+    /// The cause of a heartbeat gap of a live node.
+    #[derive(PartialOrd, Ord)]
+    pub enum GapCause {
+        /// The sender stalled, and sent nothing.
+        Sender => "sender",
+        /// The heartbeats were lost.
+        Link => "link",
+        /// The receiver stalled.
+        Receiver => "receiver",
+        /// The heartbeats were delayed, or the sender was paused with its clock stopped.
+        Delay => "delay",
+    }
+
+    /// The state of a group's client.
+    pub enum ClientState {
+        /// A short-lived client, which is not expected to reconnect.
+        ShortLived => "passing",
+        /// A long-lived client, which is expected to reconnect after a failover or switchover.
+        LongLived => "regular",
+        /// The client has not yet reconnected since service resumed.
+        Reconnecting => "awaited",
+        /// The client has not reconnected within a minute.
+        Missing => "missing",
+    }
 }
 
 impl DeviceState {
@@ -185,23 +280,6 @@ impl DeviceState {
             Some(false) => Self::Failed,
         }
     }
-}
-
-/// The replication state of a database on one node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum InstanceState {
-    /// Unknown to this node; another node may know it.
-    Unknown,
-    Stopped,
-    Primary,
-    /// The replica is replicating from the primary.
-    Replicating,
-    /// The replica should replicate, but receives nothing.
-    Disconnected,
-    /// The replica is rewinding writes that the primary never received.
-    Rewinding,
-    /// The replica is being cloned.
-    Cloning,
 }
 
 impl InstanceState {
@@ -217,14 +295,6 @@ impl InstanceState {
     }
 }
 
-/// The state of a health check. It is unknown on nodes where the check does not run.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum CheckState {
-    Unknown,
-    Passed,
-    Failed,
-}
-
 impl CheckState {
     pub const fn from_result(passes: Option<bool>) -> Self {
         match passes {
@@ -235,151 +305,16 @@ impl CheckState {
     }
 }
 
-/// The state of a supervised program (`[[program]]`).
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ProgramState {
-    Running,
-    Ended,
-}
-
 impl ProgramState {
     pub const fn from_running(runs: bool) -> Self {
         if runs { Self::Running } else { Self::Ended }
     }
 }
 
-/// The state of the agent's connection to the executor or to etcd.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ConnectionState {
-    Reached,
-    Lost,
-}
-
 impl ConnectionState {
     pub const fn from_error(error: Option<&String>) -> Self {
         if error.is_some() { Self::Lost } else { Self::Reached }
     }
-}
-
-/// The state of a serial line.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LineState {
-    Open,
-    /// The agent tries to open it twice a second.
-    Lost,
-}
-
-/// The state of a network interface.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum InterfaceState {
-    Up,
-    /// Administratively down, or without a carrier.
-    Down,
-    Gone,
-}
-
-/// A change of a virtual IP on this node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum AddressChange {
-    Added,
-    Deleted,
-    /// The first gratuitous ARP or unsolicited NA was sent.
-    Announced,
-    /// The address could not be added or deleted.
-    Failed,
-    /// The address was removed outside xbeat.
-    Vanished,
-    /// The address was announced again, because another host had claimed it.
-    Defended,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LeaseChange {
-    Held,
-    Lost,
-}
-
-/// The state of the gate, which passes or drops the packets of a virtual IP.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum GateState {
-    Open,
-    Closed,
-}
-
-/// A membership change of a node that the configuration file does not list, or a conflict over a node's ID.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum NodeChange {
-    Joined,
-    Added,
-    Removed,
-    Refused,
-    /// Two hosts use the node's ID.
-    Duplicated,
-    /// Only one does again.
-    Unique,
-}
-
-/// The progress of fencing a node, or a state change of its fence devices.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum FenceChange {
-    Requested,
-    Off,
-    /// Fencing was cancelled, because the node is reachable again.
-    Cancelled,
-    Failed,
-    DeviceFailed,
-    DeviceWorks,
-    /// The agent could not withdraw the addresses of a lost lease, and stops kicking the watchdog.
-    SelfFence,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum MaintenanceChange {
-    On,
-    Off,
-    /// The group is reserved for one node, and no other can take it.
-    Reserved,
-    /// The reservation has ended.
-    Unreserved,
-    /// A node has the reboot lock.
-    RebootLocked,
-    /// The reboot lock is free.
-    RebootUnlocked,
-}
-
-/// The reason why some clients get no TCP reset after a failover.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ConnectionsChange {
-    /// The connection table is full.
-    Full,
-    /// The node's own firewall drops the packets.
-    Forbidden,
-}
-
-/// The cause of a heartbeat gap of a live node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum GapCause {
-    /// The sender stalled, and sent nothing.
-    Sender,
-    /// The heartbeats were lost.
-    Link,
-    /// The receiver stalled.
-    Receiver,
-    /// The heartbeats were delayed, or the sender was paused with its clock stopped.
-    Delay,
-}
-
-/// The state of a group's client.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ClientState {
-    /// A short-lived client, which is not expected to reconnect.
-    ShortLived,
-    /// A long-lived client, which is expected to reconnect after a failover or switchover.
-    LongLived,
-    /// The client has not yet reconnected since service resumed.
-    Reconnecting,
-    /// The client has not reconnected within a minute.
-    Missing,
 }
 
 /// A state that is serialized as its word, and tolerates words of other releases.

@@ -275,7 +275,7 @@ mod tests {
 
     #[test]
     fn each_cause_has_a_sentence_that_names_a_node() {
-        for cause in Cause::ALL {
+        for &cause in Cause::ALL {
             for is_pair in [true, false] {
                 let from = "alpha".to_owned();
                 let to = Some("beta".to_owned());

@@ -13,35 +13,23 @@ const DELEGATING_DRIVERS: [&str; 2] = ["bonding", "hv_netvsc"];
 const NATIVE_DRIVERS: &str = "veth virtio_net tun ixgbe ixgbevf i40e iavf ice igb igc mlx4_en mlx5_core bnxt_en ena gve \
     mana nfp qede sfc vmxnet3 atlantic mvneta mvpp2 stmmac dpaa2-eth fsl_enetc nicvf xen_netfront";
 
-/// The reason why an interface has its [`ReceiveMode`].
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum ModeReason {
-    #[default]
-    Configured,
-    Default,
-    Inherited,
-    Occupied,
-    Refused,
-    NoEthernet,
-    AnyInterface,
-    NoBpf,
+agent_common::word_enums! {
+    /// The reason why an interface has its [`ReceiveMode`].
+    #[derive(Default)]
+    pub enum ModeReason {
+        #[default]
+        Configured => "configured",
+        Default => "default",
+        Inherited => "inherited",
+        Occupied => "occupied",
+        Refused => "refused",
+        NoEthernet => "no_ethernet",
+        AnyInterface => "any_interface",
+        NoBpf => "no_bpf",
+    }
 }
 
 impl ModeReason {
-    /// Returns the word in `status --json`.
-    pub const fn label(self) -> &'static str {
-        match self {
-            Self::Configured => "configured",
-            Self::Default => "default",
-            Self::Inherited => "inherited",
-            Self::Occupied => "occupied",
-            Self::Refused => "refused",
-            Self::NoEthernet => "no_ethernet",
-            Self::AnyInterface => "any_interface",
-            Self::NoBpf => "no_bpf",
-        }
-    }
-
     pub const fn text(self) -> &'static str {
         match self {
             Self::Configured => "as configured",
@@ -53,20 +41,6 @@ impl ModeReason {
             Self::AnyInterface => "heartbeats are routed or forwarded to it",
             Self::NoBpf => "eBPF is not available",
         }
-    }
-
-    pub fn from_label(label: &str) -> Option<Self> {
-        let all = [
-            Self::Configured,
-            Self::Default,
-            Self::Inherited,
-            Self::Occupied,
-            Self::Refused,
-            Self::NoEthernet,
-            Self::AnyInterface,
-            Self::NoBpf,
-        ];
-        all.into_iter().find(|reason| reason.label() == label)
     }
 }
 
@@ -147,7 +121,6 @@ mod tests {
         ] {
             let nic = Nic { driver: Some(driver), has_ethernet: true, attached };
             assert_eq!(choose(setting, nic), expected, "{setting:?} on {driver}");
-            assert_eq!(ModeReason::from_label(expected.1.label()), Some(expected.1));
         }
     }
 }

@@ -639,26 +639,16 @@ pub enum Generation {
     Time,
 }
 
-/// The way an interface actually receives heartbeats.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum ReceiveMode {
-    Native,
-    Generic,
-    /// A classifier on TCX or clsact ingress.
-    Tcx,
-    /// A UDP socket with kernel timestamps.
-    Socket,
-}
-
-impl ReceiveMode {
-    /// Returns the word in `status --json` and the metrics.
-    pub const fn label(self) -> &'static str {
-        match self {
-            Self::Native => "native",
-            Self::Generic => "generic",
-            Self::Tcx => "tcx",
-            Self::Socket => "socket",
-        }
+agent_common::word_enums! {
+    /// The way an interface actually receives heartbeats.
+    #[derive(PartialOrd, Ord)]
+    pub enum ReceiveMode {
+        Native => "native",
+        Generic => "generic",
+        /// A classifier on TCX or clsact ingress.
+        Tcx => "tcx",
+        /// A UDP socket with kernel timestamps.
+        Socket => "socket",
     }
 }
 

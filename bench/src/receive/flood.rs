@@ -54,7 +54,7 @@ pub fn run(args: &Args) -> Result<Report> {
     let progress = Progress::new("flood", MODES.len());
     let mut rows = vec![baseline(duration)?];
     for mode in MODES {
-        rows.push(measure(mode, duration, &stalls).context(mode.label())?);
+        rows.push(measure(mode, duration, &stalls).context(mode.word())?);
         progress.step();
     }
     report.table(
@@ -91,7 +91,7 @@ fn measure(mode: ReceiveMode, duration: Duration, stalls: &Stalls) -> Result<Vec
     }
     let rejected = cluster.count(TARGET.host, "xbeat_heartbeats_rejected_total", &[])?;
     Ok(vec![
-        mode.label().into(),
+        mode.word().into(),
         flood.rate(),
         rounded(rejected * 100.0 / flood.frames, 0),
         rounded(usage.cpu, 1),

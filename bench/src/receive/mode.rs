@@ -25,7 +25,7 @@ pub(super) fn start(mode: ReceiveMode, nodes: usize, keepalive: Duration) -> Res
         Cluster::new(Spec { nodes, keepalive, deadtime, policy, xdp, monitored: false, ..Spec::default() })?;
     cluster.stop_monitoring();
     cluster.start()?;
-    let label = format!("mode=\"{}\"", mode.label());
+    let label = format!("mode=\"{}\"", mode.word());
     for node in 0..nodes {
         let has_mode = cluster.count(node, "xbeat_receive_mode", &[&label])? > 0.0;
         ensure!(has_mode, "{} does not receive with {label}", cluster.name(node));

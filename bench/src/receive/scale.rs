@@ -38,12 +38,12 @@ pub fn run(args: &Args) -> Result<Report> {
     let mut rows = Vec::new();
     for &nodes in &args.nodes {
         for mode in MODES {
-            let what = format!("{nodes} nodes, {}", mode.label());
+            let what = format!("{nodes} nodes, {}", mode.word());
             progress.set_message(&what);
             let usage = measure(args, mode, nodes.into()).context(what)?;
             rows.push(vec![
                 nodes.into(),
-                mode.label().into(),
+                mode.word().into(),
                 rounded(usage.cpu, 2),
                 rounded(usage.wakeups_per_second, 0),
                 rounded(usage.frame_bytes, 0),

@@ -7,7 +7,6 @@ use std::path::Path;
 
 use anyhow::{Context, Result, bail, ensure};
 use syn::parse::ParseStream;
-use syn::visit::Visit;
 use syn::{Attribute, Expr, ExprLit, Fields, GenericArgument, Item, Lit, LitStr, PathArguments, Token, Type};
 
 #[derive(Debug)]
@@ -51,7 +50,11 @@ pub(super) struct Schema(Vec<Item>);
 
 impl Schema {
     pub(super) fn read() -> Result<Self> {
-        read_items(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../agent/api/src")).map(Self)
+        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+        let mut items = read_items(&root.join("agent/api/src"))?;
+        // The causes of a transition are also part of the wire format.
+        items.extend(syn::parse_file(&fs::read_to_string(root.join("agent-common/src/cause.rs"))?)?.items);
+        Ok(Self(items))
     }
 
     /// Returns the fields of a struct. A flattened enum is left to [`Self::variants`].
@@ -144,23 +147,23 @@ impl Schema {
         })
     }
 
-    /// Returns the words of a state enum, from its entry in `words!` or from its own `fn word`.
+    /// Returns the words of a state enum, from its entry in `words!` or `word_enums!`.
     fn words(&self, state: &str) -> Result<Vec<String>> {
-        let mut words = Literals(Vec::new());
+        let mut words = Vec::new();
         for item in &self.0 {
             if let Item::Macro(call) = item
-                && call.mac.path.is_ident("words")
+                && call
+                    .mac
+                    .path
+                    .segments
+                    .iter()
+                    .any(|name| name.ident == "words" || name.ident == "word_enums")
             {
-                words.0.extend(call.mac.parse_body_with(|body: ParseStream<'_>| parse_words(body, state))?);
-            }
-            if let Item::Impl(block) = item
-                && split_type(&block.self_ty).is_ok_and(|(name, _)| name == state)
-            {
-                words.visit_item_impl(block);
+                words.extend(call.mac.parse_body_with(|body: ParseStream<'_>| parse_words(body, state))?);
             }
         }
-        ensure!(!words.0.is_empty(), "{state} has no words");
-        Ok(words.0)
+        ensure!(!words.is_empty(), "{state} has no words");
+        Ok(words)
     }
 
     fn find(&self, name: &str) -> Result<&Item> {
@@ -199,36 +202,33 @@ fn split_type(ty: &Type) -> Result<(String, Option<&Type>)> {
     Ok((segment.ident.to_string(), None))
 }
 
-/// Parses entries of the form `State { Variant = "word", ... }`, and returns the words of `state`.
+/// Parses entries such as `State { Value = "word" }` and `pub enum State { Value => "word" }`, and returns the words of
+/// `state`.
 fn parse_words(body: ParseStream<'_>, state: &str) -> syn::Result<Vec<String>> {
     let mut words = Vec::new();
     while !body.is_empty() {
+        Attribute::parse_outer(body)?;
+        body.parse::<syn::Visibility>()?;
+        body.parse::<Option<Token![enum]>>()?;
         let name: syn::Ident = body.parse()?;
         let entry;
         syn::braced!(entry in body);
-        let pairs = entry.parse_terminated(<syn::MetaNameValue as syn::parse::Parse>::parse, Token![,])?;
-        if name == state {
-            words.extend(pairs.iter().filter_map(|pair| string(&pair.value)));
-        }
+        let values = entry.parse_terminated(parse_word, Token![,])?;
+        words.extend(values.into_iter().filter(|_| name == state));
     }
     Ok(words)
 }
 
-/// The string literals in functions named `word`.
-struct Literals(Vec<String>);
-
-impl Visit<'_> for Literals {
-    fn visit_impl_item(&mut self, item: &syn::ImplItem) {
-        if let syn::ImplItem::Fn(function) = item
-            && function.sig.ident == "word"
-        {
-            self.visit_block(&function.block);
-        }
+fn parse_word(value: ParseStream<'_>) -> syn::Result<String> {
+    Attribute::parse_outer(value)?;
+    value.parse::<syn::Ident>()?;
+    if value.peek2(syn::LitInt) {
+        value.parse::<Token![=]>()?;
+        value.parse::<syn::LitInt>()?;
     }
-
-    fn visit_lit_str(&mut self, literal: &LitStr) {
-        self.0.push(literal.value());
-    }
+    value.parse::<Token![=]>()?;
+    value.parse::<Option<Token![>]>>()?;
+    Ok(value.parse::<LitStr>()?.value())
 }
 
 /// The keys and values in `#[serde(...)]`. A flag has an empty value.

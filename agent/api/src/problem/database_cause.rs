@@ -3,19 +3,12 @@
 /// Defines [`DatabaseCause`]. A row's doc comment is its text in `xbeat explain`.
 macro_rules! causes {
     ($($(#[doc = $help:literal])+ $name:ident = $word:literal,)+) => {
-        /// The `cause` in the details of `database_blocked` and `database_unwritable`.
-        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        pub enum DatabaseCause {
-            $($(#[doc = $help])+ $name),+
+        agent_common::word_enums! {
+            /// The `cause` in the details of `database_blocked` and `database_unwritable`.
+            pub enum DatabaseCause { $($(#[doc = $help])+ $name => $word),+ }
         }
 
         impl DatabaseCause {
-            pub const ALL: &'static [Self] = &[$(Self::$name),+];
-
-            pub const fn word(self) -> &'static str {
-                match self { $(Self::$name => $word),+ }
-            }
-
             /// Returns the explanation, as one line of Markdown.
             pub const fn help(self) -> &'static str {
                 match self { $(Self::$name => concat!($($help),+).trim_ascii_start()),+ }
@@ -93,12 +86,6 @@ causes! {
     DataDamaged = "data_damaged",
     /// A start, promotion, rewind or clone has failed, and is retried. See the log of xbeat-executor.
     OperationFailed = "operation_failed",
-}
-
-impl DatabaseCause {
-    pub fn from_word(word: &str) -> Option<Self> {
-        Self::ALL.iter().copied().find(|cause| cause.word() == word)
-    }
 }
 
 #[cfg(test)]

@@ -1,24 +1,14 @@
 //! The row type of the problem table, and the macro that generates `Code` and `Details` from it.
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Severity {
-    /// Needs no action. It is not counted as a problem.
-    Info,
-    /// Clients are served, but redundancy or safety is reduced.
-    Warning,
-    /// Clients are not served, this node has no quorum, or two hosts have one ID.
-    Critical,
-}
-
-impl Severity {
-    pub const ALL: [Self; 3] = [Self::Critical, Self::Warning, Self::Info];
-
-    pub const fn word(self) -> &'static str {
-        match self {
-            Self::Info => "info",
-            Self::Warning => "warning",
-            Self::Critical => "critical",
-        }
+agent_common::word_enums! {
+    #[derive(PartialOrd, Ord)]
+    pub enum Severity {
+        /// Needs no action. It is not counted as a problem.
+        Info => "info",
+        /// Clients are served, but redundancy or safety is reduced.
+        Warning => "warning",
+        /// Clients are not served, this node has no quorum, or two hosts have one ID.
+        Critical => "critical",
     }
 }
 
@@ -138,10 +128,10 @@ impl<Code> Entry<Code> {
 /// Defines `Code` and `Details` from the table. A row's doc comment is its text in the reference.
 macro_rules! problems {
     ($($(#[doc = $help:literal])+ $name:ident = $word:literal { $($field:ident: $type:ty),* } => $entry:expr;)+) => {
-        /// The kind of a problem. Its word never changes. Causes sort before their effects.
-        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-        pub enum Code {
-            $($(#[doc = $help])+ $name),+
+        agent_common::word_enums! {
+            /// The kind of a problem. Its word never changes. Causes sort before their effects.
+            #[derive(PartialOrd, Ord)]
+            pub enum Code { $($(#[doc = $help])+ $name => $word),+ }
         }
 
         /// A code with its details. The field names are keys in `status --json`.
@@ -151,12 +141,6 @@ macro_rules! problems {
         }
 
         impl Code {
-            pub const ALL: &'static [Self] = &[$(Self::$name),+];
-
-            pub const fn word(self) -> &'static str {
-                match self { $(Self::$name => $word),+ }
-            }
-
             pub const fn entry(self) -> &'static Entry<Self> {
                 match self { $(Self::$name => &const { $entry }),+ }
             }

@@ -19,12 +19,6 @@ struct Wire {
     details: Value,
 }
 
-impl Code {
-    pub fn from_word(word: &str) -> Option<Self> {
-        Self::ALL.iter().copied().find(|code| code.word() == word)
-    }
-}
-
 impl Details {
     /// Returns the fields as a JSON object.
     pub fn to_json(&self) -> Value {
@@ -84,8 +78,7 @@ impl<'de> Deserialize<'de> for Problem {
             .and_then(|code| Details::from_json(code, &details));
         let mut problem = Self::from(known.unwrap_or(Details::DetailsUnavailable { code }));
         if problem.code() == Code::DetailsUnavailable {
-            let reported = Severity::ALL.into_iter().find(|known| known.word() == severity);
-            problem.severity = reported.unwrap_or(Severity::Warning);
+            problem.severity = Severity::from_word(&severity).unwrap_or(Severity::Warning);
         }
         problem.subject = Subject { node, group };
         Ok(problem)

@@ -514,7 +514,7 @@ pub(super) fn columns<const N: usize>(
 
 fn describe_receive_mode(status: &Status, interface: &str, mode: &str) -> String {
     let found = status.interfaces.iter().find(|found| found.name == interface);
-    match found.and_then(|found| ModeReason::from_label(found.receive_mode_reason.as_deref()?)) {
+    match found.and_then(|found| ModeReason::from_word(found.receive_mode_reason.as_deref()?)) {
         Some(reason) => format!("{interface} {mode} ({})", reason.text()),
         None => format!("{interface} {mode}"),
     }

@@ -150,8 +150,7 @@ pub(super) fn query(socket: &Path) -> Agent {
                     .interfaces
                     .into_iter()
                     .filter_map(|interface| {
-                        let reason =
-                            interface.receive_mode_reason.as_deref().and_then(ModeReason::from_label);
+                        let reason = interface.receive_mode_reason.as_deref().and_then(ModeReason::from_word);
                         Some((interface.name, (interface.receive_mode?, reason)))
                     })
                     .collect(),

@@ -314,7 +314,7 @@ impl Interface {
                 format!("{name}: it has virtual IPs, and native XDP may take the link down when the agent starts or stops"),
                 "remove xdp = \"native\", or give heartbeats a link of their own",
             ),
-            None => report.ok("xdp", format!("{name}: the agent will receive by {} ({}){suggestion}", expected.label(), why.text())),
+            None => report.ok("xdp", format!("{name}: the agent will receive by {} ({}){suggestion}", expected.word(), why.text())),
         }
     }
 

@@ -23,9 +23,9 @@ use agent_kernel::waker::Waker;
 use agent_kernel::xdp::counters::KernelView;
 
 use super::*;
-use crate::channels::thread_events::Occurrence;
 use crate::channels::executor::ForwardError;
 use crate::channels::queue::queue;
+use crate::channels::thread_events::Occurrence;
 use crate::handover::process::{Invocation, Process};
 
 mod compare;

@@ -44,7 +44,7 @@ impl std::fmt::Display for ForeignProgram {
         }
         write!(out, "(id {}", self.id)?;
         if let Some(mode) = self.mode {
-            write!(out, ", {}", mode.label())?;
+            write!(out, ", {}", mode.word())?;
         }
         match self.attachment {
             Attachment::Link(link) => write!(out, ", attached by link {link})")?,

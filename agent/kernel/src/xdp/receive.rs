@@ -187,7 +187,7 @@ fn settled_program(index: u32) -> std::io::Result<Option<ForeignProgram>> {
 
 /// Formats an attach error for the operator, with a remedy if one is known.
 fn explain(interface: &str, mode: ReceiveMode, error: &ProgramError) -> String {
-    let mode = mode.label();
+    let mode = mode.word();
     let errno = if let ProgramError::SyscallError(error) = error {
         error.io_error.raw_os_error()
     } else if let ProgramError::XdpError(XdpError::NetlinkError(error)) = error {

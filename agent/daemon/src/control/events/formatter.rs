@@ -298,7 +298,7 @@ impl EventFormatter {
                 .to_owned(),
             to: Known(change),
             index: view.index,
-            receive_mode: view.mode.map(|mode| mode.label().to_owned()),
+            receive_mode: view.mode.map(|mode| mode.word().to_owned()),
             gate: view.guard.label().map(str::to_owned),
         };
         let is_lost = matches!(change, InterfaceChange::Gone | InterfaceChange::Down);

@@ -496,8 +496,8 @@ fn agent(status: &Status, stats: &Stats, scrape: &mut Scrape) {
     scrape.gauge("gate_kernel", &[], status.gate == Known(GateKind::Kernel));
     for (interface, current) in &status.xdp {
         for mode in [ReceiveMode::Native, ReceiveMode::Generic, ReceiveMode::Tcx, ReceiveMode::Socket] {
-            let labels = [("interface", interface.as_str()), ("mode", mode.label())];
-            scrape.gauge("receive_mode", &labels, mode.label() == current);
+            let labels = [("interface", interface.as_str()), ("mode", mode.word())];
+            scrape.gauge("receive_mode", &labels, mode.word() == current);
         }
     }
     scrape.state_set("scheduling", &[], "class", &status.realtime.scheduling);
