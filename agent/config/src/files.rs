@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use nix::errno::Errno;
 use nix::sys::statvfs::statvfs;
 use nix::unistd::{AccessFlags, access, geteuid};
+use serde::de::DeserializeOwned;
 
 /// Flags that keep `open` from blocking on a FIFO, and from acquiring a controlling terminal.
 const OPEN_FLAGS: i32 = libc::O_NONBLOCK | libc::O_NOCTTY;
@@ -78,6 +79,30 @@ pub fn read(path: &Path, limit: u64) -> io::Result<Vec<u8>> {
 /// Reads a regular file as UTF-8.
 pub fn read_text(path: &Path, limit: u64) -> io::Result<String> {
     String::from_utf8(read(path, limit)?).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
+}
+
+/// Reads a JSON file. Returns the default if it does not exist.
+pub fn read_json<T: DeserializeOwned + Default>(path: &Path, limit: u64) -> io::Result<T> {
+    if_exists(read(path, limit))?.map_or_else(|| Ok(T::default()), |text| Ok(serde_json::from_slice(&text)?))
+}
+
+/// Turns the error of a missing file into `None`.
+pub fn if_exists<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+/// Deletes a file, if it exists.
+pub fn remove(path: &Path) -> io::Result<()> {
+    if_exists(fs::remove_file(path)).map(drop)
+}
+
+/// Writes the directory entry of a file to disk.
+pub fn sync_entry(file: &Path) -> io::Result<()> {
+    let directory = file.parent().filter(|directory| !directory.is_empty());
+    File::open(directory.unwrap_or(Path::new(".")))?.sync_all()
 }
 
 /// Reads at most `limit` bytes from the start of a regular file.
@@ -178,27 +203,19 @@ pub fn replace_with(
     mode: u32,
     text: impl FnOnce(&File) -> io::Result<String>,
 ) -> io::Result<()> {
-    let mut name = path.as_os_str().to_owned();
-    name.push(".new");
-    let temporary = PathBuf::from(name);
+    let temporary = path.with_added_extension("new");
     // A symlink has no permissions of its own.
     let before = fs::symlink_metadata(path).ok().filter(Metadata::is_file);
     let mode = before.map_or(mode, |file| mode & file.mode());
-    match fs::remove_file(&temporary) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        Ok(()) | Err(_) => create_with(&temporary, mode, text)?,
-    }
+    remove(&temporary)?;
+    create_with(&temporary, mode, text)?;
     fs::rename(&temporary, path)?;
-    let directory = path.parent().filter(|directory| !directory.is_empty());
-    File::open(directory.unwrap_or(Path::new(".")))?.sync_all()
+    sync_entry(path)
 }
 
 /// Resolves the symlinks in `path`. A path that does not exist is returned unchanged.
 pub fn resolve_symlinks(path: &Path) -> io::Result<PathBuf> {
-    match fs::canonicalize(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(path.to_owned()),
-        real => real,
-    }
+    Ok(if_exists(fs::canonicalize(path))?.unwrap_or_else(|| path.to_owned()))
 }
 
 #[cfg(test)]

@@ -36,11 +36,7 @@ const KEYS_MAX: usize = 255;
 #[derive(Debug, Error)]
 pub enum KeyError {
     #[error("cannot read the key file {}: {source}{}", path.display(), remedy(source))]
-    Unreadable {
-        path: PathBuf,
-        #[source]
-        source: io::Error,
-    },
+    Unreadable { path: PathBuf, source: io::Error },
     /// A directory, a device, or far too large.
     #[error("{} is not a key file", path.display())]
     NotAFile { path: PathBuf },

@@ -28,7 +28,7 @@ struct File {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     turn: Option<NodeId>,
     /// Whether this node has the reboot lock, and was about to reboot.
-    #[serde(default, skip_serializing_if = "is_false")]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     has_gone: bool,
     #[serde(default, rename = "group")]
     groups: Vec<Reservation>,
@@ -54,11 +54,6 @@ struct StoredSyncSet {
     number: u64,
     #[serde(default)]
     is_agreed: bool,
-}
-
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde wants it")]
-const fn is_false(value: &bool) -> bool {
-    !*value
 }
 
 const REMEDY: &str =

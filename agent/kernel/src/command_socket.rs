@@ -87,10 +87,7 @@ impl CommandSocket {
         }
         let mut temporary = path.as_os_str().to_owned();
         temporary.push(".n");
-        match fs::remove_file(&temporary) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            Ok(()) | Err(_) => (),
-        }
+        agent_config::files::remove(temporary.as_ref())?;
         let listener = UnixListener::bind(&temporary)?;
         fs::set_permissions(&temporary, fs::Permissions::from_mode(mode))?;
         fs::rename(&temporary, path)?;

@@ -1,7 +1,6 @@
 //! Reads the executor's state file, which records its groups for the next executor and for the daemon.
 
 use std::collections::BTreeMap;
-use std::io;
 use std::path::{Path, PathBuf};
 
 use agent_config::files;
@@ -19,16 +18,8 @@ pub fn path(socket: &Path) -> PathBuf {
 
 /// Reads the file. A missing or corrupt file counts as empty.
 pub fn read<T: DeserializeOwned + Default>(file: &Path) -> T {
-    let text = match files::read(file, SIZE_MAX) {
-        Ok(text) => text,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return T::default(),
-        Err(error) => {
-            warn!("{} cannot be read: {error}", file.display());
-            return T::default();
-        }
-    };
-    serde_json::from_slice(&text).unwrap_or_else(|error| {
-        warn!("{} is corrupt or from another version: {error}", file.display());
+    files::read_json(file, SIZE_MAX).unwrap_or_else(|error| {
+        warn!("{} is unreadable, corrupt or from another version: {error}", file.display());
         T::default()
     })
 }

@@ -2,12 +2,12 @@
 //!
 //! A backup is a hard link, so it has the bytes, owner and permissions of the old file, and restoring it needs no free space.
 
-use std::fs::{self, File, OpenOptions, Permissions};
+use std::fs::{self, OpenOptions, Permissions};
 use std::io::{self, ErrorKind, Write as _};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, fchown};
 use std::path::{Path, PathBuf};
 
-use agent_config::files;
+use agent_config::files::{self, remove, sync_entry};
 use agent_config::keys::KEY_MODE;
 use agent_config::reader::FILE_MAX;
 use serde::{Deserialize, Serialize};
@@ -41,7 +41,7 @@ impl Journal {
     /// Deletes the journal and the backups.
     pub(super) fn discard(&self, config: &Path) -> io::Result<()> {
         remove(&hidden(config, "journal"))?;
-        sync_directory(config)?;
+        sync_entry(config)?;
         self.keys.iter().chain(&self.config).try_for_each(|backup| remove(&hidden(&backup.path, "old")))
     }
 }
@@ -66,7 +66,7 @@ impl Backup {
         let link = hidden(path, "old");
         remove(&link)?;
         let origin = match fs::hard_link(path, &link) {
-            Ok(()) => sync_directory(path).map(|()| Origin::Replaced)?,
+            Ok(()) => sync_entry(path).map(|()| Origin::Replaced)?,
             Err(error) if error.kind() == ErrorKind::NotFound => Origin::Absent,
             Err(error) => return Err(error),
         };
@@ -93,7 +93,7 @@ impl Backup {
                 fs::rename(old, &self.path)?;
             }
         }
-        sync_directory(&self.path)
+        sync_entry(&self.path)
     }
 }
 
@@ -104,7 +104,7 @@ pub(super) fn replace(path: &Path, text: &str, mode: u32) -> io::Result<()> {
     if let Err(error) = create(&temporary, text, mode, path).and_then(|()| fs::rename(&temporary, path)) {
         return remove(&temporary).and(Err(error));
     }
-    sync_directory(path)
+    sync_entry(path)
 }
 
 /// Creates a file with the owner of `model`. A private file is owned by the current user instead, since the
@@ -123,15 +123,4 @@ fn create(path: &Path, text: &str, mode: u32, model: &Path) -> io::Result<()> {
 /// Returns the path `.NAME.EXTENSION` in the directory of `path`.
 fn hidden(path: &Path, extension: &str) -> PathBuf {
     path.with_file_name(format!(".{}.{extension}", path.file_name().unwrap_or_default().display()))
-}
-
-fn remove(path: &Path) -> io::Result<()> {
-    match fs::remove_file(path) {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-        result => result,
-    }
-}
-
-fn sync_directory(file: &Path) -> io::Result<()> {
-    File::open(file.parent().unwrap_or(Path::new("/")))?.sync_all()
 }

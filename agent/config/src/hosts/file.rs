@@ -19,20 +19,12 @@ const HEADER: &str = "# Nodes that joined without being listed in the configurat
 #[derive(Debug, Error)]
 pub enum HostsError {
     #[error("cannot read {}: {source}", path.display())]
-    Read {
-        path: PathBuf,
-        #[source]
-        source: io::Error,
-    },
+    Read { path: PathBuf, source: io::Error },
     #[error("{}: {reason}; correct it, or remove it and let the nodes join again", path.display())]
     Damaged { path: PathBuf, reason: String },
     /// The old file is unchanged.
     #[error("cannot write {}: {source}; make the directory writable", path.display())]
-    Write {
-        path: PathBuf,
-        #[source]
-        source: io::Error,
-    },
+    Write { path: PathBuf, source: io::Error },
 }
 
 /// A defect in the content of the file.

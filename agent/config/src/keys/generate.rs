@@ -19,11 +19,7 @@ pub enum KeygenError {
     #[error("{0} already exists: `xbeat keygen --add --out {1}` adds a key to it; nothing was changed", path.display(), shell_word(path.display()))]
     Exists { path: PathBuf },
     #[error("cannot write {}: {source}", path.display())]
-    Write {
-        path: PathBuf,
-        #[source]
-        source: io::Error,
-    },
+    Write { path: PathBuf, source: io::Error },
     #[error("the kernel gave no random bytes: {0}")]
     Random(#[source] getrandom::Error),
     #[error(transparent)]

@@ -68,11 +68,7 @@ impl Finding {
 #[derive(Debug, Error)]
 pub enum ConfigErrors {
     #[error("cannot read {}: {source}", path.display())]
-    Unreadable {
-        path: PathBuf,
-        #[source]
-        source: io::Error,
-    },
+    Unreadable { path: PathBuf, source: io::Error },
     #[error("{}", InvalidLine(.0))]
     Invalid(Box<Invalid>),
 }

@@ -9,6 +9,7 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
 use agent_common::maps::connections::MESSAGE_MAX;
+use agent_config::files::remove;
 
 use crate::connections::client_table::ClientTable;
 
@@ -71,13 +72,6 @@ pub(super) fn take(state_dir: &Path) -> Vec<Vec<u8>> {
         rest = tail;
     }
     messages
-}
-
-fn remove(path: &Path) -> io::Result<()> {
-    match fs::remove_file(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        Ok(()) | Err(_) => Ok(()),
-    }
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! Loads a JSON state file, and replaces it from a separate thread, so that a hung disk blocks nothing else.
 
-use std::io::{self, ErrorKind};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::thread::Builder;
@@ -20,10 +20,7 @@ pub(super) const FLUSH_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// Returns the content of a file, or the default if it does not exist.
 pub(super) fn read<T: DeserializeOwned + Default>(path: &Path) -> io::Result<T> {
-    match files::read(path, FILE_MAX) {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(T::default()),
-        text => Ok(serde_json::from_slice(&text?)?),
-    }
+    files::read_json(path, FILE_MAX)
 }
 
 pub(super) struct BackgroundFile {

@@ -9,6 +9,7 @@ use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
+use agent_config::files;
 use agent_config::settings::Settings;
 use agent_config::voters;
 use agent_core::LocalServicesState;
@@ -106,12 +107,9 @@ pub fn take(settings: &Settings, gate: Option<u64>) -> Result<Handover, ResumeEr
         write_mark(state_dir, &mark).map_err(failed)?;
         Ok(handover)
     });
-    match fs::remove_file(&path) {
-        Ok(()) => taken,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => taken,
-        // The marker makes the file harmless, but a directory in which deletion fails cannot be trusted.
-        Err(error) => taken.and(Err(ResumeError::Mark(path, error))),
-    }
+    // The marker makes the file harmless, but a directory in which deletion fails cannot be trusted.
+    let removed = files::remove(&path).map_err(|error| ResumeError::Mark(path, error));
+    taken.and_then(|handover| removed.map(|()| handover))
 }
 
 /// Returns whether there is a handover file that a later process in this boot might use.
@@ -208,10 +206,7 @@ fn write_mark(state_dir: &Path, mark: &ConsumedMarker) -> io::Result<()> {
 fn write(state_dir: &Path, name: &str, content: &str) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o755).create(state_dir)?;
     let temporary = state_dir.join(TEMPORARY);
-    match fs::remove_file(&temporary) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        Ok(()) | Err(_) => {}
-    }
+    files::remove(&temporary)?;
     let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary)?;
     if let Err(error) = file.write_all(content.as_bytes()) {
         // On a full disk, the partial file would take the space that the state files need.

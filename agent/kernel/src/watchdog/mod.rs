@@ -26,17 +26,9 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Debug, thiserror::Error)]
 pub enum WatchdogError {
     #[error("the watchdog {path} cannot be opened: {source}{}", remedy(source))]
-    Open {
-        path: PathBuf,
-        #[source]
-        source: io::Error,
-    },
+    Open { path: PathBuf, source: io::Error },
     #[error("{path} is not a watchdog: {source}")]
-    NotAWatchdog {
-        path: PathBuf,
-        #[source]
-        source: Errno,
-    },
+    NotAWatchdog { path: PathBuf, source: Errno },
 }
 
 fn remedy(error: &io::Error) -> &'static str {

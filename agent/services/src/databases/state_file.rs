@@ -17,11 +17,7 @@ const HEADING: &str = "# Written by xbeat: these data belong to a group. On a no
 /// Reads the state, or returns `None` if the data never belonged to the group. The file does not store the
 /// standbys. This may block.
 pub(super) fn read(owner: &Owner, directory: &Path) -> io::Result<Option<PersistentState>> {
-    let text = match owner.read(&path(directory)) {
-        Ok(text) => text,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(error),
-    };
+    let Some(text) = owner.read_if_exists(&path(directory))? else { return Ok(None) };
     let mut lines = text.lines().filter(|line| !line.starts_with('#'));
     let [sync_set, run, marker, source] = std::array::from_fn(|_| lines.next().unwrap_or_default());
     Ok(Some(PersistentState {

@@ -215,6 +215,10 @@ impl Owner {
         self.execute(&Operation::Read(path.into()))
     }
 
+    pub(super) fn read_if_exists(&self, file: &Path) -> io::Result<Option<String>> {
+        agent_config::files::if_exists(self.read(file))
+    }
+
     /// Like [`Self::read`], for one of a set of files, which share `budget`.
     pub(super) fn read_within(&self, path: &Path, budget: &mut FileBudget) -> io::Result<String> {
         let text = self.read(path)?;

@@ -60,8 +60,5 @@ fn write(instance: &Instance, text: &str) -> io::Result<()> {
 }
 
 fn text(instance: &Instance) -> io::Result<String> {
-    match instance.owner.read(&instance.directory.join(FILE)) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(String::new()),
-        text => text,
-    }
+    Ok(instance.owner.read_if_exists(&instance.directory.join(FILE))?.unwrap_or_default())
 }

@@ -64,11 +64,7 @@ pub(super) struct Settings {
 impl Settings {
     /// Reads the settings that were last written. This may block.
     pub(super) fn read(instance: &Instance) -> io::Result<Self> {
-        match instance.owner.read(&file(instance)?) {
-            Ok(text) => Ok(Self::parse(&text)),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Self::default()),
-            Err(error) => Err(error),
-        }
+        Ok(instance.owner.read_if_exists(&file(instance)?)?.map_or_default(|text| Self::parse(&text)))
     }
 
     /// Writes the settings, and makes sure that the server includes them. Returns whether anything changed.

@@ -225,10 +225,7 @@ impl WalDirectory {
     }
 
     fn read(&self, name: &str) -> io::Result<Option<String>> {
-        match self.owner.read(&self.path.join(name)) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            text => text.map(Some),
-        }
+        self.owner.read_if_exists(&self.path.join(name))
     }
 
     fn write(&self, name: &str, text: &str) -> io::Result<()> {
