@@ -33,7 +33,7 @@ impl<'a> Additions<'a> {
 
     /// Checks a change of a running node. A peer with another file may already serve the new addresses.
     pub(crate) fn check_change(&self, status: &Status) -> Result<(), Failure> {
-        self.check_machine(&ThisMachine::read().map_err(|error| Failure::from_error(&error))?)?;
+        self.check_machine(&ThisMachine::read()?)?;
         let mut servers = status.nodes.iter().filter(|node| !node.witness && status.is_node_up(&node.name));
         if servers.all(|node| node.differs.is_empty()) { self.check_neighbours() } else { Ok(()) }
     }

@@ -62,7 +62,7 @@ pub(super) fn write(
     machine: &ThisMachine,
     settings: &Settings,
 ) -> Result<(), Failure> {
-    keys::check(&settings.key_file, keys).map_err(|error| Failure::from_error(&error))?;
+    keys::check(&settings.key_file, keys)?;
     let files = [
         (settings.key_file.as_path(), keys.as_str(), KEY_MODE),
         (config_path, config.as_str(), config_mode(settings)),

@@ -114,7 +114,7 @@ impl Source {
 
     /// Reads the file as `node` would, without inspecting this machine.
     fn read_as(node: &str, file: &Path) -> Result<Self, Failure> {
-        let piped = read_pipe(file).map_err(|error| Failure::from_error(&error))?;
+        let piped = read_pipe(file)?;
         let text = piped.map_or_else(|| reader::read_file(file), Ok);
         let text =
             text.map_err(|source| reader::ConfigErrors::Unreadable { path: file.to_owned(), source })?;
@@ -124,13 +124,13 @@ impl Source {
     }
 
     fn read(config: &Path, file: &Path) -> Result<Self, Failure> {
-        let Some(text) = read_pipe(file).map_err(|error| Failure::from_error(&error))? else {
+        let Some(text) = read_pipe(file)? else {
             let (settings, warnings) = agent_config::load(file)?;
             // The file was just parsed. If it has disappeared since, findings have no line numbers.
             let text = reader::read_file(file).unwrap_or_default();
             return Ok(Self { name: file.display().to_string(), text, settings, warnings });
         };
-        let machine = ThisMachine::read().map_err(|error| Failure::from_error(&error))?;
+        let machine = ThisMachine::read()?;
         // Relative paths are resolved against the configuration's directory.
         let base = if config == file { Path::new(CONFIG) } else { config };
         let name = "standard input".to_owned();

@@ -65,7 +65,7 @@ pub(super) struct DrillArgs {
 pub(super) fn drill(config: &Path, socket: Option<PathBuf>, args: &DrillArgs) -> Result<Exit, Failure> {
     let agent = Connection { config, socket };
     if let Some(before) = &args.since {
-        let before: Status = serde_json::from_str(before).map_err(|error| Failure::from_error(&error))?;
+        let before: Status = serde_json::from_str(before)?;
         let holder = before.groups.iter().find_map(|group| group.holder.as_deref());
         let node = holder.unwrap_or(&before.node);
         return ActiveDrill { agent, node, before: &before, start: clock::now() }.finish_interrupted();
@@ -195,7 +195,7 @@ impl ActiveDrill<'_> {
             groups: self.groups().cloned().collect(),
             ..Status::default()
         };
-        let before = serde_json::to_string(&before).map_err(|error| Failure::from_error(&error))?;
+        let before = serde_json::to_string(&before)?;
         let group = self.groups().next().map_or("", |group| &group.name);
         let guard = ExitGuard::spawn(config, socket.as_deref(), &["drill", group, "--since", &before])?;
         let outcome = self.run_steps();

@@ -25,7 +25,7 @@ pub(super) fn executor(
     hung_after: Duration,
 ) -> Result<Exit, Failure> {
     // Without cgroups, the executor inherits the agent's signal mask, which blocks SIGTERM.
-    SigSet::empty().thread_set_mask().map_err(|errno| Failure::from_error(&errno))?;
+    SigSet::empty().thread_set_mask()?;
     let settings = settings(path, control_socket)?;
     log::init(&settings.log);
     if sd_notify::booted().unwrap_or(false) {

@@ -109,15 +109,15 @@ pub(super) fn init(path: &Path, args: &InitArgs) -> Result<Exit, Failure> {
     if args.nodes.is_empty() && !path.exists() {
         return Err(Failure::new(Exit::Usage, format!("give the nodes and a virtual IP, as in `{EXAMPLE}`")));
     }
-    let machine = ThisMachine::read().map_err(|error| Failure::from_error(&error))?;
+    let machine = ThisMachine::read()?;
     if args.nodes.is_empty() {
         write_key(path, args, &machine)?;
     } else {
         write_files(path, args, &machine)?;
     }
     let (settings, _) = agent_config::load(path)?;
-    let config = reader::read_file(path).map_err(|error| Failure::from_error(&error))?;
-    let keys = keys::read(&settings.key_file).map_err(|error| Failure::from_error(&error))?;
+    let config = reader::read_file(path)?;
+    let keys = keys::read(&settings.key_file)?;
     bootstrap::start(path)?;
     let others = settings.listed_ids().filter(|id| *id != settings.me).map(|id| settings.node_name(id));
     let others = others.collect::<Vec<_>>().join(" and ");
@@ -139,7 +139,7 @@ fn write_key(path: &Path, args: &InitArgs, machine: &ThisMachine) -> Result<(), 
         return Ok(());
     }
     Additions::new(&settings, None).check_neighbours()?;
-    let config = reader::read_file(path).map_err(|error| Failure::from_error(&error))?;
+    let config = reader::read_file(path)?;
     bootstrap::write(path, &Files { config, keys: key_text(&settings)? }, &args.begin, machine, &settings)?;
     if starts_alone { make_sole_voter(&settings) } else { Ok(()) }
 }
@@ -381,7 +381,7 @@ fn tie_break(args: &InitArgs, nodes: &[PlannedNode], machine: &ThisMachine) -> R
     }
     let network = nodes.iter().find_map(|node| machine.interface_for_subnet(node.address));
     let gateway = gateway::default_gateway(network.map(|(interface, _)| interface));
-    gateway.map_err(|error| Failure::from_error(&error))?.ok_or_else(|| {
+    gateway?.ok_or_else(|| {
         let text = "two nodes alone need a host that both can ping, and this machine has no gateway: name a third machine with \
                     --witness, or such a host with --ping";
         Failure::new(Exit::Usage, text)

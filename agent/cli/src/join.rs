@@ -27,9 +27,9 @@ pub(super) struct JoinArgs {
 }
 
 pub(super) fn join(path: &Path, args: &JoinArgs) -> Result<Exit, Failure> {
-    let token = read_token().map_err(|error| Failure::from_error(&error))?;
+    let token = read_token()?;
     let files = setup::unpack(&token).map_err(|error| Failure::from_error(&error))?;
-    let machine = ThisMachine::read().map_err(|error| Failure::from_error(&error))?;
+    let machine = ThisMachine::read()?;
     let write = |path: &Path| {
         let read = reader::parse_with_state(&machine, &path.display().to_string(), &files.config);
         let (settings, _) = read.map_err(token_mismatch)?;
@@ -40,7 +40,7 @@ pub(super) fn join(path: &Path, args: &JoinArgs) -> Result<Exit, Failure> {
         bootstrap::start(path)?;
         return bootstrap::wait(path, &args.begin, false);
     };
-    let directory = std::path::absolute(directory).map_err(|error| Failure::from_error(&error))?;
+    let directory = std::path::absolute(directory)?;
     let config = directory.join("xbeat.toml");
     user_directory::set_up(&config)?;
     write(&config)?;
@@ -58,7 +58,7 @@ pub(super) fn token(path: &Path) -> Result<Exit, Failure> {
             "`node` in [cluster] would make the new machine this node: remove it, or use `xbeat push --keys`";
         return Err(Failure::new(Exit::Failed, text));
     }
-    let keys = keys::read(&settings.key_file).map_err(|error| Failure::from_error(&error))?;
+    let keys = keys::read(&settings.key_file)?;
     print::out(&setup::pack(&setup::Files { config, keys }))?;
     Ok(Exit::Done)
 }

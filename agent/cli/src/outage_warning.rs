@@ -266,7 +266,7 @@ pub(super) fn confirm(question: &str) -> Result<(), Failure> {
 
 pub(super) fn read_line() -> Result<String, Failure> {
     let mut typed = String::new();
-    io::stdin().lock().read_line(&mut typed).map_err(|error| Failure::from_error(&error))?;
+    io::stdin().lock().read_line(&mut typed)?;
     Ok(typed.trim().to_owned())
 }
 

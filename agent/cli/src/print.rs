@@ -79,9 +79,7 @@ impl Failure {
         }
         self.exit
     }
-}
 
-impl Failure {
     /// Converts the configuration errors of a daemon's start. If they may be transient, the exit code is 1,
     /// so that systemd retries.
     pub fn from_start_errors(errors: ConfigErrors) -> Self {
@@ -94,11 +92,18 @@ impl Failure {
     }
 }
 
-impl From<UnsupportedRelease> for Failure {
-    fn from(error: UnsupportedRelease) -> Self {
-        Self::from_error(&error)
-    }
+/// Lets `?` convert the errors that need no context.
+macro_rules! failure_from {
+    ($($error:ty),+) => {$(
+        impl From<$error> for Failure {
+            fn from(error: $error) -> Self {
+                Self::from_error(&error)
+            }
+        }
+    )+};
 }
+
+failure_from!(io::Error, nix::Error, serde_json::Error, KeyError, UnsupportedRelease);
 
 impl From<ConfigErrors> for Failure {
     fn from(errors: ConfigErrors) -> Self {

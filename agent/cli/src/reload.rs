@@ -46,7 +46,7 @@ pub(super) struct ReloadArgs {
 
 pub(super) fn reload(config: &Path, socket: Option<PathBuf>, args: &ReloadArgs) -> Result<Exit, Failure> {
     if let Some(groups) = &args.since {
-        let groups = serde_json::from_str(groups).map_err(|error| Failure::from_error(&error))?;
+        let groups = serde_json::from_str(groups)?;
         return Switchover { config, socket, groups }.finish_interrupted();
     }
     outage_warning::before_reload(config, socket.clone(), || check::unservable_groups(config))?;
@@ -106,7 +106,7 @@ struct Switchover<'a> {
 impl Switchover<'_> {
     /// Switches over, reloads and fails back. `before` is the baseline for the health check.
     fn run(mut self, request: &Request, before: Box<Status>) -> Result<String, Failure> {
-        let groups = serde_json::to_string(&self.groups).map_err(|error| Failure::from_error(&error))?;
+        let groups = serde_json::to_string(&self.groups)?;
         let guard = ExitGuard::spawn(self.config, self.socket.as_deref(), &["reload", "--since", &groups])?;
         let outcome = self.run_steps(request, before);
         guard.disarm();

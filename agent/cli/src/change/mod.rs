@@ -123,10 +123,7 @@ struct Node {
 
 impl Node {
     fn new(config: &Path, socket: Option<PathBuf>) -> Result<Self, Failure> {
-        let node = Self {
-            config: std::path::absolute(config).map_err(|error| Failure::from_error(&error))?,
-            socket,
-        };
+        let node = Self { config: std::path::absolute(config)?, socket };
         let is_foreign = node.directory().metadata().is_ok_and(|found| found.uid() != geteuid().as_raw());
         if is_foreign && user_directory::is_self_contained(&node.config) {
             let text =
@@ -196,7 +193,7 @@ fn with_change<T>(node: &Node, work: impl FnOnce(&Change<'_>) -> Result<T, Failu
 /// Parses standard input. `expected` is an example for the error message.
 fn read_input<T: DeserializeOwned>(expected: &str) -> Result<T, Failure> {
     let mut bytes = Zeroizing::new(Vec::new());
-    io::stdin().take(REQUEST_MAX + 1).read_to_end(&mut bytes).map_err(|error| Failure::from_error(&error))?;
+    io::stdin().take(REQUEST_MAX + 1).read_to_end(&mut bytes)?;
     if bytes.len() as u64 > REQUEST_MAX {
         return Err(Failure::new(Exit::Usage, format!("standard input has more than {REQUEST_MAX} bytes")));
     }
@@ -208,6 +205,6 @@ fn read_input<T: DeserializeOwned>(expected: &str) -> Result<T, Failure> {
 }
 
 fn print_json(value: &impl Serialize) -> Result<Exit, Failure> {
-    print::out(&(serde_json::to_string(value).map_err(|error| Failure::from_error(&error))? + "\n"))?;
+    print::out(&(serde_json::to_string(value)? + "\n"))?;
     Ok(Exit::Done)
 }

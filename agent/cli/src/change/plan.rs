@@ -122,7 +122,7 @@ impl<'a> Change<'a> {
                 format!("the configuration has more than {FILE_MAX} bytes"),
             ));
         }
-        let machine = ThisMachine::read().map_err(|error| Failure::from_error(&error))?;
+        let machine = ThisMachine::read()?;
         let name = node.config.display().to_string();
         let text = decode(request.config.as_bytes());
         let (new, warnings) = reader::parse_with_state(&machine, &name, &text)?;
@@ -255,7 +255,7 @@ impl Node {
 fn new_keys<'a>(node: &Node, request: &'a Request, path: &Path) -> Result<Option<Replacement<'a>>, Failure> {
     let Some(text) = &request.keys else { return Ok(None) };
     let decoded = decode(text.as_bytes());
-    keys::check(path, &decoded).map_err(|error| Failure::from_error(&error))?;
+    keys::check(path, &decoded)?;
     let existing = ExistingFile::read(path)?;
     if let Some(file) = &existing {
         bootstrap::check_key_file(path, &file.text, &node.config)?;

@@ -239,7 +239,7 @@ impl Agent {
 
     /// Sends a request and returns the reply, even if that is a refusal.
     fn send(&mut self, request: &Request) -> Result<Response, Failure> {
-        let request = serde_json::to_string(request).map_err(|error| Failure::from_error(&error))?;
+        let request = serde_json::to_string(request)?;
         let written = self.stream.get_mut().write_all(format!("{request}\n").as_bytes());
         written.map_err(|error| self.io_failure(&error))?;
         let line = self.read_line()?.filter(|line| line.ends_with('\n'));

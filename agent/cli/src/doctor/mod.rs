@@ -270,11 +270,7 @@ impl Facts {
 
 pub(super) fn doctor(config: &Path, socket: Option<&Path>, json: bool) -> Result<Exit, Failure> {
     let report = Facts::collect(config, socket).evaluate();
-    let text = if json {
-        serde_json::to_string(&report).map_err(|error| Failure::from_error(&error))? + "\n"
-    } else {
-        table(&report)
-    };
+    let text = if json { serde_json::to_string(&report)? + "\n" } else { table(&report) };
     print::out(&text)?;
     Ok(if report.status == Verdict::Fail { Exit::Failed } else { Exit::Done })
 }

@@ -83,9 +83,9 @@ pub(super) fn connect(
 }
 
 fn connect_local(config: &Path, socket: Option<PathBuf>, login: &Login) -> Result<Source, Failure> {
-    let config = std::path::absolute(config).map_err(|error| Failure::from_error(&error))?;
+    let config = std::path::absolute(config)?;
     let file = config.display().to_string();
-    let program = env::current_exe().map_err(|error| Failure::from_error(&error))?.display().to_string();
+    let program = env::current_exe()?.display().to_string();
     let socket = socket.map(|socket| format!(" --socket {}", shell_word(socket.display())));
     let program = shell_word(&program) + &socket.unwrap_or_default();
     let directory =
@@ -101,7 +101,7 @@ fn connect_local(config: &Path, socket: Option<PathBuf>, login: &Login) -> Resul
             format!("there is no {file}: {}", reader::remedy(&missing)),
         ));
     };
-    let machine = ThisMachine::read().map_err(|error| Failure::from_error(&error))?;
+    let machine = ThisMachine::read()?;
     let (settings, _) = reader::parse_with_state(&machine, &file, &text)?;
     settings.node_name(settings.me).clone_into(&mut here.name);
     here.key_file = settings.key_file.display().to_string();

@@ -178,7 +178,7 @@ impl Machine {
     }
 
     pub(super) fn list(&mut self, path: &ComparedPath) -> Result<Listing, Failure> {
-        let input = serde_json::to_string(path).map_err(|error| Failure::from_error(&error))?;
+        let input = serde_json::to_string(path)?;
         let CommandOutput { code, text } =
             self.run(&format!("{} | {}", *print_command(&input), self.command("list")))?;
         let output = String::from_utf8_lossy(&text);
@@ -276,7 +276,7 @@ impl Machine {
         if self.before.is_none() {
             return Ok(());
         }
-        let input = serde_json::to_string(preparation).map_err(|error| Failure::from_error(&error))?;
+        let input = serde_json::to_string(preparation)?;
         self.run_checked(&format!("{} | {}", *print_command(&input), self.command("prepare"))).map(drop)
     }
 
@@ -333,8 +333,7 @@ impl Machine {
     }
 
     fn with_input(&self, verb: &str, request: &Request) -> Result<Zeroizing<String>, Failure> {
-        let input =
-            Zeroizing::new(serde_json::to_string(request).map_err(|error| Failure::from_error(&error))?);
+        let input = Zeroizing::new(serde_json::to_string(request)?);
         Ok(Zeroizing::new(format!("{} | {}", *print_command(&input), self.command(verb))))
     }
 

@@ -111,7 +111,7 @@ pub(super) fn push(config: &Path, socket: Option<PathBuf>, args: &PushArgs) -> R
     let needs_move = is_disruptive || plan.groups.iter().any(|group| group.needs_move);
     if args.json {
         let report = DryRun { changed: is_needed, needs_move, plan: &plan };
-        print::out(&(serde_json::to_string(&report).map_err(|error| Failure::from_error(&error))? + "\n"))?;
+        print::out(&(serde_json::to_string(&report)? + "\n"))?;
     } else {
         print::out(&plan.to_string())?;
     }

@@ -82,7 +82,7 @@ pub(super) fn record_groups<'g>(
 pub(super) fn recorded_groups(mut file: &File) -> Result<BTreeSet<String>, Failure> {
     let mut text = String::new();
     let read = file.rewind().and_then(|()| file.read_to_string(&mut text));
-    read.map_err(|error| Failure::from_error(&error))?;
+    read?;
     Ok(text.lines().map(str::to_owned).collect())
 }
 

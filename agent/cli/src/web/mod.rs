@@ -39,10 +39,10 @@ fn parse_address(text: &str) -> Result<SocketAddr, &'static str> {
 pub(super) fn web(config: &Path, socket: Option<PathBuf>, args: &WebArgs) -> Result<Exit, Failure> {
     if args.reader {
         // Keep other processes of the same user from inspecting or modifying this one.
-        prctl::set_dumpable(false).map_err(|error| Failure::from_error(&error))?;
+        prctl::set_dumpable(false)?;
         // Without its parent, this process cannot query the agent.
-        prctl::set_pdeathsig(Signal::SIGTERM).map_err(|error| Failure::from_error(&error))?;
-        return serve(args.listen, Source::parent().map_err(|error| Failure::from_error(&error))?);
+        prctl::set_pdeathsig(Signal::SIGTERM)?;
+        return serve(args.listen, Source::parent()?);
     }
     let (agent, _) = client::locate_socket(config, socket)?;
     if Uid::effective().is_root() {
@@ -59,10 +59,10 @@ pub(super) fn web(config: &Path, socket: Option<PathBuf>, args: &WebArgs) -> Res
 fn serve(address: SocketAddr, source: Source) -> Result<Exit, Failure> {
     let listener = TcpListener::bind(address).map_err(|error| cannot_listen(address, &error))?;
     // No program that this process could execute gains privileges.
-    prctl::set_no_new_privs().map_err(|error| Failure::from_error(&error))?;
-    let poller = Poller::start(source).map_err(|error| Failure::from_error(&error))?;
+    prctl::set_no_new_privs()?;
+    let poller = Poller::start(source)?;
     print::out(&startup_message(address))?;
-    server::run(listener, poller).map_err(|error| Failure::from_error(&error))?;
+    server::run(listener, poller)?;
     Ok(Exit::Done)
 }
 

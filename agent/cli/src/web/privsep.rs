@@ -21,13 +21,13 @@ const PROGRAM: &str = "/proc/self/exe";
 
 /// Starts the child, and answers its requests until it exits.
 pub(super) fn start(agent: &Path, listen: SocketAddr) -> Result<Exit, Failure> {
-    let (ours, theirs) = UnixStream::pair().map_err(|error| Failure::from_error(&error))?;
+    let (ours, theirs) = UnixStream::pair()?;
     let mut child = spawn(theirs, listen).map_err(|error| {
         Failure::new(Exit::Failed, format!("cannot start the server of the page as the user {USER}: {error}"))
     })?;
     // An error means that the child is gone; its exit status is more informative.
     let _ = source::serve_child(agent, BufReader::new(ours));
-    let exit_status = child.wait().map_err(|error| Failure::from_error(&error))?;
+    let exit_status = child.wait()?;
     // If it exited on its own, it has already printed the error.
     let why = if exit_status.code().is_some() {
         String::new()

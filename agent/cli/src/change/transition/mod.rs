@@ -91,9 +91,9 @@ pub(crate) fn plan(nodes: &[Transition]) -> Result<ChangePlan, Failure> {
         let new = new.as_ref()?;
         Some(Participant { status: &node.status, old: old.as_ref().unwrap_or(new), new, roles: &node.roles })
     });
-    let plan = plan::plan(&Vec::from_iter(participants)).map_err(|refusal| Failure::from_error(&refusal))?;
+    let plan = plan::plan(&Vec::from_iter(participants)).map_err(|error| Failure::from_error(&error))?;
     rule::check(&members, plan.preparation.initdead.unwrap_or_default())
-        .map_err(|separation| Failure::from_error(&separation))?;
+        .map_err(|error| Failure::from_error(&error))?;
     Ok(plan)
 }
 
