@@ -206,11 +206,8 @@ pub(super) fn lock_all(
     args: &SshArgs,
 ) -> Result<(Source, Vec<Machine>), Failure> {
     let (mut source, others) = connect(config, socket, args)?;
-    let (mut others, failures) = split(others);
-    if !failures.is_empty() {
-        for failure in &failures {
-            failure.report();
-        }
+    let (mut others, are_all_reached) = reached(others);
+    if !are_all_reached {
         let status = source.here.before.as_deref();
         let mut wanted = self::others(&source.settings)
             .filter(|(_, name)| !args.without.iter().any(|without| without == name));
@@ -234,16 +231,13 @@ pub(super) fn unchanged(Failure { exit, text, .. }: Failure) -> Failure {
     Failure::new(exit, text + "\nnothing was changed")
 }
 
-pub(super) fn split(machines: Vec<Result<Machine, Failure>>) -> (Vec<Machine>, Vec<Failure>) {
-    let mut reached = Vec::new();
-    let mut failures = Vec::new();
-    for machine in machines {
-        match machine {
-            Ok(machine) => reached.push(machine),
-            Err(failure) => failures.push(failure),
-        }
-    }
-    (reached, failures)
+/// Returns the machines that were reached, and whether those are all. Reports the others.
+pub(super) fn reached(machines: Vec<Result<Machine, Failure>>) -> (Vec<Machine>, bool) {
+    let wanted = machines.len();
+    let reached = machines.into_iter().filter_map(|machine| machine.map_err(|failure| failure.report()).ok());
+    let reached = Vec::from_iter(reached);
+    let are_all = reached.len() == wanted;
+    (reached, are_all)
 }
 
 /// Waits until all `machines` report a cluster that is as healthy as before. With `allow_missing`, a standby

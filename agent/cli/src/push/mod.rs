@@ -32,7 +32,7 @@ use crate::change::{self, Request};
 use crate::outage_warning;
 use crate::print::{self, Exit, Failure};
 pub(super) use crate::push::cluster::SshArgs;
-use crate::push::cluster::{Source, lock_all, split, unchanged};
+use crate::push::cluster::{Source, lock_all, unchanged};
 use crate::push::machine::{Allowances, Machine};
 use crate::push::rollout::Rollout;
 pub(super) use crate::push::rotate::rotate_key;
@@ -77,10 +77,7 @@ pub(super) struct DiffArgs {
 /// Runs `xbeat diff`.
 pub(super) fn diff(config: &Path, socket: Option<PathBuf>, args: &DiffArgs) -> Result<Exit, Failure> {
     let (mut source, others) = cluster::connect(config, socket, &args.reach)?;
-    let (mut others, failures) = split(others);
-    for failure in &failures {
-        failure.report();
-    }
+    let (mut others, are_all_reached) = cluster::reached(others);
     let differences = if args.compare {
         compared_files::differences(&mut source, &mut others)?
     } else {
@@ -88,7 +85,7 @@ pub(super) fn diff(config: &Path, socket: Option<PathBuf>, args: &DiffArgs) -> R
         differences(&mut source, &mut others, &other_keys)?
     };
     print::out(&differences)?;
-    Ok(if differences.is_empty() && failures.is_empty() { Exit::Done } else { Exit::Failed })
+    Ok(if differences.is_empty() && are_all_reached { Exit::Done } else { Exit::Failed })
 }
 
 /// Runs `xbeat push`.
@@ -118,18 +115,12 @@ pub(super) fn push(config: &Path, socket: Option<PathBuf>, args: &PushArgs) -> R
     if args.dry {
         return Ok(Exit::Done);
     } else if args.yes && needs_move && !args.moves {
-        return Err(unchanged(Failure::new(
-            Exit::Failed,
-            "clients would notice this change: to make it anyway, add --move",
-        )));
+        return refuse("clients would notice this change: to make it anyway, add --move");
     } else if !args.yes && (needs_move || !differences.is_empty()) {
         confirm(needs_move)?;
         // A link may have failed, or a group may have moved, while the operator was at the prompt.
         if self::plan(&mut source, &mut others).map_err(unchanged)? != plan {
-            return Err(unchanged(Failure::new(
-                Exit::Failed,
-                "the cluster has changed since the plan was made: push again",
-            )));
+            return refuse("the cluster has changed since the plan was made: push again");
         }
     }
     let may_ask = !args.yes && io::stdin().is_terminal();
@@ -138,6 +129,10 @@ pub(super) fn push(config: &Path, socket: Option<PathBuf>, args: &PushArgs) -> R
     let rest = except(&args.reach.without, ": push again when it is back");
     print::out(&format!("all nodes have this configuration{rest}\n"))?;
     Ok(Exit::Done)
+}
+
+fn refuse(why: &str) -> Result<Exit, Failure> {
+    Err(unchanged(Failure::new(Exit::Failed, why)))
 }
 
 /// The output of `xbeat push --dry --json`.
