@@ -55,7 +55,7 @@ impl Reception {
 }
 
 /// The sender's reception of each peer, on the links that have a fault.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct LinkReport {
     links: LinkSet,
     /// By link id, then by node id.

@@ -2,9 +2,10 @@
 
 use crate::base::Instant;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum JoinWait {
     /// The peer has not advertised that it is joining, or has finished.
+    #[default]
     Open,
     /// The peer is joining, and is waited for until this time.
     Until(Instant),
