@@ -221,7 +221,7 @@ impl EventFormatter {
     fn lease_event(&self, group: GroupId, held: bool, reason: LeaseReason) -> (EventKind, Severity) {
         let to = Known(if held { LeaseChange::Held } else { LeaseChange::Lost });
         let kind = EventKind::Lease { group: self.group_name(group), to, reason: reason.text().to_owned() };
-        (kind, Severity::warning_if(!held && is_unplanned(reason)))
+        (kind, Severity::warning_if(!held && reason.is_unplanned()))
     }
 
     fn maintenance_event(
@@ -479,35 +479,5 @@ fn failure_text(failure: Failure) -> String {
             format!("the kernel refused: {}", errno.desc())
         }
         Failure::TimedOut => "timed out".to_owned(),
-    }
-}
-
-/// Returns whether a lease that ended for this reason was lost rather than released.
-const fn is_unplanned(reason: LeaseReason) -> bool {
-    match reason {
-        LeaseReason::Expired
-        | LeaseReason::Unhealthy
-        | LeaseReason::Failed
-        | LeaseReason::Preempted
-        | LeaseReason::PingLost
-        | LeaseReason::NoCarrier
-        | LeaseReason::NoBgpSession
-        | LeaseReason::NoProbePort
-        | LeaseReason::Unreachable
-        | LeaseReason::Lossy
-        | LeaseReason::Duplicate
-        | LeaseReason::Superseded
-        | LeaseReason::FencingFailed
-        | LeaseReason::SendFailed => true,
-        LeaseReason::Majority
-        | LeaseReason::TieBreak
-        | LeaseReason::Resumed
-        | LeaseReason::NotStopped
-        | LeaseReason::Takeover
-        | LeaseReason::Failback
-        | LeaseReason::Connectivity
-        | LeaseReason::Standby
-        | LeaseReason::Leaving
-        | LeaseReason::NotEligible => false,
     }
 }
