@@ -94,7 +94,7 @@ impl std::fmt::Display for Diagnostic {
 }
 
 /// A line in an imported file.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 struct Location {
     file: Arc<str>,
     line: usize,

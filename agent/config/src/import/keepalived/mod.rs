@@ -68,7 +68,7 @@ pub struct Conf {
     smtp_server: Option<(Location, String)>,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 struct Instance {
     location: Location,
     name: String,
@@ -263,21 +263,9 @@ impl Reader<'_> {
         let mut instance = Instance {
             location: statement.location.clone(),
             name: statement.value().to_owned(),
-            router: String::new(),
-            interface: None,
-            priority: None,
-            is_master: false,
-            is_strict: None,
             tracks_primary: statement.find("dont_track_primary").is_none(),
-            nopreempt: None,
-            preempt_delay: None,
             advert: ADVERT,
-            adverts: None,
-            source: None,
-            peers: Vec::new(),
-            addresses: Vec::new(),
-            routes: Vec::new(),
-            tracking: Tracking::default(),
+            ..Instance::default()
         };
         if self.conf.instances.iter().any(|other| other.name == instance.name) {
             let text =
