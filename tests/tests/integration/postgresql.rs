@@ -389,14 +389,16 @@ fn an_interrupted_clone_completes_and_keeps_the_old_data_until_then() -> Result<
     a_replica_that_knows_no_primary_keeps_its_data(&pair)?;
 
     // An operator promotes alpha, too.
+    let promoted = postmaster_pid(alpha)?;
     query(alpha, "SELECT pg_promote(false)")?;
     // xbeat may have stopped it by now.
     let diverged = query(alpha, "INSERT INTO spacious VALUES (-1)").is_ok();
     println!("alpha wrote a row of its own: {diverged}");
-    let demoted = "journalctl -q -u xbeat-executor | grep -q 'is being demoted'";
-    clock::wait_for("xbeat to demote it", TIMEOUT, || {
-        Ok(alpha.run(&["sh", "-c", demoted])?.status.success().then_some(()))
-    })?;
+    // It is demoted, or taken for a diverged replica if xbeat observes it in the middle of the promotion.
+    clock::wait_for("xbeat to stop it", TIMEOUT, || {
+        Ok((!postmaster_pid(alpha).is_ok_and(|running| running == promoted)).then_some(()))
+    })
+    .with_context(|| pair.describe())?;
     clock::wait_for("alpha to replicate from beta again", TIMEOUT, || {
         // The command is refused unless the row was committed.
         alpha.run(&["xbeat", "resync", GROUP, "--from", "beta", "--yes"])?;

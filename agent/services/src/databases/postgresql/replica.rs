@@ -138,6 +138,7 @@ impl PostgresqlEngine {
             programs: self.programs(snapshot),
             source: upstream,
             primary: status,
+            compared: snapshot.files.data(),
             settings,
             bytes: Cell::new(0),
             tablespaces: RefCell::default(),

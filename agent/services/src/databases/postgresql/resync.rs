@@ -48,6 +48,8 @@ pub(super) struct Resync {
     pub(super) programs: Programs,
     pub(super) source: Upstream,
     pub(super) primary: UpstreamStatus,
+    /// What the data were when they were compared with the primary.
+    pub(super) compared: Data,
     /// The settings to write after the resync.
     pub(super) settings: Settings,
     /// The size of the primary's data in bytes, or 0 while it is unknown.
@@ -64,6 +66,10 @@ impl Resync {
         self.server.stop_with_unit(ShutdownMode::Fast).await?;
         let archived = self.blocking(|instance| WalDirectory::new(&instance).final_record()).await?;
         let (data, mut control) = self.read_state().await?;
+        // An operator's `pg_promote` may have completed since, and commits may have followed.
+        if (self.compared, data) == (Data::Replica, Data::Primary) {
+            return Err(EngineError::Other("it was promoted meanwhile, and is compared again".to_owned()));
+        }
         // This comes first, because the checkpoint after a recovery may recycle segments.
         self.keep_diverged_wal(control.timeline).await;
         if !control.is_clean {

@@ -166,3 +166,39 @@ async fn a_replica_that_was_promoted_by_hand_is_kept_only_if_it_has_committed() 
     };
     LocalSet::new().run_until(work).await;
 }
+
+/// A replica that is in the middle of a promotion already has a new timeline, and so looks diverged.
+#[tokio::test]
+async fn a_replica_that_was_promoted_after_its_comparison_is_not_rewound() {
+    let work = async {
+        let Some(mut pair) = replicated_pair("promoted-late", false).await else { return };
+        let beta = &pair.nodes[1];
+        let instance = Instance::find(&beta.settings).unwrap();
+        until(|| Settings::read(&instance).unwrap().state.source == "alpha").await;
+        beta.database.set_command(ServicesCommand::Unmanage);
+        let programs = programs::Programs::new(&instance, &beta.cgroup.0.child("rewind"));
+        let policy = channel_binding::BindingPolicy::Disable;
+        let mut source =
+            upstream::Upstream::new(&beta.settings, "alpha", "beta", instance.port, policy).unwrap();
+        let host = Rc::new(Host::new(Rc::default(), beta.cgroup.0.child(beta.name).child("server")));
+        let resync = resync::Resync {
+            primary: source.status(&programs).await.0.unwrap(),
+            compared: DiskState::read(&instance).unwrap().data(),
+            settings: Settings::read(&instance).unwrap(),
+            server: Server { instance, host },
+            programs,
+            source,
+            bytes: Default::default(),
+            tablespaces: Default::default(),
+            target: Default::default(),
+        };
+        beta.run("SELECT pg_promote()").await;
+        beta.run("INSERT INTO t SELECT generate_series(101, 1000)").await;
+        pair.nodes[0].run("INSERT INTO t VALUES (0)").await;
+        let refusal = resync.rewind().await.unwrap_err().to_string();
+        assert!(refusal.contains("promoted meanwhile"), "{refusal}");
+        pair.restart_executors();
+        pair.nodes[1].expect_rows_are_kept().await;
+    };
+    LocalSet::new().run_until(work).await;
+}
